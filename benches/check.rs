@@ -14,16 +14,17 @@ use std::time::Instant;
 
 use plimsoll::check::certificate::verify;
 use plimsoll::check::history::{
-    Answer, Call, CommandId, History, Label, Observation, Outcome, Request,
+    Call, CallResult, CommandId, History, LogPosition, Observation, Request, ReturnValue,
 };
-use plimsoll::check::spec::Refusal;
+use plimsoll::check::spec::Rejection;
 use plimsoll::check::{witness, zones};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Condition, Entry, Key, ListQuery, Page, PutOptions, Version};
 use plimsoll::error::ErrorKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{
-    Action, Command, KeyRef, QualifiedKey, Reason, Record, Reply, StateMachine, Write, Written,
+    Action, Command, CommandResult, KeyRef, QualifiedKey, Record, RejectionReason, StateMachine,
+    Write, WriteResult,
 };
 use plimsoll::value::{Encoded, Value};
 use support::Picker;
@@ -159,21 +160,27 @@ impl Recorder {
             called_at,
             returned_at: None,
             outcome,
-            label: Some(Label { index: self.index, log_time: self.machine.log_time(), epoch: 1 }),
+            label: Some(LogPosition {
+                index: self.index,
+                log_time: self.machine.log_time(),
+                epoch: 1,
+            }),
         });
     }
 
-    fn get(&mut self, number: usize) -> (Request, Outcome) {
+    fn get(&mut self, number: usize) -> (Request, CallResult) {
         let key = self.keys[number].clone();
         let found = self.machine.get(KeyRef::new(&self.keyspace, &key), UnixMillis(0));
         let outcome = match found {
-            Some(_) => Outcome::Ok(Answer::Entry(self.seen[number].clone().expect("it was put"))),
+            Some(_) => {
+                CallResult::Ok(ReturnValue::Entry(self.seen[number].clone().expect("it was put")))
+            }
             None => refused(ErrorKind::NotFound, None),
         };
         (Request::Get(key), outcome)
     }
 
-    fn list(&mut self, number: usize) -> (Request, Outcome) {
+    fn list(&mut self, number: usize) -> (Request, CallResult) {
         let query = ListQuery::new().after(self.keys[number].as_str()).limit(PAGE);
         let page = self.machine.list(self.keyspace.as_str(), &query, UnixMillis(0));
         let number_of = |key: &QualifiedKey| key.key()["user:".len()..].parse::<usize>();
@@ -186,10 +193,10 @@ impl Recorder {
         let cursor = page.items.last().map_or(String::new(), |(key, _)| key.key().to_owned());
         let items = page.items.iter().map(item).collect();
         let page = Page { items, cursor, has_more: page.has_more };
-        (Request::list(query), Outcome::Ok(Answer::page(page)))
+        (Request::list(query), CallResult::Ok(ReturnValue::page(page)))
     }
 
-    fn put(&mut self, number: usize) -> (Request, Outcome) {
+    fn put(&mut self, number: usize) -> (Request, CallResult) {
         self.index += 1;
         let key = self.keys[number].clone();
         let value = Arc::new(Value::from(self.history.calls.len()));
@@ -207,16 +214,20 @@ impl Recorder {
         let command = Command::new(Action::Write { write, make_room: false });
         let outcome = self.machine.apply(self.index, UnixMillis(self.index), &command);
         let outcome = match outcome.reply {
-            Reply::Written(Written::Put { version, deadline }) => {
+            CommandResult::Written(WriteResult::Put { version, deadline }) => {
                 let observation =
                     Observation { value: Arc::clone(&value), version, expires_at: deadline };
                 let observation = Arc::new(observation);
                 self.seen[number] = Some(Arc::clone(&observation));
-                Outcome::Ok(Answer::Entry(observation))
+                CallResult::Ok(ReturnValue::Entry(observation))
             }
-            Reply::Refused(refusal) => match refusal.reason {
-                Reason::Exists(version) => refused(ErrorKind::AlreadyExists, Some(version)),
-                Reason::OtherVersion(version) => refused(ErrorKind::Conflict, Some(version)),
+            CommandResult::Refused(refusal) => match refusal.reason {
+                RejectionReason::Exists(version) => {
+                    refused(ErrorKind::AlreadyExists, Some(version))
+                }
+                RejectionReason::OtherVersion(version) => {
+                    refused(ErrorKind::Conflict, Some(version))
+                }
                 other => unreachable!("not refused like this: {other:?}"),
             },
             other => unreachable!("not answered like this: {other:?}"),
@@ -225,6 +236,6 @@ impl Recorder {
     }
 }
 
-fn refused(kind: ErrorKind, current: Option<Version>) -> Outcome {
-    Outcome::failed(Refusal { kind, current, index: None })
+fn refused(kind: ErrorKind, current: Option<Version>) -> CallResult {
+    CallResult::failed(Rejection { kind, current, index: None })
 }

@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::crdt::{
-    Answer, Body, Envelope, Incarnation, MemberId, MemberList, Options, Replica, Reply, Start,
+    Body, Envelope, ExchangeData, ExchangeResponse, Incarnation, MemberId, MemberList, Options,
+    Replica, StartOptions,
 };
 use plimsoll::entry::Key;
 use plimsoll::keyspace::Keyspace;
@@ -112,7 +113,8 @@ fn entries_of(source: &Replica) -> Vec<(Arc<str>, Bytes)> {
         .flat_map(|answer| {
             let envelope = Envelope::decode(answer).expect("it was encoded");
             let Body::Answer(answer) = envelope.body else { unreachable!("it is an answer") };
-            let Answer { reply: Reply::Entries { entries, .. }, .. } = *answer else {
+            let ExchangeResponse { reply: ExchangeData::Entries { entries, .. }, .. } = *answer
+            else {
                 unreachable!("nothing was dropped, so nothing is walked")
             };
             entries
@@ -130,7 +132,7 @@ fn replica(member: u64) -> Replica {
 }
 
 fn alone(member: u64) -> Replica {
-    let start = Start {
+    let start = StartOptions {
         member: MemberId(member),
         number: 1,
         members: MemberList { epoch: 1, members: BTreeSet::from([MemberId(member)]) },

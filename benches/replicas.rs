@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{Incarnation, MemberId, MemberList, Options, Replica, Start};
+use plimsoll::crdt::{Incarnation, MemberId, MemberList, Options, Replica, StartOptions};
 use plimsoll::entry::Key;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
-use plimsoll::node::{ClusterNode, CrdtHandle, Disks, Drawn, NodeOptions};
+use plimsoll::node::{ClusterNode, CrdtHandle, Disks, NodeOptions, RandomNumbers};
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::store::WallClock;
 use plimsoll::value::{Encoded, Value};
@@ -33,7 +33,7 @@ fn main() {
 /// Measures the engine without a node, which is the minimum cost of a call.
 fn engine(keys: &[QualifiedKey], value: &Encoded) {
     let me = MemberId(1);
-    let start = Start {
+    let start = StartOptions {
         member: me,
         number: 1,
         members: MemberList { epoch: 1, members: [me].into() },
@@ -60,9 +60,10 @@ async fn node(keys: &Arc<Vec<QualifiedKey>>, value: &Encoded) {
     let open = |name| FsDisk::open(&folder.path().join(name)).expect("an empty folder");
     let disks = Disks { raft: open("raft"), crdt: Some(open("kvcrdt")) };
     let options = NodeOptions::alone("solo", Arc::new(WallClock::new()));
-    let node = ClusterNode::open_on(disks, options, Drawn::from_system()).await.expect("a node");
+    let node =
+        ClusterNode::open_on(disks, options, RandomNumbers::from_system()).await.expect("a node");
     let crdt = node.handle().crdt();
-    while crdt.replica(Space::Durable).await.is_err() {
+    while crdt.replica(ReplicaKind::Durable).await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let (since, before) = (Instant::now(), processor_seconds());
@@ -70,18 +71,18 @@ async fn node(keys: &Arc<Vec<QualifiedKey>>, value: &Encoded) {
     let idle = (processor_seconds() - before) / since.elapsed().as_secs_f64();
     println!("{:<40} {:>8.2} % of a processor", "node: idle", idle * 100.0);
     for (space, callers, total) in [
-        (Space::Volatile, 1, 50_000),
-        (Space::Volatile, 64, 200_000),
-        (Space::Durable, 1, 2_000),
-        (Space::Durable, 64, 50_000),
-        (Space::Durable, 512, 200_000),
+        (ReplicaKind::Volatile, 1, 50_000),
+        (ReplicaKind::Volatile, 64, 200_000),
+        (ReplicaKind::Durable, 1, 2_000),
+        (ReplicaKind::Durable, 64, 50_000),
+        (ReplicaKind::Durable, 512, 200_000),
     ] {
         let (since, before) = (Instant::now(), processor_seconds());
         put_all(crdt, space, callers, total, keys, value).await;
         let spent = (processor_seconds() - before, since.elapsed());
         tell(&format!("node: put {}, {callers} callers", space.as_str()), total, spent);
     }
-    for space in [Space::Volatile, Space::Durable] {
+    for space in [ReplicaKind::Volatile, ReplicaKind::Durable] {
         let (total, since, before) = (500_000, Instant::now(), processor_seconds());
         for n in 0..total {
             let replica = crdt.replica(space).await.expect("it has joined");
@@ -95,7 +96,7 @@ async fn node(keys: &Arc<Vec<QualifiedKey>>, value: &Encoded) {
 
 async fn put_all(
     crdt: &CrdtHandle,
-    space: Space,
+    space: ReplicaKind,
     callers: usize,
     total: usize,
     keys: &Arc<Vec<QualifiedKey>>,

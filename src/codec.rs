@@ -168,13 +168,6 @@ impl Reader {
         DecodeError { what, offset: self.offset }
     }
 
-    /// Former name of [`Reader::expected`].
-    #[must_use]
-    #[deprecated(note = "renamed to `expected`")]
-    pub const fn error(&self, what: &'static str) -> DecodeError {
-        self.expected(what)
-    }
-
     /// Returns the number of bytes that are left.
     #[must_use]
     pub const fn remaining(&self) -> usize {

@@ -121,7 +121,7 @@ pub use config::Config;
 #[cfg(feature = "store")]
 pub use engine::Plimsoll;
 #[doc(hidden)]
-pub use old_names::*;
+pub use old_names::modules::*;
 
 /// The Rust examples of the page run as documentation tests.
 #[cfg(all(doctest, feature = "store"))]

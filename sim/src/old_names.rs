@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::crdt::Start;
+use plimsoll::crdt::StartOptions;
 
 use crate::choices::{Choices, Subject};
 use crate::convergence::swarm::Swarm;
@@ -73,7 +73,7 @@ impl Swarm {
     /// Former name of [`Swarm::start_parameters`].
     #[must_use]
     #[deprecated(note = "renamed to `start_parameters`")]
-    pub fn start_of(&self, id: u64, number: u64) -> Start {
+    pub fn start_of(&self, id: u64, number: u64) -> StartOptions {
         self.start_parameters(id, number)
     }
 }

@@ -6,7 +6,7 @@ use super::Watch;
 use super::runtime::Runtime;
 use crate::entry::{Entry, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version};
 use crate::error::{Error, Result};
-use crate::store::{Backend, Info, Resolved, StoreHandle, WatchQuery};
+use crate::store::{Backend, Info, ResolvedWrite, StoreHandle, WatchQuery};
 use crate::value::Value;
 
 /// A handle to a store. Its methods work like those of [`StoreHandle`], and block until they are
@@ -153,7 +153,7 @@ impl Store {
     /// # Errors
     /// As [`StoreHandle::resolve`].
     #[track_caller]
-    pub fn resolve(&self, error: &Error) -> Result<Resolved> {
+    pub fn resolve(&self, error: &Error) -> Result<ResolvedWrite> {
         self.wait(self.handle.resolve(error))
     }
 

@@ -15,8 +15,11 @@
 use std::sync::Arc;
 
 use super::deliveries::{self, CreatedRevision};
-use super::history::{Answer, Call, History, Label, Observation, Outcome, Request, Upkeep, Work};
-use super::spec::{Name, Profile, Refusal, Spec};
+use super::history::{
+    Call, CallResult, History, LogPosition, Maintenance, MaintenanceKind, Observation, Request,
+    ReturnValue,
+};
+use super::spec::{FullKey, Profile, Rejection, Spec};
 use crate::clock::UnixMillis;
 use crate::entry::{Entry, Key, Operation, OperationResult, PutOptions, Version};
 use crate::error::ErrorKind;
@@ -66,7 +69,7 @@ fn check_completeness(history: &History, order: &[Step]) -> Result<(), String> {
     // The order must contain each call whose result depends on the state of the store, and no call
     // without effect. A call with an unknown outcome may have been executed or not.
     for (position, call) in (0..).zip(&history.calls) {
-        if call.outcome == Outcome::Unknown {
+        if call.outcome == CallResult::Unknown {
             continue;
         }
         let depends_on_state = call.is_observation();
@@ -82,7 +85,7 @@ fn check_completeness(history: &History, order: &[Step]) -> Result<(), String> {
 }
 
 /// Returns the recorded position of a step in the log, or None if it was not recorded.
-fn label_of(history: &History, step: Step) -> Option<Label> {
+fn label_of(history: &History, step: Step) -> Option<LogPosition> {
     match step {
         Step::Call(position) => history.calls.get(position as usize)?.label,
         Step::Upkeep(position) => Some(history.upkeep.get(position as usize)?.label),
@@ -140,20 +143,22 @@ impl Verifier<'_> {
 
         // The specification is a simple model of the store, which gives the expected result.
         let expected = execute(&mut self.spec, call, log_time);
-        if call.outcome != Outcome::Unknown && call.outcome != expected {
+        if call.outcome != CallResult::Unknown && call.outcome != expected {
             return Err(format!("expected the result {expected}: {call}"));
         }
         Ok(())
     }
 
     /// Repeats a change that the store made without a call.
-    fn execute_upkeep(&mut self, upkeep: &Upkeep) -> Result<(), String> {
+    fn execute_upkeep(&mut self, upkeep: &Maintenance) -> Result<(), String> {
         match upkeep.work {
-            Work::Advance => {
+            MaintenanceKind::Advance => {
                 self.spec.advance(upkeep.label.log_time);
             }
-            Work::Restore => self.spec.restore(upkeep.label.epoch),
-            Work::Execute(_) => return Err("the order contains a command without its call".into()),
+            MaintenanceKind::Restore => self.spec.restore(upkeep.label.epoch),
+            MaintenanceKind::Execute(_) => {
+                return Err("the order contains a command without its call".into());
+            }
         }
         Ok(())
     }
@@ -178,23 +183,25 @@ impl Verifier<'_> {
 }
 
 /// Executes a call with the specification, and returns the outcome that the store must return.
-fn execute(spec: &mut Spec, call: &Call, now: UnixMillis) -> Outcome {
+fn execute(spec: &mut Spec, call: &Call, now: UnixMillis) -> CallResult {
     // The specification is a simple model of the store. `now` is the log time of the call, because
     // entries do not expire by the clock of the client.
-    let name = |key: &Key| -> Name { (call.keyspace.clone(), key.clone()) };
+    let name = |key: &Key| -> FullKey { (call.keyspace.clone(), key.clone()) };
     match &call.request {
         Request::Get(key) | Request::Entry(key) => match spec.entry(now, &name(key)) {
-            Some(entry) => Outcome::Ok(entry_answer(entry)),
+            Some(entry) => CallResult::Ok(entry_answer(entry)),
             None => {
                 let kind = ErrorKind::NotFound;
-                Outcome::failed(Refusal { kind, current: None, index: None })
+                CallResult::failed(Rejection { kind, current: None, index: None })
             }
         },
         Request::Has(key) => {
             let is_present = spec.entry(now, &name(key)).is_some();
-            Outcome::Ok(Answer::Present(is_present))
+            CallResult::Ok(ReturnValue::Present(is_present))
         }
-        Request::List(query) => Outcome::Ok(Answer::page(spec.list(now, &call.keyspace, query))),
+        Request::List(query) => {
+            CallResult::Ok(ReturnValue::page(spec.list(now, &call.keyspace, query)))
+        }
         Request::Put(put) => {
             let (key, value) = (put.key.clone(), put.value.as_ref().clone());
             let options = PutOptions { ttl: put.ttl, condition: put.condition };
@@ -207,32 +214,37 @@ fn execute(spec: &mut Spec, call: &Call, now: UnixMillis) -> Outcome {
         Request::Transact(operations) => {
             let remove_expired = false;
             match spec.commit(now, &call.keyspace, operations, remove_expired) {
-                Ok(results) => Outcome::Ok(Answer::transacted(results)),
-                Err(refusal) => Outcome::failed(refusal),
+                Ok(results) => CallResult::Ok(ReturnValue::transacted(results)),
+                Err(refusal) => CallResult::failed(refusal),
             }
         }
     }
 }
 
 /// Executes a put or delete that is not part of a transaction.
-fn execute_single(spec: &mut Spec, call: &Call, now: UnixMillis, operation: Operation) -> Outcome {
+fn execute_single(
+    spec: &mut Spec,
+    call: &Call,
+    now: UnixMillis,
+    operation: Operation,
+) -> CallResult {
     // A replicated store removes expired entries in steps of their own. Only a full store in memory
     // also does so with a write.
     let remove_expired = false;
     let mut results = match spec.commit(now, &call.keyspace, &[operation], remove_expired) {
         Ok(results) => results,
         // Only the error of a transaction contains the index of the failed operation.
-        Err(refusal) => return Outcome::failed(Refusal { index: None, ..refusal }),
+        Err(refusal) => return CallResult::failed(Rejection { index: None, ..refusal }),
     };
-    Outcome::Ok(match results.remove(0) {
+    CallResult::Ok(match results.remove(0) {
         OperationResult::Put(entry) => entry_answer(entry),
-        OperationResult::Deleted(was_present) => Answer::Present(was_present),
+        OperationResult::Deleted(was_present) => ReturnValue::Present(was_present),
         OperationResult::Checked => unreachable!("only a transaction contains checks"),
     })
 }
 
 /// Returns the answer of a call that read or wrote an entry.
-fn entry_answer(entry: Entry) -> Answer {
+fn entry_answer(entry: Entry) -> ReturnValue {
     let Entry { value, version, expires_at, .. } = entry;
-    Answer::entry(Observation { value: Arc::new(value), version, expires_at })
+    ReturnValue::entry(Observation { value: Arc::new(value), version, expires_at })
 }

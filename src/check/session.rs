@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 
 use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX};
 
+pub use crate::old_names::check::session::*;
+
 /// The id of a session: epoch and log index of the command that opened it.
 pub type SessionName = (u64, u64);
 
@@ -21,12 +23,12 @@ pub enum Admission<R> {
     /// The command was executed before, with this reply.
     Repeat(R),
     /// The command must not be executed.
-    Refused(Refused),
+    Refused(SessionRejection),
 }
 
 /// The reason why a command is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum SessionRejection {
     /// The session was never opened, or was removed.
     UnknownSession,
     /// The number of the command is below the lowest number that the client may still repeat.
@@ -78,7 +80,7 @@ impl<R: Clone> Sessions<R> {
     pub fn admit(&mut self, name: SessionName, seq: u64, low: u64) -> Admission<R> {
         self.uses += 1;
         let Some(session) = self.sessions.get_mut(&name) else {
-            return Admission::Refused(Refused::UnknownSession);
+            return Admission::Refused(SessionRejection::UnknownSession);
         };
         session.last_use = self.uses;
 
@@ -89,10 +91,10 @@ impl<R: Clone> Sessions<R> {
 
         // Reject the command if the session does not have its reply any more, or could not keep it.
         if seq < session.low {
-            return Admission::Refused(Refused::TooLow);
+            return Admission::Refused(SessionRejection::TooLow);
         }
         if seq - session.low >= SESSION_REPLIES_MAX {
-            return Admission::Refused(Refused::TooHigh);
+            return Admission::Refused(SessionRejection::TooHigh);
         }
 
         // A client repeats a command if it received no answer. The command must not execute twice.

@@ -36,7 +36,7 @@
 use super::certificate::{Certificate, verify};
 use super::history::History;
 use super::violation::Violation;
-use super::witness::{self, Fault};
+use super::witness::{self, WitnessError};
 use super::zones;
 
 /// The result of checking a history.
@@ -75,13 +75,13 @@ pub fn judge(history: &History) -> Verdict {
 
     // An order with missing positions proves nothing.
     match fault {
-        Fault::Violation(violation) => Verdict::Violated(violation),
-        Fault::Unlabelled(missing_label) => Verdict::Undecided(missing_label),
+        WitnessError::Violation(violation) => Verdict::Violated(violation),
+        WitnessError::Unlabelled(missing_label) => Verdict::Undecided(missing_label),
     }
 }
 
 /// Replays the calls in their recorded order, and returns this order if all results match.
-fn check_recorded_order(history: &History) -> Result<Certificate, Fault> {
+fn check_recorded_order(history: &History) -> Result<Certificate, WitnessError> {
     // The order is a certificate, which proves that the history is linearizable. The replay that
     // finds it is fast but complex, so a simple verifier checks the certificate again.
     let certificate = witness::check(history)?;
@@ -90,7 +90,7 @@ fn check_recorded_order(history: &History) -> Result<Certificate, Fault> {
         Err(problem) => {
             let explanation =
                 format!("the certificate of the recorded order is invalid: {problem}");
-            Err(Fault::Violation(Violation::new(explanation, [])))
+            Err(WitnessError::Violation(Violation::new(explanation, [])))
         }
     }
 }

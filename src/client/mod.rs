@@ -36,14 +36,15 @@ use crate::keyspace::Keyspace;
 use crate::kv::{Command, MachinePage, QualifiedKey, Record};
 use crate::limits::{CLIENT_REQUESTS_MAX, CLIENT_TIMEOUT_MS_MAX, KEY_BYTES_MAX};
 use crate::protocol::{
-    Applied, ClientRequest, ClientResponse, NodeStatus, Read, Seen, rejection_for, time_left,
+    AppliedWrite, ClientRequest, ClientResponse, NodeStatus, Read, ReadPosition, rejection_for,
+    time_left,
 };
 use crate::raft::{Failure, FailureReason, MemberChange, RaftId};
 use crate::transport::{Greeting, Role, Secret};
 
 pub use backup::Backup;
 use connection::{ConnectionTask, Message};
-pub use latest::{LatestPlace, Place};
+pub use latest::{OperationPosition, PositionRecorder};
 use pending::{Caller, CompletedRequest};
 pub use watch::ClientWatch;
 
@@ -82,18 +83,18 @@ pub struct Client {
 }
 
 /// Observer of the commands and reads of a client, for recorded histories.
-pub trait ClientProbe: Send + Sync {
+pub trait ClientObserver: Send + Sync {
     /// Called after a command has been executed.
-    fn applied(&self, command: &Command, applied: &Applied);
+    fn applied(&self, command: &Command, applied: &AppliedWrite);
 
     /// Called after a read, with the log position of the state that the node has read.
-    fn read(&self, seen: Seen);
+    fn read(&self, seen: ReadPosition);
 }
 
 /// Data that all clones of a [`Client`] share.
 struct Inner {
     options: ClientOptions,
-    observer: Option<Arc<dyn ClientProbe>>,
+    observer: Option<Arc<dyn ClientObserver>>,
     /// Channel to the task of the main connection. The first request starts the task.
     main_connection: OnceLock<mpsc::UnboundedSender<Message>>,
     /// Channel to the task of the connection for CRDT replicas.
@@ -105,9 +106,9 @@ struct Inner {
 
 /// Result of [`Client::write`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientSent {
+pub struct WriteResponse {
     /// Result of the command, or the reason why it is not known.
-    pub answer: Result<Applied, Failure>,
+    pub answer: Result<AppliedWrite, Failure>,
     /// True if the cluster may have received several copies of the command. `answer` is then the
     /// result of one of them, and may differ from the result of the first copy.
     pub was_repeated: bool,
@@ -122,11 +123,11 @@ impl Client {
 
     /// Creates a client that reports its commands and reads to `probe`.
     #[must_use]
-    pub fn with_probe(options: ClientOptions, probe: Arc<dyn ClientProbe>) -> Self {
+    pub fn with_probe(options: ClientOptions, probe: Arc<dyn ClientObserver>) -> Self {
         Self::with(options, Some(probe))
     }
 
-    fn with(options: ClientOptions, observer: Option<Arc<dyn ClientProbe>>) -> Self {
+    fn with(options: ClientOptions, observer: Option<Arc<dyn ClientObserver>>) -> Self {
         let inner = Inner {
             options,
             observer,
@@ -143,9 +144,9 @@ impl Client {
     ///
     /// The client may send several copies. The session stamp ensures that only one is executed. If
     /// a session is opened twice, the cluster later removes the unused one.
-    pub async fn write(&self, command: Command, timeout: Duration) -> ClientSent {
+    pub async fn write(&self, command: Command, timeout: Duration) -> WriteResponse {
         if let Some(failure) = rejection_for(&command) {
-            return ClientSent { answer: Err(failure), was_repeated: false };
+            return WriteResponse { answer: Err(failure), was_repeated: false };
         }
 
         // An observer may record all commands that the cluster executes, to check them later.
@@ -171,7 +172,7 @@ impl Client {
             }
             Err(failure) => Err(failure),
         };
-        ClientSent { answer, was_repeated }
+        WriteResponse { answer, was_repeated }
     }
 
     /// Returns the record of a key, or None if the key is absent or expired.

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use super::{Client, unexpected};
-use crate::crdt::Shown;
+use crate::crdt::VisibleValue;
 use crate::entry::{ListQuery, Ttl};
 use crate::error::{Outcome, Result};
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyPage, QualifiedKey};
-use crate::protocol::{ClientRequest, ClientResponse, ReplicaRequest, Stamped};
+use crate::protocol::{ClientRequest, ClientResponse, ReplicaRequest, ReplicaWriteResult};
 use crate::value::Encoded;
 
 impl Client {
@@ -24,10 +24,10 @@ impl Client {
     /// `details.reason`); `TIMEOUT` if the node does not respond.
     pub async fn replica_get(
         &self,
-        space: Space,
+        space: ReplicaKind,
         key: QualifiedKey,
         timeout: Duration,
-    ) -> Result<Option<Shown>> {
+    ) -> Result<Option<VisibleValue>> {
         // Each node has two CRDT replicas: one on disk and one in memory. `space` selects one.
         let request = ClientRequest::Replica(space, ReplicaRequest::Get(key));
         match self.request_read(request, timeout).await? {
@@ -42,7 +42,7 @@ impl Client {
     /// Returns the errors of [`Client::replica_get`].
     pub async fn replica_has(
         &self,
-        space: Space,
+        space: ReplicaKind,
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<bool> {
@@ -59,11 +59,11 @@ impl Client {
     /// Returns the errors of [`Client::replica_get`].
     pub async fn replica_page(
         &self,
-        space: Space,
+        space: ReplicaKind,
         keyspace: Keyspace,
         query: ListQuery,
         timeout: Duration,
-    ) -> Result<KeyPage<Shown>> {
+    ) -> Result<KeyPage<VisibleValue>> {
         // `space` selects the replica on disk or in memory. The page contains keys with values.
         let request = ClientRequest::Replica(space, ReplicaRequest::Page(keyspace, query));
         match self.request_read(request, timeout).await? {
@@ -80,12 +80,12 @@ impl Client {
     /// other errors the outcome may be unknown.
     pub async fn replica_put(
         &self,
-        space: Space,
+        space: ReplicaKind,
         key: QualifiedKey,
         value: Encoded,
         ttl: Option<Ttl>,
         timeout: Duration,
-    ) -> Result<Stamped> {
+    ) -> Result<ReplicaWriteResult> {
         self.write_replica(space, ReplicaRequest::Put { key, value, ttl }, timeout).await
     }
 
@@ -96,10 +96,10 @@ impl Client {
     /// Returns the errors of [`Client::replica_put`].
     pub async fn replica_delete(
         &self,
-        space: Space,
+        space: ReplicaKind,
         key: QualifiedKey,
         timeout: Duration,
-    ) -> Result<Stamped> {
+    ) -> Result<ReplicaWriteResult> {
         self.write_replica(space, ReplicaRequest::Delete(key), timeout).await
     }
 
@@ -107,10 +107,10 @@ impl Client {
     /// have been executed.
     async fn write_replica(
         &self,
-        space: Space,
+        space: ReplicaKind,
         request: ReplicaRequest,
         timeout: Duration,
-    ) -> Result<Stamped> {
+    ) -> Result<ReplicaWriteResult> {
         match self.request(ClientRequest::Replica(space, request), timeout).await.result {
             Ok(ClientResponse::ReplicaWritten(stamped)) => Ok(stamped),
             // A node sends this response only if it has written nothing.

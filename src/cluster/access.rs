@@ -3,30 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{Client, ClientSent};
+use crate::client::{Client, WriteResponse};
 use crate::error::Result;
 use crate::kv::{Command, KeyRef, QualifiedKey, Record};
 use crate::node::NodeHandle;
 
 /// Access to a cluster, through a node in this process or over the network.
 #[derive(Clone, Debug)]
-pub enum Access {
+pub enum ClusterAccess {
     /// Node in this process. It is a member of the cluster.
     Node(NodeHandle),
     /// Client that connects to the nodes of the cluster.
     Client(Client),
 }
 
-impl Access {
+impl ClusterAccess {
     /// Sends a command to the cluster and returns its result.
     ///
     /// The cluster may receive several copies. All have the same number in a client session, so the
     /// cluster executes only one.
-    pub(super) async fn write(&self, command: Command, timeout: Duration) -> ClientSent {
+    pub(super) async fn write(&self, command: Command, timeout: Duration) -> WriteResponse {
         match self {
             Self::Node(node) => {
                 let (answer, was_repeated) = node.write(command, timeout).await;
-                ClientSent { answer, was_repeated }
+                WriteResponse { answer, was_repeated }
             }
             Self::Client(client) => client.write(command, timeout).await,
         }
@@ -56,7 +56,7 @@ impl Access {
     /// Returns true if a key is present and not expired.
     ///
     /// # Errors
-    /// Returns the errors of [`Access::record`].
+    /// Returns the errors of [`ClusterAccess::record`].
     pub async fn has(&self, key: QualifiedKey, timeout: Duration) -> Result<bool> {
         match self {
             Self::Node(_) => Ok(self.record(key, timeout).await?.is_some()),

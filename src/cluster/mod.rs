@@ -1,12 +1,12 @@
 //! Access to a cluster, through a node in this process or through a client of other nodes.
 //!
-//! [`Access`] has the same methods for both. [`Session`] executes each write on the replicated state machine
+//! [`ClusterAccess`] has the same methods for both. [`ClusterSession`] executes each write on the replicated state machine
 //! exactly once, and [`Replicas`] reads and writes a namespace of the CRDT replicas.
 
 mod access;
 mod replicas;
 mod session;
 
-pub use access::Access;
+pub use access::ClusterAccess;
 pub use replicas::Replicas;
-pub use session::Session;
+pub use session::ClusterSession;

@@ -10,36 +10,36 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::access::Access;
-use crate::crdt::Shown;
+use super::access::ClusterAccess;
+use crate::crdt::VisibleValue;
 use crate::entry::{ListQuery, Ttl};
 use crate::error::{Outcome, Result};
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyPage, QualifiedKey};
 use crate::node::replica_requests::{get, has, page, to_stamped};
 use crate::node::{CrdtHandle, NodeHandle};
-use crate::protocol::Stamped;
+use crate::protocol::ReplicaWriteResult;
 use crate::value::Encoded;
 
 /// Access to one keyspace of a CRDT cluster, either of its durable or of its volatile replicas.
 #[derive(Clone, Debug)]
 pub struct Replicas {
-    access: Access,
-    space: Space,
+    access: ClusterAccess,
+    space: ReplicaKind,
     keyspace: Keyspace,
 }
 
 impl Replicas {
     /// Creates access to a keyspace of the durable or the volatile replicas.
     #[must_use]
-    pub const fn new(access: Access, space: Space, keyspace: Keyspace) -> Self {
+    pub const fn new(access: ClusterAccess, space: ReplicaKind, keyspace: Keyspace) -> Self {
         Self { access, space, keyspace }
     }
 
     /// Returns whether the keyspace is durable or volatile.
     #[must_use]
-    pub const fn space(&self) -> Space {
+    pub const fn space(&self) -> ReplicaKind {
         self.space
     }
 
@@ -52,13 +52,13 @@ impl Replicas {
     /// Returns true if requests go to a node in another process.
     #[must_use]
     pub const fn is_client(&self) -> bool {
-        matches!(self.access, Access::Client(_))
+        matches!(self.access, ClusterAccess::Client(_))
     }
 
     /// Waits until the replica of a node in this process can execute requests, at most for `wait`.
     /// Returns immediately for a node in another process.
     pub async fn until_joined(&self, wait: Duration) {
-        if let Access::Node(node) = &self.access {
+        if let ClusterAccess::Node(node) = &self.access {
             // After a timeout, the first request returns the reason.
             _ = timeout(wait, node.crdt().until_readable(self.space)).await;
         }
@@ -70,10 +70,10 @@ impl Replicas {
     /// # Errors
     /// `UNAVAILABLE` if no node can be reached, or if its replica is not ready; `TIMEOUT` if the
     /// node does not respond.
-    pub async fn get(&self, key: QualifiedKey, timeout: Duration) -> Result<Option<Shown>> {
+    pub async fn get(&self, key: QualifiedKey, timeout: Duration) -> Result<Option<VisibleValue>> {
         match &self.access {
-            Access::Node(node) => get(self.replicas_of(node)?, self.space, &key).await,
-            Access::Client(client) => client.replica_get(self.space, key, timeout).await,
+            ClusterAccess::Node(node) => get(self.replicas_of(node)?, self.space, &key).await,
+            ClusterAccess::Client(client) => client.replica_get(self.space, key, timeout).await,
         }
     }
 
@@ -83,8 +83,8 @@ impl Replicas {
     /// Returns the errors of [`Replicas::get`].
     pub async fn has(&self, key: QualifiedKey, timeout: Duration) -> Result<bool> {
         match &self.access {
-            Access::Node(node) => has(self.replicas_of(node)?, self.space, &key).await,
-            Access::Client(client) => client.replica_has(self.space, key, timeout).await,
+            ClusterAccess::Node(node) => has(self.replicas_of(node)?, self.space, &key).await,
+            ClusterAccess::Client(client) => client.replica_has(self.space, key, timeout).await,
         }
     }
 
@@ -100,16 +100,16 @@ impl Replicas {
         query: &ListQuery,
         filter: Option<impl Fn(&str) -> bool + Send + 'static>,
         timeout: Duration,
-    ) -> Result<KeyPage<Shown>> {
+    ) -> Result<KeyPage<VisibleValue>> {
         // `space` selects the durable or the volatile replica of a node.
         let (keyspace, query) = (self.keyspace.clone(), query.clone());
         match &self.access {
-            Access::Node(node) => {
+            ClusterAccess::Node(node) => {
                 page(self.replicas_of(node)?, self.space, keyspace, query, filter).await
             }
             // The node is in another process, and the filter is code that cannot be sent there. The
             // node returns all keys, and the caller filters them.
-            Access::Client(client) => {
+            ClusterAccess::Client(client) => {
                 client.replica_page(self.space, keyspace, query, timeout).await
             }
         }
@@ -127,15 +127,15 @@ impl Replicas {
         value: Encoded,
         ttl: Option<Ttl>,
         timeout: Duration,
-    ) -> Result<Stamped> {
+    ) -> Result<ReplicaWriteResult> {
         match &self.access {
-            Access::Node(node) => {
+            ClusterAccess::Node(node) => {
                 let replicas = self.replicas_for_write(node)?;
                 let written = replicas.put(self.space, key, value, ttl, timeout).await?;
                 // The caller gets the timestamp of the write.
                 Ok(to_stamped(&written))
             }
-            Access::Client(client) => {
+            ClusterAccess::Client(client) => {
                 client.replica_put(self.space, key, value, ttl, timeout).await
             }
         }
@@ -146,13 +146,13 @@ impl Replicas {
     ///
     /// # Errors
     /// Returns the errors of [`Replicas::put`].
-    pub async fn delete(&self, key: QualifiedKey, timeout: Duration) -> Result<Stamped> {
+    pub async fn delete(&self, key: QualifiedKey, timeout: Duration) -> Result<ReplicaWriteResult> {
         match &self.access {
-            Access::Node(node) => {
+            ClusterAccess::Node(node) => {
                 let replicas = self.replicas_for_write(node)?;
                 Ok(to_stamped(&replicas.delete(self.space, key, timeout).await?))
             }
-            Access::Client(client) => client.replica_delete(self.space, key, timeout).await,
+            ClusterAccess::Client(client) => client.replica_delete(self.space, key, timeout).await,
         }
     }
 

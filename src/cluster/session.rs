@@ -4,8 +4,8 @@
 //! session (a [`SessionStamp`]). The state machine executes each number once, and returns the saved
 //! reply if it receives another copy.
 //!
-//! If the outcome of a write is unknown, [`Session`] keeps the write and its number.
-//! [`Session::resolve`] sends the same copy again.
+//! If the outcome of a write is unknown, [`ClusterSession`] keeps the write and its number.
+//! [`ClusterSession::resolve`] sends the same copy again.
 //!
 //! Invariants:
 //! 1. A write keeps its number for all copies. It gets a new number only after the cluster has
@@ -19,22 +19,24 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::access::Access;
-use crate::client::ClientSent;
+use super::access::ClusterAccess;
+use crate::client::WriteResponse;
 use crate::error::{Error, Outcome, Result};
-use crate::kv::{Action, Command, Reason, Refusal, Reply, SessionId, SessionStamp};
-use crate::protocol::{Applied, time_left};
+use crate::kv::{
+    Action, Command, CommandResult, Rejection, RejectionReason, SessionId, SessionStamp,
+};
+use crate::protocol::{AppliedWrite, time_left};
 use crate::raft::ClientSession;
 
 /// Connection to a cluster that executes each write exactly once.
-pub struct Session {
-    access: Access,
+pub struct ClusterSession {
+    access: ClusterAccess,
     state: Mutex<State>,
     /// Locked by the write that opens the client session. Other writes wait for it.
     opening: tokio::sync::Mutex<()>,
 }
 
-/// Client session and the writes that [`Session::resolve`] can send again.
+/// Client session and the writes that [`ClusterSession::resolve`] can send again.
 #[derive(Default)]
 struct State {
     client_session: ClientSession,
@@ -43,16 +45,16 @@ struct State {
     unresolved: BTreeMap<String, (SessionStamp, Action)>,
 }
 
-impl Session {
+impl ClusterSession {
     /// Creates a session. The first write opens it in the cluster.
     #[must_use]
-    pub fn new(access: Access) -> Self {
+    pub fn new(access: ClusterAccess) -> Self {
         Self { access, state: Mutex::default(), opening: tokio::sync::Mutex::default() }
     }
 
     /// Returns the node or client that this session uses.
     #[must_use]
-    pub const fn access(&self) -> &Access {
+    pub const fn access(&self) -> &ClusterAccess {
         &self.access
     }
 
@@ -60,8 +62,8 @@ impl Session {
     ///
     /// # Errors
     /// If the outcome is unknown, `details.operation` contains the name of the write for
-    /// [`Session::resolve`].
-    pub async fn write(&self, action: Action, timeout: Duration) -> Result<Reply> {
+    /// [`ClusterSession::resolve`].
+    pub async fn write(&self, action: Action, timeout: Duration) -> Result<CommandResult> {
         let deadline = Instant::now() + timeout;
         loop {
             // The write gets a stamp: its number in a client session. The session can expire at any
@@ -83,7 +85,11 @@ impl Session {
     /// # Errors
     /// `UNAVAILABLE` with `details.reason = "forgotten"` if this session does not know the write,
     /// or no longer. If the outcome remains unknown, the write can be resolved again.
-    pub async fn resolve(&self, operation: &str, timeout: Duration) -> Result<(Action, Reply)> {
+    pub async fn resolve(
+        &self,
+        operation: &str,
+        timeout: Duration,
+    ) -> Result<(Action, CommandResult)> {
         let deadline = Instant::now() + timeout;
 
         // The cluster may have executed an earlier copy of this write. The new copy has the same
@@ -92,7 +98,7 @@ impl Session {
         let (stamp, action) = unresolved.ok_or_else(|| forgotten_error(operation))?;
         let command = Command { session: Some(stamp), action: action.clone() };
         let sent = self.access.write(command, time_left(deadline)).await;
-        let Applied { reply, .. } = sent.answer.map_err(|failure| {
+        let AppliedWrite { reply, .. } = sent.answer.map_err(|failure| {
             // Even if this copy was not sent, an earlier one may have been executed.
             let error = failure.to_error().with_outcome(Outcome::Unknown);
             error.with_detail("operation", operation.to_owned())
@@ -143,14 +149,14 @@ impl Session {
 
         let command = Command::new(Action::OpenSession);
         match self.access.write(command, time_left(deadline)).await.answer {
-            Ok(Applied { reply: Reply::SessionOpened(id), .. }) => {
+            Ok(AppliedWrite { reply: CommandResult::SessionOpened(id), .. }) => {
                 let mut state = self.state();
                 // The cluster has forgotten the replies to the writes of an expired session.
                 state.unresolved.clear();
                 state.client_session.opened(id);
                 Ok(())
             }
-            Ok(Applied { reply, .. }) => {
+            Ok(AppliedWrite { reply, .. }) => {
                 Err(Error::internal(format!("unexpected reply to OpenSession: {reply:?}")))
             }
             // The write that needs the session was not sent yet.
@@ -175,23 +181,23 @@ impl Session {
         stamp: SessionStamp,
         action: &Action,
         deadline: Instant,
-    ) -> Result<Option<Reply>> {
+    ) -> Result<Option<CommandResult>> {
         // A client may send a write several times. All copies have the same stamp, so the cluster
         // executes only one, and saves its reply for the others. When this function returns or is
         // canceled, the guard lets the cluster delete the reply.
         let mut release_guard = ReleaseGuard { session: self, stamp: Some(stamp) };
         let command = Command { session: Some(stamp), action: action.clone() };
-        let ClientSent { answer, was_repeated } =
+        let WriteResponse { answer, was_repeated } =
             self.access.write(command, time_left(deadline)).await;
 
         match answer {
-            Ok(Applied { reply, .. }) if is_session_expired(&reply) => {
+            Ok(AppliedWrite { reply, .. }) if is_session_expired(&reply) => {
                 self.state().expire(stamp.session);
                 // If this was the only copy, the write was not executed. None lets the caller send
                 // it in a new session. But an earlier copy may have been executed in time.
                 if was_repeated { Err(session_expired_error()) } else { Ok(None) }
             }
-            Ok(Applied { reply, .. }) => Ok(Some(reply)),
+            Ok(AppliedWrite { reply, .. }) => Ok(Some(reply)),
             Err(failure) if failure.outcome == Outcome::None => Err(failure.to_error()),
             Err(failure) => {
                 // The outcome is unknown. `resolve` can send the write again with the same number.
@@ -202,7 +208,7 @@ impl Session {
         }
     }
 
-    /// Keeps a write with an unknown outcome, and returns the name by which [`Session::resolve`]
+    /// Keeps a write with an unknown outcome, and returns the name by which [`ClusterSession::resolve`]
     /// finds it.
     fn keep_unresolved(&self, stamp: SessionStamp, action: Action) -> String {
         // The caller does not know whether the cluster has executed the write. It gets this name
@@ -251,7 +257,7 @@ impl State {
 /// Ends a write in the client session when this guard is dropped, also if the caller stops waiting.
 /// The cluster may then forget the reply to the write.
 struct ReleaseGuard<'a> {
-    session: &'a Session,
+    session: &'a ClusterSession,
     /// Session stamp of the write. None if the write must not end yet, because its outcome is
     /// unknown and the client may send it again.
     stamp: Option<SessionStamp>,
@@ -265,15 +271,18 @@ impl Drop for ReleaseGuard<'_> {
     }
 }
 
-impl fmt::Debug for Session {
+impl fmt::Debug for ClusterSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Session").field(&self.access).finish()
     }
 }
 
 /// Returns true if the cluster has rejected a write because it no longer knows the client session.
-fn is_session_expired(reply: &Reply) -> bool {
-    matches!(reply, Reply::Refused(Refusal { reason: Reason::SessionExpired, .. }))
+fn is_session_expired(reply: &CommandResult) -> bool {
+    matches!(
+        reply,
+        CommandResult::Refused(Rejection { reason: RejectionReason::SessionExpired, .. })
+    )
 }
 
 fn session_expired_error() -> Error {

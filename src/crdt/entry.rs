@@ -39,7 +39,7 @@ const VALUE_FOLLOWS: u8 = 1;
 /// Writes of one key normally have different times. If two are equal because of a bug, the greater
 /// content wins on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Content {
+pub struct ValueMetadata {
     /// Time at which the value expires.
     pub deadline: Option<UnixMillis>,
     /// Length of the encoded value in bytes, or 0 for a delete.
@@ -69,7 +69,7 @@ impl Entry {
 
         // The first part describes the write: key, time, number, and the deadline, length and hash of the
         // value. Replicas compare only this part.
-        let value_description = Content::of(value, deadline);
+        let value_description = ValueMetadata::of(value, deadline);
         write_all_but_value(&mut writer, key, stamp, counter, value_description);
 
         // The second part is the value itself.
@@ -84,7 +84,7 @@ impl Entry {
     #[must_use]
     pub fn delete(key: &QualifiedKey, stamp: Stamp, counter: u64) -> Self {
         let mut writer = Writer::with_capacity(ENTRY_BYTES + key.as_bytes().len());
-        write_all_but_value(&mut writer, key, stamp, counter, Content::DELETED);
+        write_all_but_value(&mut writer, key, stamp, counter, ValueMetadata::DELETED);
         Self::from_bytes(writer.as_slice())
     }
 
@@ -109,7 +109,7 @@ impl Entry {
     /// Returns the unique time and the content of the write, as a last-write-wins
     /// register of the crate `crdts`.
     #[must_use]
-    pub fn register(&self) -> LWWReg<Content, Stamp> {
+    pub fn register(&self) -> LWWReg<ValueMetadata, Stamp> {
         let Fields { stamp, content, .. } = self.fields();
         LWWReg { val: content, marker: stamp }
     }
@@ -355,7 +355,7 @@ fn check_value(reader: &mut Reader, length: usize) -> Result<(), DecodeError> {
 pub(super) struct Fields<'a> {
     key: &'a [u8],
     stamp: Stamp,
-    content: Content,
+    content: ValueMetadata,
     /// Bytes that describe the write without its value: time, author and number, and the deadline, length and
     /// hash of the value.
     register: &'a [u8],
@@ -405,7 +405,7 @@ impl fmt::Debug for Entry {
     }
 }
 
-impl Content {
+impl ValueMetadata {
     /// Content of a write that deletes the key.
     pub const DELETED: Self = Self { deadline: None, length: 0, digest: Digest(0) };
 
@@ -448,16 +448,16 @@ impl<'a> FieldReader<'a> {
         Stamp { time: HybridTime { wall, logical }, author: Author { member, incarnation } }
     }
 
-    fn content(&mut self) -> Content {
+    fn content(&mut self) -> ValueMetadata {
         let has_deadline = self.raw(1) != [0];
         let deadline = has_deadline.then(|| UnixMillis(self.unsigned()));
         let length = self.unsigned() as u32;
         // Values are never empty, so the length 0 stands for a delete. It has no hash.
         if length == 0 {
-            return Content::DELETED;
+            return ValueMetadata::DELETED;
         }
         let digest = self.raw(16).try_into().expect("16 bytes");
-        Content { deadline, length, digest: Digest(u128::from_be_bytes(digest)) }
+        ValueMetadata { deadline, length, digest: Digest(u128::from_be_bytes(digest)) }
     }
 
     fn unsigned(&mut self) -> u64 {
@@ -477,7 +477,7 @@ fn write_all_but_value(
     key: &QualifiedKey,
     stamp: Stamp,
     counter: u64,
-    content: Content,
+    content: ValueMetadata,
 ) {
     // Each entry begins with this description of a write. Replicas compare only the description, so it
     // does not include the value, which the caller appends.

@@ -24,12 +24,14 @@
 use imbl::{OrdMap, Vector};
 
 use super::entry::{ENTRY_BYTES, Entry};
-use super::message::{Answer, Ask, ExchangeId, Question, ReplicaReport, Reply};
+use super::message::{
+    ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse, ReplicaReport,
+};
 use super::rule::State;
 use super::stamp::{Author, MemberId};
-use super::trie::{Path, TrieNode};
+use super::trie::{TrieNode, TriePath};
 use super::trie_comparison::TrieComparison;
-use super::vector::Coverage;
+use super::write_id_set::WriteIdSet;
 use crate::kv::QualifiedKey;
 use crate::limits::CRDT_PATHS_MAX;
 
@@ -39,7 +41,7 @@ pub(super) struct Exchange {
     pub id: ExchangeId,
     pub server: MemberId,
     /// Writes that are not requested: those received before, and those rejected as too far in the future.
-    known: Coverage,
+    known: WriteIdSet,
     /// Number of the current request within the transfer.
     step: u64,
     /// State of the server when it answered the first request. None before this answer has arrived.
@@ -90,7 +92,7 @@ pub(super) enum Progress {
 
 impl Exchange {
     /// Creates a transfer that requests all writes of another replica, the server, except `known`.
-    pub fn new(id: ExchangeId, server: MemberId, known: Coverage) -> Self {
+    pub fn new(id: ExchangeId, server: MemberId, known: WriteIdSet) -> Self {
         // This replica fetches all data that it lacks from another one, the server, in several requests.
         Self {
             id,
@@ -110,20 +112,20 @@ impl Exchange {
     }
 
     /// Returns the current request for missing data, for the first time or to repeat it.
-    pub fn request(&self, state: &State) -> Ask {
+    pub fn request(&self, state: &State) -> ExchangeRequest {
         let question = match &self.phase {
             Phase::CompareKeys(comparison) => {
-                Question::Nodes(comparison.next_nodes(state.map.trie(), CRDT_PATHS_MAX))
+                ExchangeQuery::Nodes(comparison.next_nodes(state.map.trie(), CRDT_PATHS_MAX))
             }
             Phase::CopyEntries | Phase::CopyNewWrites => {
-                Question::Entries { known: self.known_writes(), after: self.last_key.clone() }
+                ExchangeQuery::Entries { known: self.known_writes(), after: self.last_key.clone() }
             }
         };
-        Ask { exchange: self.id, step: self.step, question }
+        ExchangeRequest { exchange: self.id, step: self.step, question }
     }
 
     /// Returns the writes that the other replica need not send: this one has them, or would reject them.
-    fn known_writes(&self) -> Coverage {
+    fn known_writes(&self) -> WriteIdSet {
         // Another replica, the server, sends all writes but these.
         let mut known = self.known.clone();
         // In the last phase, everything has arrived that the server had at the start of the transfer. Only
@@ -137,7 +139,7 @@ impl Exchange {
     }
 
     /// Returns true if the answer belongs to the current request.
-    pub fn expects(&self, answer: &Answer) -> bool {
+    pub fn expects(&self, answer: &ExchangeResponse) -> bool {
         (answer.exchange, answer.step) == (self.id, self.step)
             && answer.image.from.member == self.server
     }
@@ -146,7 +148,7 @@ impl Exchange {
     ///
     /// When a transfer begins, this replica excludes writes that it would reject, because their times are too
     /// far in the future. `own` and `server` contain the writes of this and the other replica.
-    pub fn has_skipped_write(&self, own: &Coverage, server: &Coverage) -> bool {
+    pub fn has_skipped_write(&self, own: &WriteIdSet, server: &WriteIdSet) -> bool {
         let skipped = self.known.difference(own);
         let absent_on_server = skipped.difference(server);
         absent_on_server != skipped
@@ -163,11 +165,13 @@ impl Exchange {
     /// Handles the answer to the current request for missing data.
     ///
     /// It must not contain writes whose times are too far in the future.
-    pub fn handle_answer(&mut self, state: &mut State, answer: Answer) -> Progress {
+    pub fn handle_answer(&mut self, state: &mut State, answer: ExchangeResponse) -> Progress {
         // This replica fetches all data that it lacks from another one, the server, in several requests.
         // Each answer contains a part of the data, and describes the current state of the server. The state
         // in the first answer counts: at the end, this replica has all writes that the server had then.
-        let Answer { image: report, collected: last_dropped, dropped: dropped_count, .. } = answer;
+        let ExchangeResponse {
+            image: report, collected: last_dropped, dropped: dropped_count, ..
+        } = answer;
         let server = ServerState { report, last_dropped, dropped_count };
         let server_at_start = self.server_at_start.get_or_insert_with(|| server.clone());
 
@@ -185,8 +189,10 @@ impl Exchange {
         let has_dropped_deletes = server.dropped_count != server_at_start.dropped_count;
         self.step += 1;
         let progress = match answer.reply {
-            Reply::Entries { entries, is_last } => self.handle_entries(state, entries, is_last),
-            Reply::Nodes(nodes) => self.handle_nodes(state, nodes, &server.report.coverage),
+            ExchangeData::Entries { entries, is_last } => {
+                self.handle_entries(state, entries, is_last)
+            }
+            ExchangeData::Nodes(nodes) => self.handle_nodes(state, nodes, &server.report.coverage),
         };
 
         // The server drops a delete from memory once all members have received it. If it has done so during
@@ -266,8 +272,8 @@ impl Exchange {
     fn handle_nodes(
         &mut self,
         state: &State,
-        nodes: Vec<(Path, TrieNode)>,
-        server_writes: &Coverage,
+        nodes: Vec<(TriePath, TrieNode)>,
+        server_writes: &WriteIdSet,
     ) -> Progress {
         // Another replica, the server, has sent its entries, but cannot send deletes that it has dropped from
         // memory. This replica therefore looks for keys that the server no longer has. Both store their keys
@@ -305,11 +311,11 @@ impl Exchange {
 }
 
 /// Returns the answer to another replica, which requests missing data.
-pub(super) fn reply(state: &State, question: Question, chunk_bytes: usize) -> Reply {
+pub(super) fn reply(state: &State, question: ExchangeQuery, chunk_bytes: usize) -> ExchangeData {
     // A replica that lacks data sends several requests to another one. This is the answer to one of them.
     match question {
         // The other replica has sent hashes from its trie. Return the nodes whose hashes differ here.
-        Question::Nodes(nodes) => {
+        ExchangeQuery::Nodes(nodes) => {
             let trie = state.map.trie();
             let mut differing = Vec::new();
             for (path, other_hash) in nodes.into_iter().take(CRDT_PATHS_MAX) {
@@ -317,10 +323,10 @@ pub(super) fn reply(state: &State, question: Question, chunk_bytes: usize) -> Re
                     differing.push((path, node));
                 }
             }
-            Reply::Nodes(differing)
+            ExchangeData::Nodes(differing)
         }
         // The other replica has listed the writes that it has. Return entries of the others.
-        Question::Entries { known, after } => {
+        ExchangeQuery::Entries { known, after } => {
             next_chunk(state, &known, after.as_ref(), chunk_bytes)
         }
     }
@@ -331,10 +337,10 @@ pub(super) fn reply(state: &State, question: Question, chunk_bytes: usize) -> Re
 /// `known` contains the writes that the other replica has. `after` is the last key that it has received.
 fn next_chunk(
     state: &State,
-    known: &Coverage,
+    known: &WriteIdSet,
     after: Option<&QualifiedKey>,
     chunk_bytes: usize,
-) -> Reply {
+) -> ExchangeData {
     // Another replica requests the entries that it lacks, one chunk after the other. Each entry counts as at
     // least `ENTRY_BYTES`, which limits how many fit into the chunk. The search includes two more: one that
     // exceeds the size of the chunk, and one that shows whether others follow.
@@ -351,5 +357,5 @@ fn next_chunk(
         bytes += entry.key_bytes().len() + entry.size();
         entries.push(entry.to_sendable());
     }
-    Reply::Entries { is_last: missing.next().is_none(), entries }
+    ExchangeData::Entries { is_last: missing.next().is_none(), entries }
 }

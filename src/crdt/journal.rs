@@ -46,7 +46,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::lww::LwwMap;
 use super::rule::{MemberList, State};
 use super::stamp::{Author, Incarnation, MemberId, WriteId};
-use super::vector::Coverage;
+use super::write_id_set::WriteIdSet;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::hlc::HybridTime;
 use crate::kv::wire::decode_key;
@@ -109,7 +109,7 @@ impl SavedState {
 
         let record = reader.unsigned("the number of a record")?;
         let mut saved = Self::decode_metadata(&mut reader, LwwMap::new(clock_bound_ms), record)?;
-        saved.state.received_writes = Coverage::decode(&mut reader)?;
+        saved.state.received_writes = WriteIdSet::decode(&mut reader)?;
         saved.state.map.decode_entries(&mut reader, &saved.state.received_writes)?;
         reader.finish("the end of the snapshot")?;
         saved.check_consistency(bytes.len())?;
@@ -137,7 +137,7 @@ impl SavedState {
         let mut copy = Self::decode_metadata(&mut reader, self.state.map.clone(), number)?;
         // The record lists only the writes that the replica has received since the previous one.
         copy.state.received_writes = self.state.received_writes.clone();
-        copy.state.received_writes.unite(&Coverage::decode(&mut reader)?);
+        copy.state.received_writes.unite(&WriteIdSet::decode(&mut reader)?);
         copy.remove_dropped_keys(&mut reader)?;
         copy.state.map.decode_entries(&mut reader, &copy.state.received_writes)?;
         reader.finish("the end of the record")?;

@@ -24,7 +24,7 @@ use imbl::OrdSet;
 use super::entry::{Entry, HashedEntry};
 use super::order::EntryByKey;
 use super::trie::Trie;
-use super::vector::Coverage;
+use super::write_id_set::WriteIdSet;
 use super::write_index::WriteIndex;
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -48,7 +48,7 @@ pub enum KeyState {
 
 /// Result of merging an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Merged {
+pub enum MergeResult {
     /// The entry won, and the map has changed.
     Changed,
     /// The map already had this write or a later one.
@@ -106,13 +106,13 @@ impl LwwMap {
     }
 
     /// Merges an entry: it replaces the entry of the same key if its write is later.
-    pub fn merge(&mut self, entry: &Entry) -> Merged {
+    pub fn merge(&mut self, entry: &Entry) -> MergeResult {
         // Most keys are new. To save a search, insert the entry before it is known whether it wins. The set
         // `entries` leaves out large values, which are only in the hash trie.
         let new_indexed = EntryByKey(entry.without_large_value());
         let Some(old_indexed) = self.entries.insert(new_indexed) else {
             self.update_indexes(entry, None);
-            return Merged::Changed;
+            return MergeResult::Changed;
         };
 
         // The key existed already, and the insertion has replaced its entry. If that one wins, put it back.
@@ -122,14 +122,14 @@ impl LwwMap {
         }
         if !old.is_replaced_by(entry) {
             self.entries.insert(old_indexed);
-            return Merged::Same;
+            return MergeResult::Same;
         }
 
         // The new entry wins. Usually, its write is later. Otherwise it is the same write again, with the
         // value that was missing in the old entry. That does not count as a change.
         self.update_indexes(entry, Some(&old));
         let is_same_write = old.register() == entry.register();
-        if is_same_write { Merged::Same } else { Merged::Changed }
+        if is_same_write { MergeResult::Same } else { MergeResult::Changed }
     }
 
     /// Merges all entries of another map.
@@ -368,7 +368,7 @@ impl LwwMap {
     pub fn decode_entries(
         &mut self,
         reader: &mut Reader,
-        coverage: &Coverage,
+        coverage: &WriteIdSet,
     ) -> Result<(), DecodeError> {
         // The list is sorted by key. `decode_after` fails if an entry does not follow the previous one.
         let mut previous = None;

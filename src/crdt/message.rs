@@ -6,8 +6,8 @@ use imbl::OrdMap;
 
 use super::entry::Entry;
 use super::stamp::{Author, Incarnation, MemberId, WriteId};
-use super::trie::{Path, TrieNode};
-use super::vector::Coverage;
+use super::trie::{TrieNode, TriePath};
+use super::write_id_set::WriteIdSet;
 use crate::clock::UnixMillis;
 use crate::hlc::HybridTime;
 use crate::kv::QualifiedKey;
@@ -31,7 +31,7 @@ pub struct Envelope {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
     /// New writes.
-    Push(Vec<Pushed>),
+    Push(Vec<PushedWrite>),
     /// Exact list of the writes that the sender has received.
     Digest(Box<ReplicaReport>),
     /// Hash of the set of writes that the sender has received.
@@ -39,9 +39,9 @@ pub enum Body {
     /// Request for the exact list of the receiver's writes, because its hash has shown a difference.
     WantDigest,
     /// Request for data that the sender lacks.
-    Ask(Ask),
+    Ask(ExchangeRequest),
     /// Response to a request for missing data.
-    Answer(Box<Answer>),
+    Answer(Box<ExchangeResponse>),
 }
 
 /// Report of a replica: which writes it has received, and what it knows about the other members.
@@ -52,7 +52,7 @@ pub struct ReplicaReport {
     /// Id of the sender and its incarnation, which changes when the sender loses data.
     pub from: Author,
     /// Writes that the sender has received, including those that newer writes replaced.
-    pub coverage: Coverage,
+    pub coverage: WriteIdSet,
     /// For each member that the sender knows, a number that increases when the member loses data.
     pub incarnations: OrdMap<MemberId, Incarnation>,
     /// True if the sender accepts reads and writes. Before that, it must receive the other members' data.
@@ -82,7 +82,7 @@ pub struct Summary {
 
 /// New write that a replica sends to others without a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Pushed {
+pub struct PushedWrite {
     /// Key with its newest write.
     pub entry: Entry,
     /// Earlier writes of the key that this one replaced. The receiver counts them as received too.
@@ -100,22 +100,22 @@ pub struct ExchangeId {
 
 /// Request for data that the sender lacks. It may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Ask {
+pub struct ExchangeRequest {
     /// Transfer of missing data to which the request belongs.
     pub exchange: ExchangeId,
     /// Number of the request within the transfer.
     pub step: u64,
     /// Data that the sender asks for.
-    pub question: Question,
+    pub question: ExchangeQuery,
 }
 
 /// Data that a request asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Question {
+pub enum ExchangeQuery {
     /// Entries of writes that the asking replica lacks, sorted by key.
     Entries {
         /// Writes that the answer need not contain.
-        known: Coverage,
+        known: WriteIdSet,
         /// Key after which the entries start; None for all keys.
         after: Option<QualifiedKey>,
     },
@@ -123,12 +123,12 @@ pub enum Question {
     ///
     /// The list contains some nodes of the asking replica's trie, with their hashes. The answer contains
     /// those nodes that have a different hash in the trie of the answering replica.
-    Nodes(Vec<(Path, u128)>),
+    Nodes(Vec<(TriePath, u128)>),
 }
 
 /// Response to a request for missing data.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Answer {
+pub struct ExchangeResponse {
     /// Id and incarnation of the member that sent the request.
     ///
     /// The incarnation changes when the member loses data. It then ignores answers to earlier requests.
@@ -151,21 +151,21 @@ pub struct Answer {
     /// If it increases during a transfer, the requesting replica may have to start again.
     pub dropped: u64,
     /// Part of the requested data.
-    pub reply: Reply,
+    pub reply: ExchangeData,
 }
 
 /// Data in the response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Reply {
-    /// Response to [`Question::Entries`].
+pub enum ExchangeData {
+    /// Response to [`ExchangeQuery::Entries`].
     Entries {
         /// Entries, sorted by key.
         entries: Vec<Entry>,
         /// True if no more entries follow.
         is_last: bool,
     },
-    /// Response to [`Question::Nodes`]: nodes of the answering replica's hash trie.
+    /// Response to [`ExchangeQuery::Nodes`]: nodes of the answering replica's hash trie.
     ///
     /// It contains only those that have a different hash in the trie of the asking replica.
-    Nodes(Vec<(Path, TrieNode)>),
+    Nodes(Vec<(TriePath, TrieNode)>),
 }

@@ -18,7 +18,7 @@
 //! # Duties of the caller
 //! 1. **Number the starts.** Each start of a member has a greater number than all earlier ones. Save
 //!    the number before the start, or take it from a clock that never goes back. If calls fail with
-//!    [`Refusal::Superseded`], start again with a number above the reported one.
+//!    [`ReplicaRejection::Superseded`], start again with a number above the reported one.
 //! 2. **Begin or resume.** Call [`Replica::resume`] only if you have the last saved snapshot and every
 //!    record that was reported as durable after it. In all other cases, also in doubt and for the first
 //!    start, call [`Replica::begin`].
@@ -26,7 +26,7 @@
 //!    report it with [`Replica::reserve`]. Pass the last one to the next start.
 //! 4. **Save a durable replica.** Save [`Replica::snapshot`] right after [`Replica::begin`]. Append the
 //!    records from [`Replica::poll_record`] in order, sync them, then call [`Replica::handle_durable`].
-//!    Acknowledge a write once its record ([`Written::record`]) is durable. A new snapshot replaces all
+//!    Acknowledge a write once its record ([`WriteResult::record`]) is durable. A new snapshot replaces all
 //!    records up to the number returned with it.
 //! 5. **Drop the replica if a record cannot be saved.** The data on disk is then only good for
 //!    [`Replica::begin`].
@@ -36,7 +36,7 @@
 //!    [`Replica::summary`] or [`Replica::digest`] to some member. Send pushes
 //!    ([`Replica::poll_push`]) to a few members. Start an exchange ([`Replica::start_exchange`]) with
 //!    each member in [`Replica::members_to_ask`] and with members that have more writes
-//!    ([`Handled::is_behind`]). Repeat the last request ([`Replica::repeat_request`]) until the server
+//!    ([`MessageResult::is_behind`]). Repeat the last request ([`Replica::repeat_request`]) until the server
 //!    answers, or start another exchange.
 //! 8. **Provide the members.** Another part of the cluster decides who is a member. Save each new
 //!    [`MemberList`] before passing it to [`Replica::set_list`] or to a start. Its epoch must be greater
@@ -60,7 +60,6 @@ mod exchange;
 mod journal;
 mod lww;
 mod message;
-mod old_names;
 mod order;
 mod replica;
 mod rule;
@@ -68,22 +67,26 @@ mod stamp;
 mod trie;
 mod trie_comparison;
 mod trie_node;
-mod vector;
 mod view;
 mod wire;
+mod write_id_set;
 mod write_index;
 
-pub use entry::{Content, Entry};
+pub use entry::{Entry, ValueMetadata};
 pub use journal::SavedState;
-pub use lww::{KeyState, LwwMap, Merged};
+pub use lww::{KeyState, LwwMap, MergeResult};
 pub use message::{
-    Answer, Ask, Body, Envelope, ExchangeId, Pushed, Question, ReplicaReport, Reply, Summary,
+    Body, Envelope, ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse,
+    PushedWrite, ReplicaReport, Summary,
 };
-pub use old_names::{Dot, Image, Kept, Look, Standing, Walk};
-pub use replica::{Handled, Options, Refusal, Replica, Start, Status, Written};
+pub use replica::{
+    MessageResult, Options, Replica, ReplicaRejection, StartOptions, Status, WriteResult,
+};
 pub use rule::MemberList;
 pub use stamp::{Author, Incarnation, MemberId, Stamp, WriteId};
-pub use trie::{FANOUT, Path, Trie, TrieNode};
+pub use trie::{FANOUT, Trie, TrieNode, TriePath};
 pub use trie_comparison::TrieComparison;
-pub use vector::Coverage;
-pub use view::Shown;
+pub use view::VisibleValue;
+pub use write_id_set::WriteIdSet;
+
+pub use crate::old_names::crdt::*;

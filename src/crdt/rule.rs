@@ -27,10 +27,10 @@ use imbl::{OrdMap, OrdSet, Vector};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::entry::Entry;
-use super::lww::{KeyState, LwwMap, Merged};
+use super::lww::{KeyState, LwwMap, MergeResult};
 use super::message::ReplicaReport;
 use super::stamp::{Author, Incarnation, MemberId, WriteId};
-use super::vector::Coverage;
+use super::write_id_set::WriteIdSet;
 use crate::codec::Writer;
 
 /// Maximum number of tombstones (markers of deleted keys) that [`State::blocking_members`] examines.
@@ -56,7 +56,7 @@ pub(super) struct State {
     /// Newest entry of each key, including deleted keys until all members know of the delete.
     pub map: LwwMap,
     /// All writes that this replica has received, including those that newer writes replaced.
-    pub received_writes: Coverage,
+    pub received_writes: WriteIdSet,
     /// For each member, a number that increases when the member restarts after losing data.
     ///
     /// Messages that a member sent with an earlier number are out of date.
@@ -78,7 +78,7 @@ pub(super) struct State {
     /// For each other member, the writes that it has reported to have received.
     ///
     /// If a member loses its data, its earlier reports are deleted.
-    pub reported_writes: OrdMap<MemberId, Coverage>,
+    pub reported_writes: OrdMap<MemberId, WriteIdSet>,
     /// For each author of writes, the number of its newest delete that members have dropped from memory.
     ///
     /// Each author numbers its writes. Earlier deletes of the author may have been dropped too, but no later
@@ -135,7 +135,7 @@ impl State {
             own_id,
             member_list,
             map,
-            received_writes: Coverage::default(),
+            received_writes: WriteIdSet::default(),
             // For each member, a number that increases when it loses its data.
             incarnations: OrdMap::new(),
             // This replica accepts reads once it has fetched the data of other members. It records the members
@@ -233,16 +233,16 @@ impl State {
     /// Merges a single write, and records that this replica has received it.
     ///
     /// A write that arrives again must not bring a deleted value back.
-    pub fn merge_entry(&mut self, entry: &Entry) -> Merged {
+    pub fn merge_entry(&mut self, entry: &Entry) -> MergeResult {
         let is_new = self.received_writes.insert(entry.write_id());
         if !is_new {
             // The write arrives again. After the first time, the key had this write or a newer one. If it
             // now has an older one or none, the key was deleted since, and the delete was dropped from
             // memory. The value must not come back.
-            let Some(own) = self.map.same_key(entry) else { return Merged::Same };
+            let Some(own) = self.map.same_key(entry) else { return MergeResult::Same };
             let was_deleted = own.stamp() < entry.stamp();
             if was_deleted || own.is_unchanged_by(entry) {
-                return Merged::Same;
+                return MergeResult::Same;
             }
             // The stored entry is of the same write, but arrived without its value, which had expired on
             // the sending replica. Merging adds the value.
@@ -370,14 +370,14 @@ impl State {
     /// Returns the writes that all members have received, as far as this replica knows.
     ///
     /// Deletes among them may be dropped from memory. The result is empty while this member may not drop any.
-    pub fn known_to_all(&self) -> Coverage {
+    pub fn known_to_all(&self) -> WriteIdSet {
         // Deletes among these writes may be dropped from memory, unless this replica may not drop any yet.
         if !self.may_drop_tombstones() {
-            return Coverage::default();
+            return WriteIdSet::default();
         }
 
         // Start with the writes of this replica, and remove those that another member has not reported.
-        let no_writes = Coverage::default();
+        let no_writes = WriteIdSet::default();
         let mut known_to_all = self.received_writes.clone();
         for (_, report) in self.usable_reports() {
             let not_reported = known_to_all.difference(report.unwrap_or(&no_writes));
@@ -389,7 +389,7 @@ impl State {
     /// Returns, for each other member, the writes that it has reported to have received.
     ///
     /// None if a member has sent no report, or has reported writes that this replica lacks.
-    fn usable_reports(&self) -> Vec<(MemberId, Option<&Coverage>)> {
+    fn usable_reports(&self) -> Vec<(MemberId, Option<&WriteIdSet>)> {
         // If another member has writes that this replica lacks, one of them may be an old value of a
         // deleted key. If it arrived after the tombstone was dropped, the value would come back.
         self.others()
@@ -428,7 +428,7 @@ impl State {
     /// author of writes, the number of its newest dropped delete.
     pub fn may_have_missed_delete(
         &self,
-        coverage: &Coverage,
+        coverage: &WriteIdSet,
         last_dropped: &OrdMap<Author, u64>,
     ) -> bool {
         // Once all members have received a delete, they drop it from memory, and cannot send it any more.

@@ -46,7 +46,7 @@ pub struct Trie {
 
 /// Path from the root of a hash trie to a node: the first hexadecimal digits of the key hashes below it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Path {
+pub struct TriePath {
     /// Number of digits.
     depth: u8,
     /// Hexadecimal digits of the key hashes, one for each level, beginning with the most significant one.
@@ -87,13 +87,13 @@ impl Trie {
 
     /// Returns the hash of the entries below a path.
     #[must_use]
-    pub fn hash(&self, path: Path) -> u128 {
+    pub fn hash(&self, path: TriePath) -> u128 {
         self.totals(path).hash()
     }
 
     /// Returns the entries whose key hashes begin with the digits of a path, sorted by key hash.
     #[must_use]
-    pub fn entries(&self, path: Path) -> Vec<&Entry> {
+    pub fn entries(&self, path: TriePath) -> Vec<&Entry> {
         // The node in memory may also contain entries of other paths.
         let mut entries = self.node_in_memory(path).node.entries();
         entries.retain(|entry| path.contains(entry.key_hash()));
@@ -106,7 +106,7 @@ impl Trie {
     /// Another replica has sent the hash, which is that of the same node in its own trie. If the hashes are
     /// equal, both tries contain the same entries below the node.
     #[must_use]
-    pub fn node_if_different(&self, path: Path, other_hash: u128) -> Option<TrieNode> {
+    pub fn node_if_different(&self, path: TriePath, other_hash: u128) -> Option<TrieNode> {
         // Another replica compares its entries with those of this one. Both have a hash trie of their
         // entries. Equal hashes of a node show that the entries below it are equal, too.
         let totals = self.totals(path);
@@ -152,7 +152,7 @@ impl Trie {
     }
 
     /// Returns the hash and number of the entries below a path.
-    fn totals(&self, path: Path) -> Totals {
+    fn totals(&self, path: TriePath) -> Totals {
         let NodeInMemory { node, is_exact } = self.node_in_memory(path);
         if is_exact {
             return node.totals;
@@ -166,7 +166,7 @@ impl Trie {
     ///
     /// Few entries are not worth a node of their own. A larger node then stores them together with entries
     /// of other paths.
-    fn node_in_memory(&self, path: Path) -> NodeInMemory<'_> {
+    fn node_in_memory(&self, path: TriePath) -> NodeInMemory<'_> {
         // The path consists of hexadecimal digits. In memory, a branch has only 4 children instead of 16, so
         // each digit takes two levels.
         let mut node = &*self.root;
@@ -203,7 +203,7 @@ impl Hash for Trie {
     }
 }
 
-impl Path {
+impl TriePath {
     /// Returns true if a key with this hash is below the path: the hash begins with the same digits.
     fn contains(self, key_hash: u64) -> bool {
         if self.depth == 0 {
@@ -298,10 +298,10 @@ mod tests {
     }
 
     /// Returns all nodes of a trie, in the form in which another replica receives them.
-    fn all_nodes(trie: &Trie) -> Vec<(Path, TrieNode)> {
+    fn all_nodes(trie: &Trie) -> Vec<(TriePath, TrieNode)> {
         // An empty node has the hash 0. Compared with that, all other nodes are different.
         let empty_hash = 0;
-        let (mut paths, mut nodes) = (vec![Path::default()], Vec::new());
+        let (mut paths, mut nodes) = (vec![TriePath::default()], Vec::new());
         while let Some(path) = paths.pop() {
             let Some(node) = trie.node_if_different(path, empty_hash) else { continue };
             if matches!(node, TrieNode::Branch(_)) {
@@ -337,7 +337,7 @@ mod tests {
         }
         assert_eq!(changed, Trie::default());
         assert_eq!(changed.root(), 0);
-        assert_eq!(expected.entries(Path::default()).len(), 500, "the other trie is unchanged");
+        assert_eq!(expected.entries(TriePath::default()).len(), 500, "the other trie is unchanged");
     }
 
     #[test]
@@ -401,7 +401,7 @@ mod tests {
         assert_eq!(trie.tombstones_len(), 1_000);
         let all = trie.tombstones(0..=u64::MAX, usize::MAX);
         assert!(all.is_sorted_by_key(Entry::key_hash));
-        assert!(all.iter().eq(trie.entries(Path::default())));
+        assert!(all.iter().eq(trie.entries(TriePath::default())));
 
         // Both ends of a range of hashes are included, and its result can be limited.
         let (start, end) = (all[100].key_hash(), all[200].key_hash());

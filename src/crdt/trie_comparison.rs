@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::trie::{Path, Trie, TrieNode};
+use super::trie::{Trie, TrieNode, TriePath};
 use crate::kv::QualifiedKey;
 
 /// Comparison of this replica's hash trie with that of another replica, to find keys that differ.
@@ -15,19 +15,19 @@ use crate::kv::QualifiedKey;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TrieComparison {
     /// Paths of trie nodes that may differ on the two replicas, and are not compared yet.
-    paths: Vec<Path>,
+    paths: Vec<TriePath>,
 }
 
 impl TrieComparison {
     /// Starts to compare the hash tries of two replicas, beginning at the root.
     #[must_use]
     pub fn new() -> Self {
-        Self { paths: vec![Path::default()] }
+        Self { paths: vec![TriePath::default()] }
     }
 
     /// Returns the next nodes to compare: their paths, and their hashes on this replica.
     #[must_use]
-    pub fn next_nodes(&self, trie: &Trie, count_max: usize) -> Vec<(Path, u128)> {
+    pub fn next_nodes(&self, trie: &Trie, count_max: usize) -> Vec<(TriePath, u128)> {
         let next = self.paths.iter().rev().take(count_max);
         next.map(|path| (*path, trie.hash(*path))).collect()
     }
@@ -40,8 +40,8 @@ impl TrieComparison {
         &mut self,
         trie: &Trie,
         count_max: usize,
-        differing: Vec<(Path, TrieNode)>,
-    ) -> Vec<(Path, Vec<QualifiedKey>)> {
+        differing: Vec<(TriePath, TrieNode)>,
+    ) -> Vec<(TriePath, Vec<QualifiedKey>)> {
         // Two replicas compare their hash tries, node by node. `paths` lists the nodes that are still to be
         // compared. The last `count_max` of them were sent to the other replica with their hashes. It has
         // returned the nodes that have another hash there, so all others are equal, and leave the list.

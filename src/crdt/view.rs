@@ -1,7 +1,7 @@
 //! Reads values and pages of values from a replica.
 
 use super::entry::Entry;
-use super::replica::{Refusal, Replica};
+use super::replica::{Replica, ReplicaRejection};
 use super::stamp::Stamp;
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -11,7 +11,7 @@ use crate::value::Encoded;
 
 /// Value of a key, as returned to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct VisibleValue {
     /// Encoded value.
     pub value: Encoded,
     /// Unique time of the write. It is also the version of the entry.
@@ -25,8 +25,12 @@ impl Replica {
     ///
     /// # Errors
     /// If the replica does not accept reads.
-    pub fn shown(&self, key: &QualifiedKey, wall: UnixMillis) -> Result<Option<Shown>, Refusal> {
-        Ok(self.get(key, wall)?.and_then(Shown::new))
+    pub fn shown(
+        &self,
+        key: &QualifiedKey,
+        wall: UnixMillis,
+    ) -> Result<Option<VisibleValue>, ReplicaRejection> {
+        Ok(self.get(key, wall)?.and_then(VisibleValue::new))
     }
 
     /// Returns a page of the values at the time `wall`. It contains only keys that `is_visible` accepts.
@@ -38,7 +42,7 @@ impl Replica {
         query: PageQuery<'_>,
         wall: UnixMillis,
         is_visible: impl Fn(&str) -> bool,
-    ) -> Result<KeyPage<Shown>, Refusal> {
+    ) -> Result<KeyPage<VisibleValue>, ReplicaRejection> {
         // `fill` collects a page of the entries that the client may see. Stores of other kinds also pass in
         // expired ones, as None, but this range contains only entries with a value.
         let entries = self.range(query.start(), wall)?;
@@ -46,7 +50,8 @@ impl Replica {
 
         // Converts a selected entry to its key, the item for the page, and the size of its value.
         let to_item = |entry: &Entry| {
-            let shown = Shown::new(entry).expect("the range contains only entries with a value");
+            let shown =
+                VisibleValue::new(entry).expect("the range contains only entries with a value");
             let bytes = shown.value.len();
             (entry.key(), shown, bytes)
         };
@@ -54,7 +59,7 @@ impl Replica {
     }
 }
 
-impl Shown {
+impl VisibleValue {
     /// Returns the value of an entry, or None if the entry contains none.
     fn new(entry: &Entry) -> Option<Self> {
         Some(Self { value: entry.value()?, stamp: entry.stamp(), deadline: entry.deadline() })
@@ -67,7 +72,7 @@ impl Shown {
         writer.optional(self.deadline.map(|deadline| deadline.0));
     }
 
-    /// Reads the bytes that [`Shown::encode`] wrote. The value shares the memory of the input.
+    /// Reads the bytes that [`VisibleValue::encode`] wrote. The value shares the memory of the input.
     ///
     /// # Errors
     /// If the bytes are invalid.

@@ -38,11 +38,12 @@ use super::journal::{
     read_incarnations, read_last_dropped, write_incarnations, write_last_dropped,
 };
 use super::message::{
-    Answer, Ask, Body, Envelope, ExchangeId, Pushed, Question, ReplicaReport, Reply, Summary,
+    Body, Envelope, ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse,
+    PushedWrite, ReplicaReport, Summary,
 };
 use super::stamp::{Author, MemberId, WriteId};
-use super::trie::{FANOUT, Path, TrieNode};
-use super::vector::Coverage;
+use super::trie::{FANOUT, TrieNode, TriePath};
+use super::write_id_set::WriteIdSet;
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::hlc::HybridTime;
@@ -133,15 +134,15 @@ impl Envelope {
             // New writes.
             PUSH => {
                 let count = reader.count(PUSHED_BYTES_MIN, "the number of writes")?;
-                Body::Push(read_list(&mut reader, count, Pushed::decode)?)
+                Body::Push(read_list(&mut reader, count, PushedWrite::decode)?)
             }
             // List of all writes that the sender has, a hash of this list, and a request for the list.
             DIGEST => Body::Digest(Box::new(ReplicaReport::decode(&mut reader)?)),
             SUMMARY => Body::Summary(Summary::decode(&mut reader)?),
             WANT_DIGEST => Body::WantDigest,
             // Request for missing data, and the answer.
-            ASK => Body::Ask(Ask::decode(&mut reader)?),
-            ANSWER => Body::Answer(Box::new(Answer::decode(&mut reader)?)),
+            ASK => Body::Ask(ExchangeRequest::decode(&mut reader)?),
+            ANSWER => Body::Answer(Box::new(ExchangeResponse::decode(&mut reader)?)),
             _ => return Err(reader.expected("a kind of message")),
         };
         // Each message has exactly one encoding, so further bytes are an error.
@@ -150,7 +151,7 @@ impl Envelope {
     }
 }
 
-impl Pushed {
+impl PushedWrite {
     fn encode(&self, writer: &mut Writer) {
         self.entry.encode(writer);
         writer.count(self.superseded.len());
@@ -184,7 +185,7 @@ impl ReplicaReport {
         // A replica reports which writes it has received (its *coverage*). For each member, it also reports a
         // number that increases when the member loses data (its *incarnation*).
         let from = Author::decode(reader)?;
-        let coverage = Coverage::decode(reader)?;
+        let coverage = WriteIdSet::decode(reader)?;
         let incarnations = read_incarnations(reader)?;
         if incarnations.get(&from.member) != Some(&from.incarnation) {
             return Err(reader.expected("the incarnation of the sender"));
@@ -221,7 +222,7 @@ impl Summary {
     }
 }
 
-impl Ask {
+impl ExchangeRequest {
     fn encode(&self, writer: &mut Writer) {
         // A replica that lacks data sends several such requests to another one. `exchange` is their common
         // id, and `step` the number of this request.
@@ -229,7 +230,7 @@ impl Ask {
         writer.unsigned(self.step);
         match &self.question {
             // Request entries in the order of their keys. The other replica leaves out `known` writes.
-            Question::Entries { known, after } => {
+            ExchangeQuery::Entries { known, after } => {
                 writer.byte(ENTRIES);
                 known.encode(writer);
                 // Keys are never empty, so an empty one stands for None.
@@ -237,7 +238,7 @@ impl Ask {
             }
             // Compare the keys of both replicas. Each stores its keys in a hash trie. The request contains the
             // hashes of some nodes in the sender's trie, with the paths to these nodes.
-            Question::Nodes(nodes) => {
+            ExchangeQuery::Nodes(nodes) => {
                 writer.byte(NODES);
                 writer.count(nodes.len());
                 for (path, hash) in nodes {
@@ -256,15 +257,16 @@ impl Ask {
         let question = match reader.byte("a question")? {
             // Request for entries, except those of `known` writes.
             ENTRIES => {
-                let known = Coverage::decode(reader)?;
-                Question::Entries { known, after: read_optional_key(reader)? }
+                let known = WriteIdSet::decode(reader)?;
+                ExchangeQuery::Entries { known, after: read_optional_key(reader)? }
             }
             // Request to compare the keys of both replicas. Each stores its keys in a hash trie. The request
             // contains the hashes of some nodes in the sender's trie, with the paths to these nodes.
             NODES => {
                 let count = read_node_count(reader)?;
-                let read_node = |reader: &mut _| Ok((Path::decode(reader)?, read_hash(reader)?));
-                Question::Nodes(read_list(reader, count, read_node)?)
+                let read_node =
+                    |reader: &mut _| Ok((TriePath::decode(reader)?, read_hash(reader)?));
+                ExchangeQuery::Nodes(read_list(reader, count, read_node)?)
             }
             _ => return Err(reader.expected("a question")),
         };
@@ -272,7 +274,7 @@ impl Ask {
     }
 }
 
-impl Answer {
+impl ExchangeResponse {
     fn encode(&self, writer: &mut Writer) {
         // A replica that lacks data sends several requests to another one. This is the answer to one of them.
         // It first names the request: its sender, the common id of all requests, and the number of this one.
@@ -291,12 +293,12 @@ impl Answer {
 
         // Requested data: entries, or nodes of the hash trie with which both replicas compare their keys.
         match &self.reply {
-            Reply::Entries { entries, is_last } => {
+            ExchangeData::Entries { entries, is_last } => {
                 writer.byte(if *is_last { LAST_ENTRIES } else { ENTRIES });
                 writer.count(entries.len());
                 entries.iter().for_each(|entry| entry.encode(writer));
             }
-            Reply::Nodes(nodes) => {
+            ExchangeData::Nodes(nodes) => {
                 writer.byte(NODES);
                 writer.count(nodes.len());
                 for (path, node) in nodes {
@@ -322,12 +324,12 @@ impl Answer {
             collected: read_last_dropped(reader)?,
             dropped: reader.unsigned("the number of dropped entries")?,
             // Requested data.
-            reply: Reply::decode(reader)?,
+            reply: ExchangeData::decode(reader)?,
         })
     }
 }
 
-impl Reply {
+impl ExchangeData {
     fn decode(reader: &mut Reader) -> Decoded<Self> {
         // This is the answer to a replica that lacks data. It contains entries, or nodes of the hash trie
         // with which both replicas compare their keys.
@@ -343,7 +345,7 @@ impl Reply {
             NODES => {
                 let count = read_node_count(reader)?;
                 let read_node =
-                    |reader: &mut _| Ok((Path::decode(reader)?, TrieNode::decode(reader)?));
+                    |reader: &mut _| Ok((TriePath::decode(reader)?, TrieNode::decode(reader)?));
                 Ok(Self::Nodes(read_list(reader, count, read_node)?))
             }
             _ => Err(reader.expected("a reply")),

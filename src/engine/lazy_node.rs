@@ -14,11 +14,11 @@ use super::closed;
 use super::node::{OpenNode, Purpose, replica_options};
 use super::node_folders::NodeFolders;
 use super::saved_folder::SavedFolder;
-use crate::cluster::Access;
+use crate::cluster::ClusterAccess;
 use crate::config::{ClusterOptions, Config, RaftRole};
 use crate::crdt::Replica;
 use crate::error::{ErrorKind, Result};
-use crate::node::{Published, SavedMachine, read_machine, read_replica};
+use crate::node::{PublishedState, SavedMachine, read_machine, read_replica};
 
 /// Cluster node that opens at its first use.
 #[derive(Debug)]
@@ -125,10 +125,10 @@ impl LazyNode {
             return Err(closed());
         }
         let node = OpenNode::open(self.options(), self.config.entries()).await?;
-        if let Access::Node(handle) = node.session().access() {
+        if let ClusterAccess::Node(handle) = node.session().access() {
             // A node removes expired entries by itself. Each removal is a change, and creates a new revision.
             let mut published = handle.published();
-            let is_done = |published: &Published| published.machine.revision() > revision;
+            let is_done = |published: &PublishedState| published.machine.revision() > revision;
             // Expired entries that are left after the timeout are removed the next time.
             _ = timeout(REMOVAL_WAIT, published.wait_for(is_done)).await;
         }

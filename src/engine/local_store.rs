@@ -24,8 +24,8 @@ use crate::kv::StateMachine;
 use crate::node::SavedMachine;
 use crate::policy::Rights;
 use crate::store::{
-    ChangeSource, CrdtStore, Info, NextChange, RaftStore, Resolved, SavedStore, Store, WallClock,
-    Watch, WatchCursor, WatchQuery,
+    ChangeSource, CrdtStore, Info, NextChange, RaftStore, ResolvedWrite, SavedStore, Store,
+    WallClock, Watch, WatchCursor, WatchQuery,
 };
 use crate::value::Value;
 
@@ -224,7 +224,7 @@ impl Store for LocalStore {
         }))
     }
 
-    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<Resolved> {
+    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
         self.opened().await?.resolve(operation, rights).await
     }
 

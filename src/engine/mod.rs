@@ -39,7 +39,7 @@ use crate::sql::PostgresDatabase;
 use crate::sql::{Database, SqliteDatabase, SqliteFile, SqliteOptions};
 #[cfg(feature = "sql")]
 use crate::store::SqlStore;
-use crate::store::{BoundStore, MemoryStore, Store, StoreHandle, WallClock};
+use crate::store::{MemoryStore, Store, StoreBackend, StoreHandle, WallClock};
 use crate::value::Value;
 
 #[cfg(feature = "node")]
@@ -176,7 +176,7 @@ impl Plimsoll {
     pub fn namespaces(&self) -> Option<Namespaces> {
         let store = self.config().kv()?.store().clone();
         let engine = self.clone();
-        let backend = BoundStore::acquiring(move || {
+        let backend = StoreBackend::acquiring(move || {
             let (engine, store) = (engine.clone(), store.clone());
             Box::pin(async move { engine.store(store.as_str()).await })
         });

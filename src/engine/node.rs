@@ -13,20 +13,20 @@ use std::time::Instant;
 use super::node_folders::NodeFolders;
 use crate::client::{Client, ClientOptions};
 use crate::clock::Clock;
-use crate::cluster::{Access, Session};
+use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::config::{
     ClusterOptions, CrdtOptions, CrdtStoreOptions, EntryKind, RaftOptions, RaftRole, RegistryEntry,
 };
 use crate::crdt;
 use crate::error::{Error, Result};
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 #[cfg(feature = "http")]
 use crate::http::{HttpListener, HttpServer};
 use crate::keyspace::Keyspace;
-use crate::node::{ClusterNode, Drawn, NetworkOptions, NodeOptions};
+use crate::node::{ClusterNode, NetworkOptions, NodeOptions, RandomNumbers};
 use crate::raft;
 use crate::storage_fs::{FolderLock, FsDisk};
-use crate::store::{BareWallClock, WallClock};
+use crate::store::{RawWallClock, WallClock};
 use crate::transport::Secret;
 
 /// Access to a cluster: a node in this process, or a client of other nodes.
@@ -37,7 +37,7 @@ pub struct OpenNode {
     /// HTTP server, or None if the configuration has no address for it.
     #[cfg(feature = "http")]
     http: Option<HttpServer>,
-    session: Arc<Session>,
+    session: Arc<ClusterSession>,
     /// Locks of the node's folders; empty for a client.
     locks: Vec<FolderLock>,
 }
@@ -76,7 +76,7 @@ impl OpenNode {
         entries: &[RegistryEntry],
     ) -> Result<Self> {
         if options.raft.role == RaftRole::Client {
-            let access = Access::Client(Client::new(client_options(options)?));
+            let access = ClusterAccess::Client(Client::new(client_options(options)?));
             return Ok(Self::new(access, None));
         }
 
@@ -98,14 +98,14 @@ impl OpenNode {
         // open.
         #[cfg(feature = "http")]
         let listener = listen_http(options, || false).await?;
-        let node = ClusterNode::open_on(disks, node_options, Drawn::from_system()).await?;
+        let node = ClusterNode::open_on(disks, node_options, RandomNumbers::from_system()).await?;
         let handle = node.handle().clone();
         Ok(Self {
             locks,
             #[cfg(feature = "http")]
             http: listener
                 .map(|listener| listener.serve(handle.clone(), Some(folders.raft.clone()))),
-            ..Self::new(Access::Node(handle), Some(node))
+            ..Self::new(ClusterAccess::Node(handle), Some(node))
         })
     }
 
@@ -127,15 +127,15 @@ impl OpenNode {
         }
         let (addresses, name) = (vec![address.to_string()], options.name.clone());
         let client = Client::new(ClientOptions { addresses, secret: secret(options)?, name });
-        Ok(Some(Self::new(Access::Client(client), None)))
+        Ok(Some(Self::new(ClusterAccess::Client(client), None)))
     }
 
-    fn new(access: Access, node: Option<ClusterNode>) -> Self {
+    fn new(access: ClusterAccess, node: Option<ClusterNode>) -> Self {
         Self {
             node,
             #[cfg(feature = "http")]
             http: None,
-            session: Arc::new(Session::new(access)),
+            session: Arc::new(ClusterSession::new(access)),
             locks: Vec::new(),
         }
     }
@@ -167,7 +167,7 @@ impl OpenNode {
 
     /// Returns the session with which this process writes to the cluster.
     #[must_use]
-    pub const fn session(&self) -> &Arc<Session> {
+    pub const fn session(&self) -> &Arc<ClusterSession> {
         &self.session
     }
 }
@@ -273,7 +273,7 @@ fn node_options(options: &ClusterOptions, entries: &[RegistryEntry]) -> Result<N
     // Members detect each other's wrong clocks, so they need the system time as it is (`BareWallClock`). The clock of a
     // node without members must never go back (`WallClock`).
     let clock: Arc<dyn Clock> = match membership.socket_addr() {
-        Some(_) => Arc::new(BareWallClock),
+        Some(_) => Arc::new(RawWallClock),
         None => Arc::new(WallClock::new()),
     };
     // `bootstrap_expect` is the number of nodes that create a cluster together. A single node creates one at once,
@@ -334,10 +334,10 @@ const ADDRESS_PAUSE: Duration = Duration::from_millis(10);
 const TICK_MS_MAX: u64 = 100;
 
 /// Returns the replica, durable or volatile, of each namespace. The node sends this map to other nodes.
-fn crdt_namespaces(entries: &[RegistryEntry]) -> BTreeMap<Keyspace, Space> {
+fn crdt_namespaces(entries: &[RegistryEntry]) -> BTreeMap<Keyspace, ReplicaKind> {
     let of = |entry: &RegistryEntry| match entry.kind() {
         EntryKind::CrdtStore(CrdtStoreOptions { keyspace, durable }) => {
-            let space = if *durable { Space::Durable } else { Space::Volatile };
+            let space = if *durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
             Some((keyspace.clone(), space))
         }
         _ => None,

@@ -24,7 +24,7 @@ use super::random::Random;
 use super::recent_writes::{RecentWrites, chunks, hint_rounds};
 use crate::clock::Now;
 use crate::crdt::{
-    Author, Body, Coverage, Envelope, Handled, MemberId, MemberList, Pushed, Replica,
+    Author, Body, Envelope, MemberId, MemberList, MessageResult, PushedWrite, Replica, WriteIdSet,
 };
 use crate::limits::GOSSIP_PUSHED_BYTES_MAX;
 
@@ -68,9 +68,9 @@ pub(super) enum Outgoing {
     /// Message of one replica to another: new writes, a list of writes, or a transfer of missing data.
     Envelope(Envelope),
     /// Ids of recent writes that this replica has, so that the receiver can request those that it lacks.
-    Hint(MemberId, Coverage),
+    Hint(MemberId, WriteIdSet),
     /// Ids of writes that this replica requests, because another member has announced them.
-    Pull(MemberId, Coverage),
+    Pull(MemberId, WriteIdSet),
 }
 
 /// Spreads the writes of one replica to the other members, and fetches writes that the replica lacks.
@@ -80,7 +80,7 @@ pub(super) struct Disseminator {
     recent_writes: RecentWrites,
     /// Announced writes that this replica has requested from other members since the last round of
     /// announcements.
-    requested_writes: Coverage,
+    requested_writes: WriteIdSet,
     /// Members to which the next messages about writes go, in random order.
     ///
     /// Each member comes once before any repeats.
@@ -111,7 +111,7 @@ pub(super) struct Disseminator {
 struct MissingWrites {
     member: MemberId,
     /// All writes that the member has reported to have.
-    coverage: Coverage,
+    coverage: WriteIdSet,
     /// Time at which this replica requests missing writes from the member, if they have not arrived by then.
     ///
     /// The time is on the monotonic clock, in milliseconds.
@@ -135,7 +135,7 @@ impl Disseminator {
             recent_writes: RecentWrites::default(),
             next_receivers: Vec::new(),
             // This replica requests the writes that it lacks.
-            requested_writes: Coverage::default(),
+            requested_writes: WriteIdSet::default(),
             missing_writes: None,
             exchange: None,
             unresponsive: BTreeMap::new(),
@@ -152,7 +152,7 @@ impl Disseminator {
         let from = envelope.from;
         let now_ms = context.now.monotonic_ms;
         // A message may report which writes its sender has. `is_behind` shows that this replica lacks some.
-        let Handled { reply, is_behind, told: reported_writes } =
+        let MessageResult { reply, is_behind, told: reported_writes } =
             self.replica.handle(envelope, context.now);
         if let Some(reply) = reply {
             // This replica fetches missing data in several requests (`Ask`). If its reply is such a
@@ -186,7 +186,7 @@ impl Disseminator {
     }
 
     /// Handles the ids of writes that another member has, and requests those that this replica lacks.
-    pub fn handle_hint(&mut self, from: MemberId, writes: &Coverage, context: &mut Context<'_>) {
+    pub fn handle_hint(&mut self, from: MemberId, writes: &WriteIdSet, context: &mut Context<'_>) {
         // Several members announce the same writes. Those that were just requested are left out.
         let missing = writes.difference(self.replica.coverage()).difference(&self.requested_writes);
         let may_pull = self.replica.has_joined() && context.targets.contains(&from);
@@ -199,7 +199,7 @@ impl Disseminator {
     /// Sends the writes that another member requests, if they are still in memory.
     ///
     /// Older ones are transferred later, when the members compare all of their writes.
-    pub fn handle_pull(&mut self, from: MemberId, writes: &Coverage, context: &mut Context<'_>) {
+    pub fn handle_pull(&mut self, from: MemberId, writes: &WriteIdSet, context: &mut Context<'_>) {
         if context.targets.contains(&from) {
             self.push(from, &self.recent_writes.find(writes), context);
         }
@@ -287,7 +287,7 @@ impl Disseminator {
     }
 
     /// Records which writes a member reports to have, to measure how far it and this replica differ.
-    fn track_lag(&mut self, from: Author, coverage: &Coverage, now_ms: u64) {
+    fn track_lag(&mut self, from: Author, coverage: &WriteIdSet, now_ms: u64) {
         let own = self.replica.coverage();
         // A member that has lost its data gets a new incarnation, and therefore a new tracker.
         if let Some(tracker) = self.lag_trackers.get_mut(&from.member)
@@ -301,7 +301,7 @@ impl Disseminator {
     }
 
     /// Sends small writes to some members, and announces their ids to others in the next rounds.
-    fn push_to_random_members(&mut self, mut pushes: Vec<Pushed>, context: &mut Context<'_>) {
+    fn push_to_random_members(&mut self, mut pushes: Vec<PushedWrite>, context: &mut Context<'_>) {
         // In a small cluster, the author of a write sends it to all members. This replica then sends only
         // its own writes, and does not pass on those of others.
         if context.targets.len() <= FANOUT {
@@ -311,7 +311,7 @@ impl Disseminator {
 
         // Large values are not sent, because most members would receive them several times. Members that
         // lack them find out from a list of all writes, the digest.
-        let is_small = |push: &Pushed| push.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
+        let is_small = |push: &PushedWrite| push.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
         let (small, large): (Vec<_>, Vec<_>) = pushes.into_iter().partition(is_small);
         self.must_send_digest |= !large.is_empty();
         if small.is_empty() {
@@ -325,7 +325,7 @@ impl Disseminator {
     }
 
     /// Sends writes to a member, in as many messages as needed.
-    fn push(&self, to: MemberId, pushes: &[Pushed], context: &mut Context<'_>) {
+    fn push(&self, to: MemberId, pushes: &[PushedWrite], context: &mut Context<'_>) {
         for chunk in chunks(pushes) {
             let envelope = self.replica.push(to, chunk.to_vec(), context.now);
             context.outgoing.push(Outgoing::Envelope(envelope));
@@ -346,7 +346,7 @@ impl Disseminator {
 
         // This replica gets such hints too, and requests each missing write only once in a round. A request
         // may be lost, so in the next round, a hint may cause another one.
-        self.requested_writes = Coverage::default();
+        self.requested_writes = WriteIdSet::default();
     }
 
     /// Sends a hash of the writes that this replica has to the next member, in the order of ids.

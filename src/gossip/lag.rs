@@ -3,7 +3,7 @@
 //! Members regularly report which writes they have received, so the missing writes of both sides can be
 //! counted. The result is as old as the last report of that member. No decision depends on it.
 
-use crate::crdt::{Author, Coverage};
+use crate::crdt::{Author, WriteIdSet};
 
 /// Difference between the writes that a replica has received and those of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,13 +30,13 @@ pub(super) struct LagTracker {
     /// Id of the other member and its incarnation, which changes when the member loses data.
     pub author: Author,
     /// Writes that the other member has reported to have.
-    reported_writes: Coverage,
+    reported_writes: WriteIdSet,
     /// Time of the member's last report about its writes, on the monotonic clock.
     reported_ms: u64,
     /// All writes that this replica or the other member had at the time `checkpoint_ms`.
     ///
     /// Once both have received all of them, they have caught up with that time.
-    checkpoint: Coverage,
+    checkpoint: WriteIdSet,
     checkpoint_ms: u64,
     /// Latest time with which both members have caught up: each has all writes that the other one had then.
     ///
@@ -50,8 +50,8 @@ impl LagTracker {
     /// `own_writes` contains the writes of this replica.
     pub fn new(
         author: Author,
-        reported_writes: Coverage,
-        own_writes: &Coverage,
+        reported_writes: WriteIdSet,
+        own_writes: &WriteIdSet,
         now_ms: u64,
     ) -> Self {
         // This tracker measures for how long another member and this replica have had different writes. But
@@ -74,7 +74,7 @@ impl LagTracker {
     /// Handles a further report of the member about its writes.
     ///
     /// Reports may arrive in any order. They are united, because the set of received writes only grows.
-    pub fn handle_digest(&mut self, reported: &Coverage, own_writes: &Coverage, now_ms: u64) {
+    pub fn handle_digest(&mut self, reported: &WriteIdSet, own_writes: &WriteIdSet, now_ms: u64) {
         self.reported_writes.unite(reported);
         self.reported_ms = now_ms;
         self.update_caught_up_time(own_writes, now_ms);
@@ -83,7 +83,7 @@ impl LagTracker {
     /// Checks whether this replica and the other member have caught up with each other.
     ///
     /// They have if both have all writes that one of them had at the last checkpoint.
-    pub fn update_caught_up_time(&mut self, own_writes: &Coverage, now_ms: u64) {
+    pub fn update_caught_up_time(&mut self, own_writes: &WriteIdSet, now_ms: u64) {
         // The lag between this replica and another member is the time since both had the same writes. But
         // while clients keep writing, they are never equal. The checkpoint contains all writes that one of
         // them had at an earlier time, `checkpoint_ms`. Once both have these, they differ only in later
@@ -104,7 +104,7 @@ impl LagTracker {
     }
 
     /// Returns how many writes each side lacks, and for how long they have differed.
-    pub fn lag(&self, own_writes: &Coverage, now_ms: u64) -> Lag {
+    pub fn lag(&self, own_writes: &WriteIdSet, now_ms: u64) -> Lag {
         let missing = self.reported_writes.difference(own_writes).len();
         let unconfirmed = own_writes.difference(&self.reported_writes).len();
 
@@ -115,7 +115,7 @@ impl LagTracker {
     }
 }
 
-fn union(one: &Coverage, other: &Coverage) -> Coverage {
+fn union(one: &WriteIdSet, other: &WriteIdSet) -> WriteIdSet {
     let mut union = one.clone();
     union.unite(other);
     union
@@ -130,7 +130,7 @@ mod tests {
     const OTHER: Author = Author { member: MemberId(2), incarnation: Incarnation(1) };
 
     /// Returns a set with the first writes of this replica and of the other member.
-    fn writes(own_count: u64, other_count: u64) -> Coverage {
+    fn writes(own_count: u64, other_count: u64) -> WriteIdSet {
         let first = |author, count| (1..=count).map(move |counter| WriteId { author, counter });
         first(OWN, own_count).chain(first(OTHER, other_count)).collect()
     }

@@ -40,10 +40,12 @@ mod random;
 mod recent_writes;
 
 pub use dissemination::DIGEST_MS;
-pub use failure_detector::{KnownPeer, KnownPeer as Sight};
+pub use failure_detector::KnownPeer;
 pub use lag::Lag;
-pub use node::{Node, Space, Transmit};
+pub use node::{Node, ReplicaKind, Transmit};
 pub use peer::Peer;
+
+pub use crate::old_names::gossip::*;
 
 /// Number of members to which a new write, or the ids of recent writes, are sent at the same time.
 const FANOUT: usize = 3;

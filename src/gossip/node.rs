@@ -20,7 +20,9 @@ use super::peer::Peer;
 use super::random::Random;
 use crate::clock::{Now, UnixMillis};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::crdt::{Coverage, Envelope, MemberId, MemberList, Refusal, Replica, Written};
+use crate::crdt::{
+    Envelope, MemberId, MemberList, Replica, ReplicaRejection, WriteIdSet, WriteResult,
+};
 use crate::entry::Ttl;
 use crate::kv::QualifiedKey;
 use crate::value::Encoded;
@@ -33,14 +35,14 @@ const PULL: u8 = 3;
 
 /// Selects one of the two replicas of a node. Each namespace is stored in one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Space {
+pub enum ReplicaKind {
     /// Replica in memory only. A node that restarts gets the data from other nodes.
     Volatile,
     /// Replica on disk.
     Durable,
 }
 
-impl Space {
+impl ReplicaKind {
     /// Returns the name of the replica.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -65,7 +67,7 @@ pub struct Transmit {
 /// A node that takes part in gossip.
 pub struct Node {
     failure_detector: FailureDetector,
-    disseminators: BTreeMap<Space, Disseminator>,
+    disseminators: BTreeMap<ReplicaKind, Disseminator>,
     /// Members of the cluster but this one. Empty if this node is not a member.
     other_members: BTreeSet<MemberId>,
     random: Random,
@@ -97,21 +99,15 @@ impl Node {
         self.failure_detector.set_seeds(addresses);
     }
 
-    /// Old name of [`Node::set_seeds`].
-    #[deprecated(note = "renamed to `set_seeds`")]
-    pub fn set_doors(&mut self, addresses: impl IntoIterator<Item = Arc<str>>) {
-        self.set_seeds(addresses);
-    }
-
     /// Adds a replica that has just started, so that gossip spreads its writes.
     ///
     /// Call [`Node::set_list`] afterwards.
-    pub fn start(&mut self, space: Space, replica: Replica, now: Now) {
+    pub fn start(&mut self, space: ReplicaKind, replica: Replica, now: Now) {
         self.disseminators.insert(space, Disseminator::new(replica, now));
     }
 
     /// Removes a replica, for example because its disk has failed.
-    pub fn stop(&mut self, space: Space) -> Option<Replica> {
+    pub fn stop(&mut self, space: ReplicaKind) -> Option<Replica> {
         self.disseminators.remove(&space).map(|disseminator| disseminator.replica)
     }
 
@@ -138,12 +134,12 @@ impl Node {
     /// If the replica was not started.
     pub fn put(
         &mut self,
-        space: Space,
+        space: ReplicaKind,
         key: &QualifiedKey,
         value: Encoded,
         ttl: Option<Ttl>,
         now: Now,
-    ) -> Result<Written, Refusal> {
+    ) -> Result<WriteResult, ReplicaRejection> {
         // Each node has two replicas, one in memory and one on disk. `space` selects one of them. Its
         // disseminator sends the write to other nodes.
         let written = self.replica_mut(space).put(key, value, ttl, now)?;
@@ -160,10 +156,10 @@ impl Node {
     /// If the replica was not started.
     pub fn delete(
         &mut self,
-        space: Space,
+        space: ReplicaKind,
         key: &QualifiedKey,
         now: Now,
-    ) -> Result<Written, Refusal> {
+    ) -> Result<WriteResult, ReplicaRejection> {
         let written = self.replica_mut(space).delete(key, now)?;
         self.with_disseminator(space, now, Disseminator::push_new_writes);
         Ok(written)
@@ -209,7 +205,7 @@ impl Node {
     pub fn tick(&mut self, now: Now) {
         self.failure_detector.tick(now.monotonic_ms);
         self.queue_packets();
-        for space in [Space::Volatile, Space::Durable] {
+        for space in [ReplicaKind::Volatile, ReplicaKind::Durable] {
             self.with_disseminator(space, now, Disseminator::tick);
         }
     }
@@ -231,12 +227,12 @@ impl Node {
 
     /// Returns the next record of the durable replica to save, and its number.
     pub fn poll_record(&mut self) -> Option<(u64, Bytes)> {
-        self.disseminators.get_mut(&Space::Durable)?.replica.poll_record()
+        self.disseminators.get_mut(&ReplicaKind::Durable)?.replica.poll_record()
     }
 
     /// Reports that all records up to `number` are on disk. The node may now send the writes in them.
     pub fn handle_durable(&mut self, number: u64, now: Now) {
-        self.with_disseminator(Space::Durable, now, |disseminator, context| {
+        self.with_disseminator(ReplicaKind::Durable, now, |disseminator, context| {
             disseminator.replica.handle_durable(number);
             disseminator.push_new_writes(context);
         });
@@ -294,14 +290,14 @@ impl Node {
 
     /// Returns a replica, or None if it was not started.
     #[must_use]
-    pub fn replica(&self, space: Space) -> Option<&Replica> {
+    pub fn replica(&self, space: ReplicaKind) -> Option<&Replica> {
         self.disseminators.get(&space).map(|disseminator| &disseminator.replica)
     }
 
     /// Returns how far a replica and each other member differ, sorted by member.
     ///
     /// The result lacks members that have not reported their writes since they or this node started.
-    pub fn lags(&self, space: Space, now: Now) -> impl Iterator<Item = (MemberId, Lag)> {
+    pub fn lags(&self, space: ReplicaKind, now: Now) -> impl Iterator<Item = (MemberId, Lag)> {
         let disseminator = self.disseminators.get(&space);
         self.other_members.iter().filter_map(move |member| {
             let lag = disseminator?.lag(*member, now.monotonic_ms)?;
@@ -320,19 +316,13 @@ impl Node {
         self.failure_detector.peers()
     }
 
-    /// Old name of [`Node::peers`].
-    #[deprecated(note = "renamed to `peers`")]
-    pub fn sights(&self) -> impl Iterator<Item = &KnownPeer> {
-        self.peers()
-    }
-
     /// Returns the number of invalid messages received.
     #[must_use]
     pub const fn malformed(&self) -> u64 {
         self.malformed + self.failure_detector.malformed()
     }
 
-    fn replica_mut(&mut self, space: Space) -> &mut Replica {
+    fn replica_mut(&mut self, space: ReplicaKind) -> &mut Replica {
         let disseminator = self.disseminators.get_mut(&space);
         &mut disseminator.expect("the replica was started before the write").replica
     }
@@ -340,7 +330,7 @@ impl Node {
     /// Calls `action` for the given replica, if it was started, and queues the messages that it creates.
     fn with_disseminator(
         &mut self,
-        space: Space,
+        space: ReplicaKind,
         now: Now,
         action: impl FnOnce(&mut Disseminator, &mut Context<'_>),
     ) {
@@ -388,11 +378,11 @@ enum Message {
     /// Packet of the failure detector.
     Packet(Bytes),
     /// Message between two replicas.
-    Envelope(Space, Box<Envelope>),
+    Envelope(ReplicaKind, Box<Envelope>),
     /// Ids of recent writes that the sender has.
-    Hint { space: Space, from: MemberId, writes: Coverage },
+    Hint { space: ReplicaKind, from: MemberId, writes: WriteIdSet },
     /// Ids of writes that the sender requests.
-    Pull { space: Space, from: MemberId, writes: Coverage },
+    Pull { space: ReplicaKind, from: MemberId, writes: WriteIdSet },
 }
 
 impl Message {
@@ -408,8 +398,8 @@ impl Message {
         // Each node has two replicas of the data: one in memory, and one on disk. All other messages are
         // between replicas of the same kind. An envelope contains writes, or lists of writes.
         let space = match reader.byte("a space")? {
-            0 => Space::Volatile,
-            1 => Space::Durable,
+            0 => ReplicaKind::Volatile,
+            1 => ReplicaKind::Durable,
             _ => return Err(reader.expected("a space")),
         };
         if kind == ENVELOPE {
@@ -421,7 +411,7 @@ impl Message {
         // The remaining types contain only ids of writes: a hint lists recent writes that the sender has,
         // and a pull requests writes that it lacks.
         let from = MemberId(reader.fixed("a member")?);
-        let writes = Coverage::decode(&mut reader)?;
+        let writes = WriteIdSet::decode(&mut reader)?;
         let message = match kind {
             HINT => Self::Hint { space, from, writes },
             PULL => Self::Pull { space, from, writes },
@@ -433,7 +423,7 @@ impl Message {
 }
 
 /// Encodes a message of a replica, and returns it with its receiver.
-fn encode(me: MemberId, space: Space, message: Outgoing) -> (MemberId, Bytes) {
+fn encode(me: MemberId, space: ReplicaKind, message: Outgoing) -> (MemberId, Bytes) {
     // A hint lists recent writes that this node has, and a pull requests writes that it lacks. All other
     // messages between replicas are in an envelope.
     let (kind, to) = match &message {
@@ -445,7 +435,7 @@ fn encode(me: MemberId, space: Space, message: Outgoing) -> (MemberId, Bytes) {
     // Each node has two replicas, and one byte selects that of the receiver.
     let mut writer = Writer::with_capacity(64);
     writer.byte(kind);
-    writer.byte(u8::from(space == Space::Durable));
+    writer.byte(u8::from(space == ReplicaKind::Durable));
     match message {
         Outgoing::Envelope(envelope) => writer.raw(&envelope.encode()),
         // Unlike an envelope, these do not contain their sender yet.

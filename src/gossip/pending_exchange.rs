@@ -2,7 +2,7 @@
 //!
 //! An *exchange* transfers all missing writes from another member, the *server*, in several requests.
 
-use crate::crdt::{Coverage, MemberId};
+use crate::crdt::{MemberId, WriteIdSet};
 
 /// Minimum time to wait for an answer before the request is repeated.
 const ANSWER_MS_MIN: u64 = 500;
@@ -15,7 +15,7 @@ const ANSWER_MS_MAX: u64 = 8_000;
 pub(super) struct PendingExchange {
     pub server: MemberId,
     /// Set of writes that the replica had when the transfer began.
-    pub coverage_before: Coverage,
+    pub coverage_before: WriteIdSet,
     /// Time at which the current request was last sent.
     sent_ms: u64,
     /// Number of times that the current request was repeated.
@@ -27,7 +27,7 @@ pub(super) struct PendingExchange {
 }
 
 impl PendingExchange {
-    pub const fn new(server: MemberId, coverage_before: Coverage, now_ms: u64) -> Self {
+    pub const fn new(server: MemberId, coverage_before: WriteIdSet, now_ms: u64) -> Self {
         Self {
             server,
             coverage_before,

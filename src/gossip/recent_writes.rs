@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use super::FANOUT;
-use crate::crdt::{Coverage, Pushed, WriteId};
+use crate::crdt::{PushedWrite, WriteId, WriteIdSet};
 use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_RUMOR_BYTES_MAX};
 
 /// Number of rounds for which a write stays in memory after its id was last sent to other members.
@@ -23,7 +23,7 @@ pub(super) struct RecentWrites {
 /// A recent write, and how long this node still announces and keeps it.
 #[derive(Debug)]
 struct RecentWrite {
-    push: Pushed,
+    push: PushedWrite,
     /// Number of further rounds for which the write stays in memory.
     ///
     /// In each of them except the last [`ROUNDS_AFTER_HINTS`], its id is sent to other members.
@@ -34,7 +34,7 @@ impl RecentWrites {
     /// Adds writes, and removes the oldest ones if they need too much memory.
     ///
     /// `hint_rounds` is the number of rounds in which the ids of the new writes are sent to other members.
-    pub fn add(&mut self, pushes: Vec<Pushed>, hint_rounds: u32) {
+    pub fn add(&mut self, pushes: Vec<PushedWrite>, hint_rounds: u32) {
         // This node has just sent these writes to some members. In the next rounds, it sends only their ids to
         // others, as a *hint*, so that they can request the writes. For late requests, each write stays in
         // memory for some more rounds.
@@ -53,14 +53,14 @@ impl RecentWrites {
     }
 
     /// Returns the recent writes that a member has requested, if they are still in memory.
-    pub fn find(&self, writes: &Coverage) -> Vec<Pushed> {
-        let is_requested = |push: &&Pushed| write_ids(push).any(|id| writes.covers(id));
+    pub fn find(&self, writes: &WriteIdSet) -> Vec<PushedWrite> {
+        let is_requested = |push: &&PushedWrite| write_ids(push).any(|id| writes.covers(id));
         let pushes = self.writes.iter().map(|write| &write.push);
         pushes.filter(is_requested).cloned().collect()
     }
 
     /// Returns the ids of the writes to announce to other members in this round.
-    pub fn ids_to_announce(&self) -> Coverage {
+    pub fn ids_to_announce(&self) -> WriteIdSet {
         let hinted = self.writes.iter().filter(|write| write.rounds_left > ROUNDS_AFTER_HINTS);
         hinted.flat_map(|write| write_ids(&write.push)).collect()
     }
@@ -76,12 +76,12 @@ impl RecentWrites {
 }
 
 /// Returns the approximate size of a write in a message, in bytes.
-fn push_bytes(push: &Pushed) -> usize {
+fn push_bytes(push: &PushedWrite) -> usize {
     push.entry.key_bytes().len() + push.entry.size()
 }
 
 /// Returns the ids of the sent write and of the earlier ones that it replaces.
-fn write_ids(push: &Pushed) -> impl Iterator<Item = WriteId> {
+fn write_ids(push: &PushedWrite) -> impl Iterator<Item = WriteId> {
     push.superseded.iter().copied().chain([push.entry.write_id()])
 }
 
@@ -102,12 +102,12 @@ pub(super) fn hint_rounds(targets: usize) -> u32 {
 }
 
 /// Splits writes into parts that fit into a message. A larger write gets a message of its own.
-pub(super) fn chunks(mut pushes: &[Pushed]) -> Vec<&[Pushed]> {
+pub(super) fn chunks(mut pushes: &[PushedWrite]) -> Vec<&[PushedWrite]> {
     let mut chunks = Vec::new();
     while !pushes.is_empty() {
         // Count the writes that fit into one message. The first one is always sent.
         let mut bytes = 0;
-        let fits = |push: &&Pushed| {
+        let fits = |push: &&PushedWrite| {
             bytes += push_bytes(push);
             bytes <= CRDT_CHUNK_BYTES
         };

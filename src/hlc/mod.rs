@@ -30,6 +30,8 @@ use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::CLOCK_RESERVE_MS;
 
+pub use crate::old_names::hlc::*;
+
 /// First value of [`HybridClock::lead_ms`], in milliseconds.
 ///
 /// It is shorter than a restart takes, so quick restarts do not move the clock ahead of the wall
@@ -47,7 +49,7 @@ pub struct HybridTime {
 
 /// Reason why a clock did not create or accept a time. The clock is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ClockRefusal {
+pub enum ClockRejection {
     /// The time is too far ahead of the local clock or of the other nodes' clocks.
     Ahead {
         /// Difference in milliseconds.
@@ -108,14 +110,14 @@ impl HybridClock {
         &mut self,
         wall_clock: UnixMillis,
         peers_median: Option<UnixMillis>,
-    ) -> Result<HybridTime, ClockRefusal> {
+    ) -> Result<HybridTime, ClockRejection> {
         let next = self.next_time(wall_clock);
         self.check_new_time(next, wall_clock, peers_median)?;
 
         // The node has saved a limit on disk, at which the clock continues after a crash. A time
         // above it could be created again then.
         if next.wall >= self.saved_limit {
-            return Err(ClockRefusal::Unreserved);
+            return Err(ClockRejection::Unreserved);
         }
         self.latest = next;
         Ok(next)
@@ -129,7 +131,7 @@ impl HybridClock {
         &mut self,
         remote: HybridTime,
         wall_clock: UnixMillis,
-    ) -> Result<(), ClockRefusal> {
+    ) -> Result<(), ClockRejection> {
         self.check(remote, wall_clock)?;
         self.latest = self.latest.max(remote);
         Ok(())
@@ -139,10 +141,10 @@ impl HybridClock {
     ///
     /// # Errors
     /// If the received time is too far ahead of the local clock.
-    pub fn check(&self, remote: HybridTime, wall_clock: UnixMillis) -> Result<(), ClockRefusal> {
+    pub fn check(&self, remote: HybridTime, wall_clock: UnixMillis) -> Result<(), ClockRejection> {
         let ahead_ms = remote.wall.0.saturating_sub(wall_clock.0);
         if ahead_ms > self.bound_ms {
-            return Err(ClockRefusal::Ahead { ahead_ms });
+            return Err(ClockRejection::Ahead { ahead_ms });
         }
         Ok(())
     }
@@ -227,14 +229,14 @@ impl HybridClock {
         time: HybridTime,
         wall_clock: UnixMillis,
         peers_median: Option<UnixMillis>,
-    ) -> Result<(), ClockRefusal> {
+    ) -> Result<(), ClockRejection> {
         // Nodes reject times that are ahead of their clocks by more than the bound. A new time uses
         // only half of it, because some clocks are behind the median. It must not be far ahead of
         // either the local clock or the median, so the earlier one counts.
         let earlier_clock = peers_median.map_or(wall_clock, |median| median.min(wall_clock));
         let ahead_ms = time.wall.0.saturating_sub(earlier_clock.0);
         if ahead_ms > self.bound_ms / 2 {
-            return Err(ClockRefusal::Ahead { ahead_ms });
+            return Err(ClockRejection::Ahead { ahead_ms });
         }
         Ok(())
     }
@@ -327,7 +329,7 @@ mod tests {
         let at = |wall| HybridTime { wall: UnixMillis(wall), logical: 3 };
         clock.observe(at(15_000), UnixMillis(10_000)).expect("within the bound");
         let rejected = clock.observe(at(15_001), UnixMillis(10_000));
-        assert_eq!(rejected, Err(ClockRefusal::Ahead { ahead_ms: 5_001 }));
+        assert_eq!(rejected, Err(ClockRejection::Ahead { ahead_ms: 5_001 }));
         assert_eq!(clock.latest(), at(15_000));
     }
 
@@ -421,7 +423,7 @@ mod tests {
         // The clock creates times only below a limit that is saved on disk. A new clock has none.
         let mut clock = clock(0);
         let now = UnixMillis(10_000);
-        assert_eq!(clock.now(now, None), Err(ClockRefusal::Unreserved));
+        assert_eq!(clock.now(now, None), Err(ClockRejection::Unreserved));
         let limit = clock.wanted_reservation(now, NO_MEDIAN).expect("no limit is saved yet");
         assert_eq!(limit, UnixMillis(11_000));
 

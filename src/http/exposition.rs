@@ -11,8 +11,10 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::families::{Families, Label};
 use crate::gossip::Lag;
-use crate::node::{Ended, Figures, NodeHandle, Operation, Rejection, Side};
-use crate::protocol::{CrdtFigures, MemberStatus, Phase, SpaceFigures};
+use crate::node::{
+    ConnectionKind, ConnectionRejection, DetailedStatus, NodeHandle, RequestKind, RequestResult,
+};
+use crate::protocol::{CrdtStatus, MemberStatus, Phase, ReplicaStatus};
 use crate::raft::{RaftId, Role};
 
 /// Content type of the format.
@@ -23,7 +25,7 @@ pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0
 pub(super) struct Exposition {
     pub node: NodeHandle,
     /// None if the node does not respond.
-    pub figures: Option<Figures>,
+    pub figures: Option<DetailedStatus>,
     /// Size of the node's files. None if the node has no files, or if they cannot be read.
     pub folder_bytes: Option<u64>,
 }
@@ -71,7 +73,7 @@ impl Collector for Exposition {
     }
 }
 
-fn write_node(figures: &Figures, families: &mut Families<'_>) -> fmt::Result {
+fn write_node(figures: &DetailedStatus, families: &mut Families<'_>) -> fmt::Result {
     let status = &figures.status;
     let (id, cluster) = match &status.phase {
         Phase::Member(member) => (member.raft.id.to_string(), member.cluster.to_string()),
@@ -139,7 +141,7 @@ fn write_members(status: &MemberStatus, families: &mut Families<'_>) -> fmt::Res
 
 fn write_clocks(
     status: &MemberStatus,
-    figures: &Figures,
+    figures: &DetailedStatus,
     families: &mut Families<'_>,
 ) -> fmt::Result {
     let members = figures.clock_offsets_ms.iter();
@@ -157,14 +159,14 @@ fn write_clocks(
 
 /// Returns a value of each CRDT replica, with the replica's label.
 fn replica_values(
-    figures: &CrdtFigures,
-    value: fn(&SpaceFigures) -> u64,
+    figures: &CrdtStatus,
+    value: fn(&ReplicaStatus) -> u64,
 ) -> impl Iterator<Item = ([Label<'_>; 1], u64)> {
     figures.spaces.iter().map(move |(space, replica)| ([("space", space.as_str())], value(replica)))
 }
 
-fn write_replicas(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::Result {
-    let values = |value: fn(&SpaceFigures) -> u64| replica_values(figures, value);
+fn write_replicas(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
+    let values = |value: fn(&ReplicaStatus) -> u64| replica_values(figures, value);
     let help = "1 if the replica serves requests, else 0";
     families.gauges("crdt_joined", help, None, values(|it| it.status.has_joined.into()))?;
     let help = "1 after the replica has synchronized with all members, else 0";
@@ -187,7 +189,7 @@ fn write_replicas(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::Re
     families.gauge("crdt_reserved", help, Some(Unit::Seconds), figures.reserved.as_seconds())
 }
 
-fn write_tombstones(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::Result {
+fn write_tombstones(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
     let tombstones = replica_values(figures, |it| it.status.tombstones as u64);
     let help = "Deleted and expired keys that the replica still remembers";
     families.gauges("crdt_tombstones", help, None, tombstones)?;
@@ -207,7 +209,7 @@ fn write_tombstones(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::
 }
 
 /// Writes how far the CRDT replicas of this node and of each other member differ.
-fn write_lags(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::Result {
+fn write_lags(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
     let mut lags = Vec::new();
     for (space, replica) in &figures.spaces {
         let members = replica.lags.iter();
@@ -230,7 +232,7 @@ fn write_lags(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::Result
 }
 
 /// Writes the keyspaces that are durable on some nodes and volatile on others.
-fn write_disputes(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::Result {
+fn write_disputes(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
     // A node refuses calls on a namespace if most members configure the opposite.
     let flag = |is_set| if is_set { "true" } else { "false" };
     let disputes = figures.disputes.iter().map(|dispute| {
@@ -245,7 +247,7 @@ fn write_disputes(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::Re
     families.gauges("crdt_disputed", help, None, disputes)
 }
 
-fn write_gossip(figures: &CrdtFigures, families: &mut Families<'_>) -> fmt::Result {
+fn write_gossip(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
     let nodes = figures.sights.iter();
     let nodes: Vec<_> = nodes.map(|node| (format!("{:016x}", node.member.0), node)).collect();
     let up = nodes.iter().map(|(id, node)| {
@@ -274,20 +276,20 @@ impl Exposition {
 
     fn write_connections(&self, families: &mut Families<'_>) -> fmt::Result {
         let metrics = self.node.metrics();
-        let label = |side: Side| [("side", side.as_str())];
-        let open = Side::ALL.map(|side| (label(side), metrics.connections(side).value()));
+        let label = |side: ConnectionKind| [("side", side.as_str())];
+        let open = ConnectionKind::ALL.map(|side| (label(side), metrics.connections(side).value()));
         families.gauges("connections", "Open connections", None, open)?;
-        let rejected = Rejection::ALL
+        let rejected = ConnectionRejection::ALL
             .map(|reason| ([("reason", reason.as_str())], metrics.rejections(reason).value()));
         families.counters("connections_refused", "Rejected connections", None, rejected)?;
         let help = "Failed attempts to connect to members";
         families.counter("connects_failed", help, metrics.connects_failed.value())?;
         // A connection between members carries messages in one direction only.
-        let sent = [Side::ToMember, Side::FromClient];
+        let sent = [ConnectionKind::ToMember, ConnectionKind::FromClient];
         let sent = sent.map(|side| (label(side), metrics.sent(side).value()));
         let help = "Bytes sent, before encryption";
         families.counters("sent", help, Some(Unit::Bytes), sent)?;
-        let received = [Side::FromMember, Side::FromClient];
+        let received = [ConnectionKind::FromMember, ConnectionKind::FromClient];
         let received = received.map(|side| (label(side), metrics.received(side).value()));
         let help = "Bytes received, after decryption";
         families.counters("received", help, Some(Unit::Bytes), received)
@@ -295,14 +297,14 @@ impl Exposition {
 
     fn write_requests(&self, families: &mut Families<'_>) -> fmt::Result {
         let metrics = self.node.metrics();
-        let completed = Operation::ALL.into_iter().flat_map(|operation| {
-            Ended::ALL.map(|outcome| {
+        let completed = RequestKind::ALL.into_iter().flat_map(|operation| {
+            RequestResult::ALL.map(|outcome| {
                 let labels = [("operation", operation.as_str()), ("outcome", outcome.as_str())];
                 (labels, metrics.requests(operation, outcome).value())
             })
         });
         families.counters("requests", "Completed requests", None, completed)?;
-        let durations = Operation::ALL.map(|operation| {
+        let durations = RequestKind::ALL.map(|operation| {
             ([("operation", operation.as_str())], metrics.request_times(operation))
         });
         families.duration_histograms("request", "Duration of requests", durations)

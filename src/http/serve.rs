@@ -23,7 +23,7 @@ use super::readiness::Readiness;
 use crate::limits::{
     HTTP_CONNECTION_MS_MAX, HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PROBE_MS_MAX,
 };
-use crate::node::{Figures, NodeHandle};
+use crate::node::{DetailedStatus, NodeHandle};
 
 const METRICS: &str = "/metrics";
 const LIVEZ: &str = "/livez";
@@ -131,7 +131,7 @@ impl Service {
     }
 
     /// Returns the state of the node, or the reason why it does not respond.
-    async fn figures(&self) -> Result<Figures, String> {
+    async fn figures(&self) -> Result<DetailedStatus, String> {
         match timeout(PROBE_TIMEOUT, self.node.figures()).await {
             Ok(Some(figures)) => Ok(figures),
             Ok(None) => Err(format!("the node has stopped: {}", self.node.stopped().await)),

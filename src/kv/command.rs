@@ -170,28 +170,30 @@ pub struct Execution {
 
 /// Result of a command. It never contains values, so it stays small.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub enum CommandResult {
     /// Result of [`Action::Write`].
-    Written(Written),
+    Written(WriteResult),
     /// Results of [`Action::Transact`], one for each write.
-    Transacted(Vec<Written>),
+    Transacted(Vec<WriteResult>),
     /// Result of [`Action::Advance`]: the number of removed entries.
     Advanced(usize),
     /// Result of [`Action::OpenSession`].
     SessionOpened(SessionId),
     /// The command was rejected and changed no entry.
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
-impl Reply {
+impl CommandResult {
     /// Returns true if the state machine rejected the command because of its session, and so did not
     /// execute it.
     #[must_use]
     pub const fn is_refused_unexecuted(&self) -> bool {
         matches!(
             self,
-            Self::Refused(Refusal {
-                reason: Reason::SessionExpired | Reason::SequenceTooLow | Reason::SequenceTooHigh,
+            Self::Refused(Rejection {
+                reason: RejectionReason::SessionExpired
+                    | RejectionReason::SequenceTooLow
+                    | RejectionReason::SequenceTooHigh,
                 ..
             })
         )
@@ -200,7 +202,7 @@ impl Reply {
 
 /// Result of one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum WriteResult {
     /// The value was set.
     Put {
         /// Version of the new value.
@@ -216,16 +218,16 @@ pub enum Written {
 
 /// Rejection of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     /// Reason of the rejection.
-    pub reason: Reason,
+    pub reason: RejectionReason,
     /// In a transaction: position of the write whose condition does not hold, counted from 1.
     pub index: Option<usize>,
 }
 
 /// Reason of a rejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum RejectionReason {
     /// The key must be absent, but it is present with this version.
     Exists(Version),
     /// The key must have a certain version, but it is absent.
@@ -240,7 +242,7 @@ pub enum Reason {
     SequenceTooHigh,
 }
 
-impl Refusal {
+impl Rejection {
     /// Returns the error for a client whose write of `key` was rejected.
     ///
     /// The error does not say whether the write was executed. The caller adds that, because the client
@@ -248,19 +250,23 @@ impl Refusal {
     #[must_use]
     pub fn to_error(&self, key: &str) -> Error {
         let error = match self.reason {
-            Reason::Exists(version) => Error::already_exists(format!("the key {key:?} exists"))
-                .with_detail("version", version.to_string()),
-            Reason::Absent => Error::absent(key),
-            Reason::OtherVersion(current) => Error::conflict(format!(
+            RejectionReason::Exists(version) => {
+                Error::already_exists(format!("the key {key:?} exists"))
+                    .with_detail("version", version.to_string())
+            }
+            RejectionReason::Absent => Error::absent(key),
+            RejectionReason::OtherVersion(current) => Error::conflict(format!(
                 "the key {key:?} has another version: read it again and retry"
             ))
             .with_detail("version", current.to_string()),
-            Reason::SessionExpired => Error::unavailable("the client session is no longer known")
-                .with_detail("reason", "session_expired"),
-            Reason::SequenceTooLow => {
+            RejectionReason::SessionExpired => {
+                Error::unavailable("the client session is no longer known")
+                    .with_detail("reason", "session_expired")
+            }
+            RejectionReason::SequenceTooLow => {
                 Error::invalid("the client has given up asking about this operation")
             }
-            Reason::SequenceTooHigh => Error::new(
+            RejectionReason::SequenceTooHigh => Error::new(
                 crate::error::ErrorKind::RateLimited,
                 format!("more than {SESSION_REPLIES_MAX} operations of the client are unresolved"),
             )

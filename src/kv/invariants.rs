@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::command::{Reason, Refusal, Reply, SessionId, Written};
+use super::command::{CommandResult, Rejection, RejectionReason, SessionId, WriteResult};
 use super::history::KeyEvent;
 use super::key::QualifiedKey;
 use super::machine::StateMachine;
@@ -93,35 +93,40 @@ impl StateMachine {
 
     /// Checks a reply that a client session has stored for one of its commands. `last_index` is the
     /// log index of the session's last command.
-    fn check_reply(&self, session: SessionId, last_index: u64, reply: &Reply) -> CheckResult {
+    fn check_reply(
+        &self,
+        session: SessionId,
+        last_index: u64,
+        reply: &CommandResult,
+    ) -> CheckResult {
         // A client session stores the replies to its commands, in case the client sends a command
         // again. Check that this reply is a possible one. Each text of `require` says what a valid
         // snapshot contains.
         match reply {
-            Reply::Written(written) => self.check_written(std::slice::from_ref(written)),
-            Reply::Transacted(results) => self.check_written(results),
+            CommandResult::Written(written) => self.check_written(std::slice::from_ref(written)),
+            CommandResult::Transacted(results) => self.check_written(results),
             // This command removes expired entries, but not more than `REMOVALS_MAX` at a time.
-            Reply::Advanced(removed) => {
+            CommandResult::Advanced(removed) => {
                 require(*removed <= REMOVALS_MAX, "as many removals as a command makes")
             }
             // A client can use its session to open another one. The id of the new session contains
             // the log index of that command. It follows the command that opened this session, at
             // `session.index`, and is not later than the last command of this session.
-            Reply::SessionOpened(opened) => {
+            CommandResult::SessionOpened(opened) => {
                 let is_index_possible = session.index < opened.index && opened.index <= last_index;
                 let is_possible = opened.epoch == self.epoch && is_index_possible;
                 require(is_possible, "a session opened through this one")
             }
-            Reply::Refused(refusal) => self.check_refusal(*refusal),
+            CommandResult::Refused(refusal) => self.check_refusal(*refusal),
         }
     }
 
     /// Checks the results of all writes of one command.
-    fn check_written(&self, results: &[Written]) -> CheckResult {
+    fn check_written(&self, results: &[WriteResult]) -> CheckResult {
         // All values that a command sets get the same version. Its epoch changes with each restore.
         let mut command_version = None;
         for written in results {
-            let Written::Put { version, deadline } = *written else { continue };
+            let WriteResult::Put { version, deadline } = *written else { continue };
             self.check_version(version)?;
             self.check_deadline(deadline)?;
             let is_same = *command_version.get_or_insert(version) == version;
@@ -136,14 +141,16 @@ impl StateMachine {
     ///
     /// A session stores the reply if a condition of the command does not hold. It stores nothing if
     /// it rejects the command itself, for example because of a wrong sequence number.
-    fn check_refusal(&self, Refusal { reason, index }: Refusal) -> CheckResult {
+    fn check_refusal(&self, Rejection { reason, index }: Rejection) -> CheckResult {
         require(index != Some(0), "operations counted from 1")?;
         match reason {
-            Reason::Exists(version) | Reason::OtherVersion(version) => self.check_version(version),
-            Reason::Absent => Ok(()),
-            Reason::SessionExpired | Reason::SequenceTooLow | Reason::SequenceTooHigh => {
-                Err("a refusal that is kept")
+            RejectionReason::Exists(version) | RejectionReason::OtherVersion(version) => {
+                self.check_version(version)
             }
+            RejectionReason::Absent => Ok(()),
+            RejectionReason::SessionExpired
+            | RejectionReason::SequenceTooLow
+            | RejectionReason::SequenceTooHigh => Err("a refusal that is kept"),
         }
     }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use equivalent::Comparable;
 
 use super::command::{
-    Action, Command, Execution, Reason, Refusal, Reply, SessionId, Write, Written,
+    Action, Command, CommandResult, Execution, Rejection, RejectionReason, SessionId, Write,
+    WriteResult,
 };
 use super::digest::Digest;
 use super::entries::Entries;
@@ -35,9 +36,9 @@ pub struct StateMachine {
 
 /// Result of [`StateMachine::apply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ApplyResult {
     /// Reply to the client that sent the command.
-    pub reply: Reply,
+    pub reply: CommandResult,
     /// Changed entries and their new revision, or None if the command changed no entry.
     pub change: Option<RevisionChange>,
     /// First execution of the command, if the client has sent it again. `reply` is then the reply of
@@ -50,7 +51,7 @@ pub type MachinePage = KeyPage<Arc<Record>>;
 
 /// Answer to the question whether writes fit into a store with a limited number of entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum FreeSpace {
     /// The store has room for the writes.
     Enough,
     /// The store has room for the writes if their command first removes expired entries (see
@@ -89,7 +90,7 @@ impl StateMachine {
     ///
     /// A retried command of a client session is not executed again; it gets the original reply. Each
     /// write takes O(log n).
-    pub fn apply(&mut self, index: u64, stamp: UnixMillis, command: &Command) -> Outcome {
+    pub fn apply(&mut self, index: u64, stamp: UnixMillis, command: &Command) -> ApplyResult {
         // The clock of a new leader may be slow, but log time never goes back.
         self.log_time = self.log_time.max(stamp);
         let Some(session) = command.session else {
@@ -106,67 +107,69 @@ impl StateMachine {
                 outcome
             }
             Admission::Repeat(Executed { execution, reply }) => {
-                Outcome { reply, change: None, repeats: Some(execution) }
+                ApplyResult { reply, change: None, repeats: Some(execution) }
             }
-            Admission::Refuse(reason) => Outcome::rejected(Refusal { reason, index: None }),
+            Admission::Refuse(reason) => ApplyResult::rejected(Rejection { reason, index: None }),
         }
     }
 
     /// Executes an action, or rejects it if one of its conditions does not hold. All its changes get one
     /// revision.
-    fn execute(&mut self, index: u64, action: &Action) -> Outcome {
+    fn execute(&mut self, index: u64, action: &Action) -> ApplyResult {
         // All conditions are checked before the first write, so a transaction changes everything or
         // nothing.
         if let Some(refusal) = self.refusal(action, self.log_time) {
-            return Outcome::rejected(refusal);
+            return ApplyResult::rejected(refusal);
         }
 
         // Each change adds an event for watchers. `Advance` only removes expired entries.
         let mut events = if action.removes_expired() { self.remove_expired() } else { Vec::new() };
         let reply = match action {
-            Action::Write { write, .. } => Reply::Written(self.execute_write(write, &mut events)),
+            Action::Write { write, .. } => {
+                CommandResult::Written(self.execute_write(write, &mut events))
+            }
             Action::Transact { writes, .. } => {
                 let written = writes.iter().map(|write| self.execute_write(write, &mut events));
-                Reply::Transacted(written.collect())
+                CommandResult::Transacted(written.collect())
             }
-            Action::Advance => Reply::Advanced(events.len()),
+            Action::Advance => CommandResult::Advanced(events.len()),
             Action::OpenSession => {
                 let id = SessionId { epoch: self.epoch, index };
                 self.sessions.open(id);
-                Reply::SessionOpened(id)
+                CommandResult::SessionOpened(id)
             }
         };
-        Outcome::new(reply, self.commit(events))
+        ApplyResult::new(reply, self.commit(events))
     }
 
     /// Returns the rejection that an action would get at `now`, or None if its conditions hold.
     #[must_use]
-    pub fn refusal(&self, action: &Action, now: UnixMillis) -> Option<Refusal> {
+    pub fn refusal(&self, action: &Action, now: UnixMillis) -> Option<Rejection> {
         let is_transaction = matches!(action, Action::Transact { .. });
         for (number, write) in (1..).zip(action.writes()) {
             if let Err(reason) = self.check_condition(write, now) {
                 // Only the client of a transaction needs to know which of its writes failed.
                 let index = is_transaction.then_some(number);
-                return Some(Refusal { reason, index });
+                return Some(Rejection { reason, index });
             }
         }
         None
     }
 
     /// Returns an error if the condition of a write does not hold at `now`.
-    fn check_condition(&self, write: &Write, now: UnixMillis) -> Result<(), Reason> {
+    fn check_condition(&self, write: &Write, now: UnixMillis) -> Result<(), RejectionReason> {
         // An expired entry counts as absent, even if it has not been removed yet.
         let current_version = || self.live_record(write.key(), now).map(|record| record.version);
         match write.condition() {
             Condition::None => Ok(()),
             Condition::Absent => match current_version() {
                 None => Ok(()),
-                Some(version) => Err(Reason::Exists(version)),
+                Some(version) => Err(RejectionReason::Exists(version)),
             },
             Condition::Version(wanted) => match current_version() {
-                None => Err(Reason::Absent),
+                None => Err(RejectionReason::Absent),
                 Some(version) if version == wanted => Ok(()),
-                Some(version) => Err(Reason::OtherVersion(version)),
+                Some(version) => Err(RejectionReason::OtherVersion(version)),
             },
         }
     }
@@ -184,10 +187,10 @@ impl StateMachine {
     }
 
     /// Executes a write whose condition holds, and adds an event for each change.
-    fn execute_write(&mut self, write: &Write, events: &mut Vec<KeyEvent>) -> Written {
+    fn execute_write(&mut self, write: &Write, events: &mut Vec<KeyEvent>) -> WriteResult {
         match write {
-            Write::Check { .. } => Written::Checked,
-            Write::Delete { key, .. } => Written::Deleted(self.delete(key, events)),
+            Write::Check { .. } => WriteResult::Checked,
+            Write::Delete { key, .. } => WriteResult::Deleted(self.delete(key, events)),
             Write::Put { key, value, ttl, .. } => {
                 // Log time is the same on all replicas, so they all compute the same deadline.
                 let deadline = ttl.map(|ttl| self.log_time.after(ttl.as_ms()));
@@ -196,7 +199,7 @@ impl StateMachine {
                 // The copy of the value does not keep the rest of the received message in memory.
                 let record = Record::new(key, value.detached(), version, deadline);
                 self.put(key, Arc::new(record), events);
-                Written::Put { version, deadline }
+                WriteResult::Put { version, deadline }
             }
         }
     }
@@ -294,7 +297,7 @@ impl StateMachine {
 
     /// Returns whether the writes fit into a store of at most `entries_max` entries.
     #[must_use]
-    pub fn room_for(&self, writes: &[Write], entries_max: usize, now: UnixMillis) -> Room {
+    pub fn room_for(&self, writes: &[Write], entries_max: usize, now: UnixMillis) -> FreeSpace {
         let now = now.max(self.log_time);
 
         // An expired entry occupies space until it is removed. Overwriting it needs no further
@@ -312,17 +315,17 @@ impl StateMachine {
             }
         }
         if added == 0 {
-            return Room::Enough;
+            return FreeSpace::Enough;
         }
 
         let entries_after = (self.entries.len() + added).saturating_sub(removed);
         let excess = entries_after.saturating_sub(entries_max);
         if excess == 0 {
-            Room::Enough
+            FreeSpace::Enough
         } else if self.can_remove_expired(excess, writes, now) {
-            Room::AfterRemovals
+            FreeSpace::AfterRemovals
         } else {
-            Room::None
+            FreeSpace::None
         }
     }
 
@@ -441,12 +444,12 @@ impl StateMachine {
     }
 }
 
-impl Outcome {
-    const fn new(reply: Reply, change: Option<RevisionChange>) -> Self {
+impl ApplyResult {
+    const fn new(reply: CommandResult, change: Option<RevisionChange>) -> Self {
         Self { reply, change, repeats: None }
     }
 
-    const fn rejected(refusal: Refusal) -> Self {
-        Self::new(Reply::Refused(refusal), None)
+    const fn rejected(refusal: Rejection) -> Self {
+        Self::new(CommandResult::Refused(refusal), None)
     }
 }

@@ -1,6 +1,6 @@
 //! The replicated key-value state machine.
 //!
-//! [`StateMachine::apply`] executes one [`Command`] and returns its [`Reply`]. Replicas that apply the
+//! [`StateMachine::apply`] executes one [`Command`] and returns its [`CommandResult`]. Replicas that apply the
 //! same commands in the same order have the same state. `store.memory` uses a state machine without a
 //! log; `store.kv.raft` replicates it through Raft.
 //!
@@ -40,13 +40,16 @@ mod snapshot;
 pub mod wire;
 
 pub use command::{
-    Action, Command, Execution, Reason, Refusal, Reply, SessionId, SessionStamp, Write, Written,
+    Action, Command, CommandResult, Execution, Rejection, RejectionReason, SessionId, SessionStamp,
+    Write, WriteResult,
 };
 pub use digest::Digest;
 pub use history::{KeyEvent, RevisionChange};
 pub use key::{KeyRef, QualifiedKey};
 pub use log_entry::{LogEntry, decode_command, encode_command};
-pub use machine::{MachinePage, Outcome, Room, StateMachine};
+pub use machine::{ApplyResult, FreeSpace, MachinePage, StateMachine};
 pub use page::{KeyPage, PageQuery};
 pub use record::Record;
 pub use snapshot::SnapshotParts;
+
+pub use crate::old_names::kv::*;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use super::command::{Execution, Reason, Reply, SessionId, SessionStamp};
+use super::command::{CommandResult, Execution, RejectionReason, SessionId, SessionStamp};
 use super::digest::Digest;
 use super::wire::{decode_reply, encode_reply, encode_session_id};
 use crate::clock::UnixMillis;
@@ -42,7 +42,7 @@ pub(super) struct ClientSession {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Executed {
     pub execution: Execution,
-    pub reply: Reply,
+    pub reply: CommandResult,
 }
 
 /// Decision about a command of a session.
@@ -53,7 +53,7 @@ pub(super) enum Admission {
     /// Do not execute the command, because it was executed before. Return this reply again.
     Repeat(Executed),
     /// Reject the command.
-    Refuse(Reason),
+    Refuse(RejectionReason),
 }
 
 /// All client sessions.
@@ -82,7 +82,7 @@ impl Sessions {
     pub fn admit(&mut self, index: u64, stamp: SessionStamp) -> Admission {
         // An unknown session may have been evicted after it had executed this command.
         let Some(session) = self.sessions.get(&stamp.session) else {
-            return Admission::Refuse(Reason::SessionExpired);
+            return Admission::Refuse(RejectionReason::SessionExpired);
         };
         let mut session = ClientSession::clone(session);
         session.last_index = index;
@@ -167,9 +167,9 @@ fn decide(session: &ClientSession, seq: u64) -> Admission {
     if let Some(executed) = session.replies.get(&seq) {
         Admission::Repeat(executed.clone())
     } else if seq < session.low {
-        Admission::Refuse(Reason::SequenceTooLow)
+        Admission::Refuse(RejectionReason::SequenceTooLow)
     } else if seq - session.low >= SESSION_REPLIES_MAX {
-        Admission::Refuse(Reason::SequenceTooHigh)
+        Admission::Refuse(RejectionReason::SequenceTooHigh)
     } else {
         Admission::Execute
     }

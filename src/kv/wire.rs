@@ -22,7 +22,7 @@
 
 use std::sync::Arc;
 
-use super::command::{Reason, Refusal, Reply, SessionId, Written};
+use super::command::{CommandResult, Rejection, RejectionReason, SessionId, WriteResult};
 use super::history::KeyEvent;
 use super::key::QualifiedKey;
 use super::record::Record;
@@ -178,28 +178,28 @@ fn decode_event(reader: &mut Reader) -> Decoded<KeyEvent> {
 }
 
 /// Encodes the reply to a command. The digest of a client session is the hash of the same bytes.
-pub fn encode_reply(writer: &mut Writer, reply: &Reply) {
+pub fn encode_reply(writer: &mut Writer, reply: &CommandResult) {
     match reply {
-        Reply::Written(written) => {
+        CommandResult::Written(written) => {
             writer.byte(REPLY_WRITTEN);
             encode_written(writer, *written);
         }
-        Reply::Transacted(all) => {
+        CommandResult::Transacted(all) => {
             writer.byte(REPLY_TRANSACTED);
             writer.count(all.len());
             for written in all {
                 encode_written(writer, *written);
             }
         }
-        Reply::Advanced(removed_entries) => {
+        CommandResult::Advanced(removed_entries) => {
             writer.byte(REPLY_ADVANCED);
             writer.count(*removed_entries);
         }
-        Reply::SessionOpened(id) => {
+        CommandResult::SessionOpened(id) => {
             writer.byte(REPLY_SESSION_OPENED);
             encode_session_id(writer, *id);
         }
-        Reply::Refused(Refusal { reason, index }) => {
+        CommandResult::Refused(Rejection { reason, index }) => {
             writer.byte(REPLY_REFUSED);
             writer.optional(index.map(|index| index as u64));
             encode_reason(writer, *reason);
@@ -211,15 +211,17 @@ pub fn encode_reply(writer: &mut Writer, reply: &Reply) {
 ///
 /// # Errors
 /// If the bytes are not a valid reply.
-pub fn decode_reply(reader: &mut Reader) -> Decoded<Reply> {
+pub fn decode_reply(reader: &mut Reader) -> Decoded<CommandResult> {
     Ok(match reader.byte("a reply")? {
-        REPLY_WRITTEN => Reply::Written(decode_written(reader)?),
+        REPLY_WRITTEN => CommandResult::Written(decode_written(reader)?),
         REPLY_TRANSACTED => {
             let count = reader.count(1, "the number of writes")?;
-            Reply::Transacted((0..count).map(|_| decode_written(reader)).collect::<Decoded<_>>()?)
+            CommandResult::Transacted(
+                (0..count).map(|_| decode_written(reader)).collect::<Decoded<_>>()?,
+            )
         }
-        REPLY_ADVANCED => Reply::Advanced(decode_usize(reader)?),
-        REPLY_SESSION_OPENED => Reply::SessionOpened(decode_session_id(reader)?),
+        REPLY_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
+        REPLY_SESSION_OPENED => CommandResult::SessionOpened(decode_session_id(reader)?),
         REPLY_REFUSED => {
             let index = match reader.optional("the index of a refusal")? {
                 None => None,
@@ -227,7 +229,7 @@ pub fn decode_reply(reader: &mut Reader) -> Decoded<Reply> {
                     Some(usize::try_from(index).map_err(|_| reader.expected("an index"))?)
                 }
             };
-            Reply::Refused(Refusal { index, reason: decode_reason(reader)? })
+            CommandResult::Refused(Rejection { index, reason: decode_reason(reader)? })
         }
         _ => return Err(reader.expected("a reply")),
     })
@@ -238,57 +240,57 @@ fn decode_usize(reader: &mut Reader) -> Decoded<usize> {
     usize::try_from(number).map_err(|_| reader.expected("a number"))
 }
 
-fn encode_written(writer: &mut Writer, written: Written) {
+fn encode_written(writer: &mut Writer, written: WriteResult) {
     match written {
-        Written::Put { version, deadline } => {
+        WriteResult::Put { version, deadline } => {
             writer.byte(WRITTEN_PUT);
             encode_version(writer, version);
             writer.optional(deadline.map(|deadline| deadline.0));
         }
-        Written::Deleted(false) => writer.byte(WRITTEN_DELETED_NOTHING),
-        Written::Deleted(true) => writer.byte(WRITTEN_DELETED),
-        Written::Checked => writer.byte(WRITTEN_CHECKED),
+        WriteResult::Deleted(false) => writer.byte(WRITTEN_DELETED_NOTHING),
+        WriteResult::Deleted(true) => writer.byte(WRITTEN_DELETED),
+        WriteResult::Checked => writer.byte(WRITTEN_CHECKED),
     }
 }
 
-fn decode_written(reader: &mut Reader) -> Decoded<Written> {
+fn decode_written(reader: &mut Reader) -> Decoded<WriteResult> {
     Ok(match reader.byte("a write")? {
-        WRITTEN_PUT => Written::Put {
+        WRITTEN_PUT => WriteResult::Put {
             version: decode_version(reader)?,
             deadline: reader.optional("a deadline")?.map(UnixMillis),
         },
-        WRITTEN_DELETED_NOTHING => Written::Deleted(false),
-        WRITTEN_DELETED => Written::Deleted(true),
-        WRITTEN_CHECKED => Written::Checked,
+        WRITTEN_DELETED_NOTHING => WriteResult::Deleted(false),
+        WRITTEN_DELETED => WriteResult::Deleted(true),
+        WRITTEN_CHECKED => WriteResult::Checked,
         _ => return Err(reader.expected("a write")),
     })
 }
 
-fn encode_reason(writer: &mut Writer, reason: Reason) {
+fn encode_reason(writer: &mut Writer, reason: RejectionReason) {
     match reason {
-        Reason::Exists(version) => {
+        RejectionReason::Exists(version) => {
             writer.byte(REASON_EXISTS);
             encode_version(writer, version);
         }
-        Reason::Absent => writer.byte(REASON_ABSENT),
-        Reason::OtherVersion(version) => {
+        RejectionReason::Absent => writer.byte(REASON_ABSENT),
+        RejectionReason::OtherVersion(version) => {
             writer.byte(REASON_OTHER_VERSION);
             encode_version(writer, version);
         }
-        Reason::SessionExpired => writer.byte(REASON_SESSION_EXPIRED),
-        Reason::SequenceTooLow => writer.byte(REASON_SEQUENCE_TOO_LOW),
-        Reason::SequenceTooHigh => writer.byte(REASON_SEQUENCE_TOO_HIGH),
+        RejectionReason::SessionExpired => writer.byte(REASON_SESSION_EXPIRED),
+        RejectionReason::SequenceTooLow => writer.byte(REASON_SEQUENCE_TOO_LOW),
+        RejectionReason::SequenceTooHigh => writer.byte(REASON_SEQUENCE_TOO_HIGH),
     }
 }
 
-fn decode_reason(reader: &mut Reader) -> Decoded<Reason> {
+fn decode_reason(reader: &mut Reader) -> Decoded<RejectionReason> {
     Ok(match reader.byte("a reason")? {
-        REASON_EXISTS => Reason::Exists(decode_version(reader)?),
-        REASON_ABSENT => Reason::Absent,
-        REASON_OTHER_VERSION => Reason::OtherVersion(decode_version(reader)?),
-        REASON_SESSION_EXPIRED => Reason::SessionExpired,
-        REASON_SEQUENCE_TOO_LOW => Reason::SequenceTooLow,
-        REASON_SEQUENCE_TOO_HIGH => Reason::SequenceTooHigh,
+        REASON_EXISTS => RejectionReason::Exists(decode_version(reader)?),
+        REASON_ABSENT => RejectionReason::Absent,
+        REASON_OTHER_VERSION => RejectionReason::OtherVersion(decode_version(reader)?),
+        REASON_SESSION_EXPIRED => RejectionReason::SessionExpired,
+        REASON_SEQUENCE_TOO_LOW => RejectionReason::SequenceTooLow,
+        REASON_SEQUENCE_TOO_HIGH => RejectionReason::SequenceTooHigh,
         _ => return Err(reader.expected("a reason")),
     })
 }

@@ -13,7 +13,7 @@ use crate::clock::UnixMillis;
 use crate::error::Result;
 
 /// Future that a method of a [`Backend`] returns.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
+pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 /// Storage for the entries of namespaces.
 ///
@@ -33,7 +33,7 @@ pub trait Backend: Send + Sync {
         namespace: &'a [u8],
         key: &'a [u8],
         now: UnixMillis,
-    ) -> Answer<'a, Option<Record>>;
+    ) -> BackendFuture<'a, Option<Record>>;
 
     /// Writes a record that has not expired at `now`, and replaces an existing one.
     fn write<'a>(
@@ -42,10 +42,10 @@ pub trait Backend: Send + Sync {
         key: &'a [u8],
         record: Record,
         now: UnixMillis,
-    ) -> Answer<'a, ()>;
+    ) -> BackendFuture<'a, ()>;
 
     /// Removes the record of a key. Does nothing if there is none.
-    fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> Answer<'a, ()>;
+    fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> BackendFuture<'a, ()>;
 
     /// Returns the next entries in a range of keys, without their values.
     fn scan<'a>(
@@ -53,7 +53,7 @@ pub trait Backend: Send + Sync {
         namespace: &'a [u8],
         range: &'a Range,
         now: UnixMillis,
-    ) -> Answer<'a, Batch>;
+    ) -> BackendFuture<'a, Batch>;
 
     /// Finishes pending operations and releases resources.
     fn close(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
@@ -120,7 +120,7 @@ pub fn is_present(expiration: Option<i64>, now: UnixMillis) -> bool {
 }
 
 /// Returns a future with a result that is already known, for backends that never wait.
-pub fn ready<'a, T: Send + 'a>(answer: Result<T>) -> Answer<'a, T> {
+pub fn ready<'a, T: Send + 'a>(answer: Result<T>) -> BackendFuture<'a, T> {
     Box::pin(std::future::ready(answer))
 }
 

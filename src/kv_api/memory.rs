@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::backend::{Answer, Backend, Batch, Range, Record, Row, is_present, ready};
+use super::backend::{Backend, BackendFuture, Batch, Range, Record, Row, is_present, ready};
 use crate::clock::UnixMillis;
 use crate::limits::REMOVALS_MAX;
 
@@ -56,7 +56,7 @@ impl Backend for Memory {
         namespace: &'a [u8],
         key: &'a [u8],
         _: UnixMillis,
-    ) -> Answer<'a, Option<Record>> {
+    ) -> BackendFuture<'a, Option<Record>> {
         let state = self.state();
         let record = state.namespaces.get(namespace).and_then(|records| records.get(key));
         ready(Ok(record.cloned()))
@@ -68,7 +68,7 @@ impl Backend for Memory {
         key: &'a [u8],
         record: Record,
         now: UnixMillis,
-    ) -> Answer<'a, ()> {
+    ) -> BackendFuture<'a, ()> {
         let mut state = self.state();
         state.remove(namespace, key);
         state.remove_expired(now);
@@ -76,7 +76,7 @@ impl Backend for Memory {
         ready(Ok(()))
     }
 
-    fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> BackendFuture<'a, ()> {
         self.state().remove(namespace, key);
         ready(Ok(()))
     }
@@ -86,7 +86,7 @@ impl Backend for Memory {
         namespace: &'a [u8],
         range: &'a Range,
         now: UnixMillis,
-    ) -> Answer<'a, Batch> {
+    ) -> BackendFuture<'a, Batch> {
         let state = self.state();
         let Some(records) = state.namespaces.get(namespace) else {
             return ready(Ok(Batch::default()));

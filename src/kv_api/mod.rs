@@ -40,8 +40,10 @@ use crate::limits::{
 };
 
 pub use arguments::{Cursor, Expiry, PutOptions, Query};
-pub use backend::{Answer, Backend, Batch, Range, Record, Row, is_present, ready};
+pub use backend::{Backend, BackendFuture, Batch, Range, Record, Row, is_present, ready};
 pub use memory::Memory;
+
+pub use crate::old_names::kv_api::*;
 
 /// Namespaces in a backend. Clones share the backend.
 ///

@@ -13,7 +13,7 @@ use super::value::{self, entry_to_lua};
 use super::watch;
 use crate::entry::{OperationResult, Page};
 use crate::error::Error;
-use crate::store::{Info, Resolved, StoreHandle};
+use crate::store::{Info, ResolvedWrite, StoreHandle};
 
 /// Registers the userdata type of store handles in a Lua state.
 pub(super) fn register(lua: &Lua, glue: &Glue) -> mlua::Result<()> {
@@ -132,12 +132,12 @@ fn boolean_to_lua(_: &Lua, boolean: bool) -> mlua::Result<LuaValue> {
     Ok(LuaValue::Boolean(boolean))
 }
 
-fn resolved_to_lua(lua: &Lua, resolved: Resolved) -> mlua::Result<LuaValue> {
+fn resolved_to_lua(lua: &Lua, resolved: ResolvedWrite) -> mlua::Result<LuaValue> {
     match resolved {
-        Resolved::Set => Ok(LuaValue::Boolean(true)),
-        Resolved::Put(entry) => entry_to_lua(lua, entry),
-        Resolved::Deleted(was_present) => Ok(LuaValue::Boolean(was_present)),
-        Resolved::Transacted(results) => results_to_lua(lua, results),
+        ResolvedWrite::Set => Ok(LuaValue::Boolean(true)),
+        ResolvedWrite::Put(entry) => entry_to_lua(lua, entry),
+        ResolvedWrite::Deleted(was_present) => Ok(LuaValue::Boolean(was_present)),
+        ResolvedWrite::Transacted(results) => results_to_lua(lua, results),
     }
 }
 

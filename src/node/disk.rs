@@ -18,15 +18,15 @@ use tokio::time::{Instant, sleep};
 
 use super::async_storage::{AsyncStorage, run_blocking};
 use super::metrics::Metrics;
-use super::options::Probe;
-use crate::raft::{Persist, SavedSnapshot, SnapshotJob};
+use super::options::NodeObserver;
+use crate::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
 use crate::storage::{Disk, SharedDisk, SnapshotSaver, Storage, StorageError};
 
 /// Work for the task that writes the Raft log and the snapshots to disk.
 #[derive(Debug)]
 pub(super) enum Work {
     /// Writes and syncs log entries, or installs a snapshot.
-    Persist(Persist),
+    Persist(DiskWrite),
     /// Encodes and saves a snapshot of the state machine.
     Snapshot(Box<SnapshotJob>),
     /// Removes the log entries up to an index.
@@ -37,7 +37,7 @@ pub(super) enum Work {
 #[derive(Debug)]
 pub(super) enum DiskEvent {
     /// All writes up to this number are durable. The Raft node has numbered them
-    /// ([`Persist::number`]).
+    /// ([`DiskWrite::number`]).
     Persisted(u64),
     SnapshotSaved(SavedSnapshot),
     /// An operation has failed, with this reason. The task does nothing more.
@@ -59,7 +59,7 @@ impl DiskTask {
     pub fn spawn<D: SharedDisk + Send + 'static>(
         storage: Storage<D>,
         metrics: Arc<Metrics>,
-        probe: Option<Arc<dyn Probe>>,
+        probe: Option<Arc<dyn NodeObserver>>,
     ) -> Self {
         let (work, queue) = mpsc::unbounded_channel();
         let (event_sender, events) = mpsc::unbounded_channel();
@@ -79,7 +79,7 @@ struct Worker<D> {
     storage: AsyncStorage<D>,
     events: mpsc::UnboundedSender<DiskEvent>,
     metrics: Arc<Metrics>,
-    probe: Option<Arc<dyn Probe>>,
+    probe: Option<Arc<dyn NodeObserver>>,
     background: BackgroundJobs,
 }
 
@@ -251,7 +251,7 @@ fn take_next(waiting: &mut VecDeque<Work>) -> Option<Work> {
 /// Makes a received snapshot and log entries durable, in this order.
 fn write<D: Disk>(
     storage: &mut Storage<D>,
-    persist: &Persist,
+    persist: &DiskWrite,
     metrics: &Metrics,
 ) -> Result<(), StorageError> {
     if let Some((meta, bytes)) = &persist.snapshot {

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::membership::{JoinRejection, JoinRequest};
 use crate::protocol::NodeStatus;
-use crate::raft::{Answer, Envelope, Failure, Hello, RaftId, Request};
+use crate::raft::{Envelope, Failure, Hello, RaftId, Request, Success};
 
 /// Message to the task that runs the Raft node.
 pub(super) enum Input {
@@ -34,17 +34,17 @@ pub(super) enum Input {
         answer: ResponseSender,
     },
     /// Request for the status and the metrics of the node.
-    Status(oneshot::Sender<Figures>),
+    Status(oneshot::Sender<DetailedStatus>),
     /// The task of the CRDT replicas has failed, with this reason.
     ReplicasFailed(String),
     Stop,
 }
 
-pub(super) type ResponseSender = oneshot::Sender<Result<Answer, Failure>>;
+pub(super) type ResponseSender = oneshot::Sender<Result<Success, Failure>>;
 
 /// Status of a node, and values for monitoring.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Figures {
+pub struct DetailedStatus {
     /// Status of the node.
     pub status: NodeStatus,
     /// Difference between the clock of each other member and the node's own clock, in milliseconds.
@@ -57,7 +57,7 @@ pub struct Figures {
     pub log_bytes: usize,
 }
 
-impl Figures {
+impl DetailedStatus {
     /// Returns the status and the values for monitoring of a node that belongs to no cluster yet.
     /// Such a node does not run Raft, so the values are empty.
     pub(super) const fn without_raft(status: NodeStatus) -> Self {

@@ -12,11 +12,11 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use crate::clock::Clock;
 use crate::error::Outcome;
 use crate::kv::{Command, StateMachine};
-use crate::protocol::{Applied, NodeStatus};
-use crate::raft::{Answer, Failure, FailureReason, Request};
+use crate::protocol::{AppliedWrite, NodeStatus};
+use crate::raft::{Failure, FailureReason, Request, Success};
 
 use super::crdt::CrdtHandle;
-use super::driver_inbox::{Figures, Input};
+use super::driver_inbox::{DetailedStatus, Input};
 use super::metrics::Metrics;
 
 /// Handle of a running node. Clones refer to the same node.
@@ -24,7 +24,7 @@ use super::metrics::Metrics;
 pub struct NodeHandle {
     pub(super) inbox: mpsc::Sender<Input>,
     pub(super) crdt: CrdtHandle,
-    pub(super) published: watch::Receiver<Published>,
+    pub(super) published: watch::Receiver<PublishedState>,
     /// Monotonic clock of the node.
     pub(super) monotonic: Arc<dyn Clock>,
     pub(super) metrics: Arc<Metrics>,
@@ -35,7 +35,7 @@ pub struct NodeHandle {
 /// State machine of a node, for reads. The node publishes a new copy after it has applied log
 /// entries.
 #[derive(Clone, Debug)]
-pub struct Published {
+pub struct PublishedState {
     /// State machine of this node. It may lag behind the cluster.
     pub machine: StateMachine,
     /// Index of the last log entry that the state machine has applied.
@@ -51,14 +51,14 @@ impl NodeHandle {
     ///
     /// # Errors
     /// Returns the reason, and whether the request may have had an effect.
-    pub async fn request(&self, request: Request, timeout: Duration) -> Result<Answer, Failure> {
+    pub async fn request(&self, request: Request, timeout: Duration) -> Result<Success, Failure> {
         let timer = self.metrics.start_request(&request);
         let result = self.send_request(request, timeout).await;
         timer.stop(&result);
         result
     }
 
-    async fn send_request(&self, request: Request, timeout: Duration) -> Result<Answer, Failure> {
+    async fn send_request(&self, request: Request, timeout: Duration) -> Result<Success, Failure> {
         let (answer, response) = oneshot::channel();
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let deadline_ms = self.monotonic.now().after(timeout_ms).0;
@@ -82,7 +82,7 @@ impl NodeHandle {
         &self,
         command: Command,
         timeout: Duration,
-    ) -> (Result<Applied, Failure>, bool) {
+    ) -> (Result<AppliedWrite, Failure>, bool) {
         let snapshots_before = self.published.borrow().installs;
         let answer = self.request(Request::Write(command), timeout).await;
 
@@ -91,7 +91,7 @@ impl NodeHandle {
         // and repeated the command.
         let was_repeated = self.published.borrow().installs != snapshots_before;
         let applied = answer.map(|answer| match answer {
-            Answer::Applied { index, log_time, reply } => Applied { index, log_time, reply },
+            Success::Applied { index, log_time, reply } => AppliedWrite { index, log_time, reply },
             other => unreachable!("unexpected answer to a write: {other:?}"),
         });
         (applied, was_repeated)
@@ -107,7 +107,10 @@ impl NodeHandle {
 
     /// Waits until this node has every write that was acknowledged before the call. Then returns
     /// its published state.
-    pub(super) async fn read_published(&self, timeout: Duration) -> Result<Published, Failure> {
+    pub(super) async fn read_published(
+        &self,
+        timeout: Duration,
+    ) -> Result<PublishedState, Failure> {
         self.request(Request::Read, timeout).await?;
         Ok(self.published.borrow().clone())
     }
@@ -115,7 +118,7 @@ impl NodeHandle {
     /// Returns a channel with the latest published state of this node, which may lag behind the
     /// cluster.
     #[must_use]
-    pub fn published(&self) -> watch::Receiver<Published> {
+    pub fn published(&self) -> watch::Receiver<PublishedState> {
         self.published.clone()
     }
 
@@ -140,7 +143,7 @@ impl NodeHandle {
     }
 
     /// Returns the status and the values for monitoring, or None if the node has stopped.
-    pub async fn figures(&self) -> Option<Figures> {
+    pub async fn figures(&self) -> Option<DetailedStatus> {
         let (answer, response) = oneshot::channel();
         self.inbox.send(Input::Status(answer)).await.ok()?;
         let mut figures = response.await.ok()?;

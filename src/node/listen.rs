@@ -20,7 +20,7 @@ use super::events::NET;
 use super::frames::Frame;
 use super::handle::NodeHandle;
 use super::links::KEEPALIVE_INTERVAL;
-use super::metrics::{Rejection, Side};
+use super::metrics::{ConnectionKind, ConnectionRejection};
 use super::owned_task::OwnedTask;
 use super::serve::serve;
 use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX};
@@ -84,7 +84,7 @@ impl Listener {
             // There are too many connections. Send the reason, so that a client tries another node
             // immediately.
             let why = format!("all {connections_max} connections are in use");
-            self.reject(Rejection::Full, from, &why);
+            self.reject(ConnectionRejection::Full, from, &why);
             if let Ok(permit) = Arc::clone(&turn_away_permits).try_acquire_owned() {
                 tasks.push(OwnedTask::spawn(async move {
                     turn_away(stream, TURN_AWAY_TIMEOUT).await;
@@ -101,7 +101,7 @@ impl Listener {
         let accepting = accept(stream, &self.secret, &greeting, HANDSHAKE_TIMEOUT);
         let connection = match accepting.await {
             Ok(connection) => connection,
-            Err(why) => return self.reject(Rejection::Handshake, from, &why.to_string()),
+            Err(why) => return self.reject(ConnectionRejection::Handshake, from, &why.to_string()),
         };
 
         // Nodes that belong to no cluster yet must be able to connect, to create or join one.
@@ -109,7 +109,7 @@ impl Listener {
         let is_foreign = peer.cluster.is_some() && cluster.is_some() && peer.cluster != cluster;
         if is_foreign {
             let why = format!("{} belongs to another cluster", peer.name);
-            return self.reject(Rejection::Foreign, from, &why);
+            return self.reject(ConnectionRejection::Foreign, from, &why);
         }
 
         let (node, name) = (&self.greeting.name, &peer.name);
@@ -122,7 +122,7 @@ impl Listener {
 
     /// Counts and logs a rejected connection. At most one per second is a warning, so that rejected
     /// connections do not fill the log.
-    fn reject(&self, rejection: Rejection, from: SocketAddr, why: &str) {
+    fn reject(&self, rejection: ConnectionRejection, from: SocketAddr, why: &str) {
         self.node.metrics.rejections(rejection).add(1);
         let node = &self.greeting.name;
         if self.is_warning_due() {
@@ -146,7 +146,7 @@ impl Listener {
     /// Receives the frames of another node until the connection ends.
     async fn receive(&self, mut receiver: FrameReceiver, peer: Greeting) {
         let metrics = &self.node.metrics;
-        let _open_connection = metrics.connections(Side::FromMember).hold();
+        let _open_connection = metrics.connections(ConnectionKind::FromMember).hold();
         if let Some(id) = peer.id {
             let connected = Input::Connected(id, peer.address);
             if self.node.inbox.send(connected).await.is_err() {
@@ -156,7 +156,7 @@ impl Listener {
 
         // Pass each message to the driver. If the driver has stopped, close the connection.
         while let Ok(Ok(Some(bytes))) = timeout(SILENCE_TIMEOUT, receiver.receive()).await {
-            metrics.received(Side::FromMember).add(bytes.len() as u64);
+            metrics.received(ConnectionKind::FromMember).add(bytes.len() as u64);
             let Ok(frame) = Frame::decode(bytes) else { return };
             let input = match frame {
                 Frame::Keepalive => continue,

@@ -49,12 +49,12 @@ pub(super) struct GossipView {
     /// Time at which gossip started on this node, on the monotonic clock. A node that gossip has
     /// never seen counts as down since then.
     pub since_ms: u64,
-    pub nodes: BTreeMap<RaftId, PeerStatus>,
+    pub nodes: BTreeMap<RaftId, GossipPeer>,
 }
 
 /// Status of another node, as gossip last saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PeerStatus {
+pub(super) struct GossipPeer {
     pub address: Arc<str>,
     /// False if the node does not respond to gossip.
     pub is_up: bool,

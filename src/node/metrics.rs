@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use tokio::time::Instant;
 
-pub use labels::{Ended, Operation, Rejection, Side};
+pub use labels::{ConnectionKind, ConnectionRejection, RequestKind, RequestResult};
 
-use crate::raft::{Answer, Failure, Request};
+use crate::raft::{Failure, Request, Success};
 
 /// Upper bounds of histogram buckets for times, from 0.1 ms to 10 s.
 const TIME_BOUNDS_NS: &[u64] = &[
@@ -66,17 +66,17 @@ impl Gauge {
 
     /// Increases the gauge until the returned guard is dropped.
     #[must_use]
-    pub fn hold(&self) -> Held {
+    pub fn hold(&self) -> GaugeGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Held(Arc::clone(&self.0))
+        GaugeGuard(Arc::clone(&self.0))
     }
 }
 
 /// Guard that decreases a [`Gauge`] when it is dropped.
 #[derive(Debug)]
-pub struct Held(Arc<AtomicI64>);
+pub struct GaugeGuard(Arc<AtomicI64>);
 
-impl Drop for Held {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -93,7 +93,7 @@ pub struct Histogram {
 
 /// Content of a [`Histogram`] at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Measured {
+pub struct HistogramSnapshot {
     /// Inclusive upper bounds of the buckets.
     pub bounds: &'static [u64],
     /// Number of values in each bucket. The last bucket is for values above all bounds.
@@ -111,9 +111,9 @@ impl Histogram {
     /// Returns the content of the histogram: how many values were in each bucket since the node
     /// started, and their sum.
     #[must_use]
-    pub fn measured(&self) -> Measured {
+    pub fn measured(&self) -> HistogramSnapshot {
         let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed)).collect();
-        Measured { bounds: self.bounds, counts, sum: self.sum.load(Ordering::Relaxed) }
+        HistogramSnapshot { bounds: self.bounds, counts, sum: self.sum.load(Ordering::Relaxed) }
     }
 
     /// Adds a measured value to the histogram.
@@ -132,12 +132,12 @@ impl Histogram {
 /// Metrics of a node since its start. Times are in nanoseconds.
 #[derive(Debug)]
 pub struct Metrics {
-    requests: [[Counter; Ended::ALL.len()]; Operation::ALL.len()],
-    request_times: [Histogram; Operation::ALL.len()],
-    connections: [Gauge; Side::ALL.len()],
-    sent: [Counter; Side::ALL.len()],
-    received: [Counter; Side::ALL.len()],
-    rejections: [Counter; Rejection::ALL.len()],
+    requests: [[Counter; RequestResult::ALL.len()]; RequestKind::ALL.len()],
+    request_times: [Histogram; RequestKind::ALL.len()],
+    connections: [Gauge; ConnectionKind::ALL.len()],
+    sent: [Counter; ConnectionKind::ALL.len()],
+    received: [Counter; ConnectionKind::ALL.len()],
+    rejections: [Counter; ConnectionRejection::ALL.len()],
     /// Failed attempts to connect to a member.
     pub connects_failed: Counter,
     /// Open watches of clients and of this process.
@@ -193,44 +193,49 @@ impl Default for Metrics {
 impl Metrics {
     /// Returns the number of requests with this operation and this result.
     #[must_use]
-    pub const fn requests(&self, operation: Operation, ended: Ended) -> &Counter {
+    pub const fn requests(&self, operation: RequestKind, ended: RequestResult) -> &Counter {
         &self.requests[operation as usize][ended as usize]
     }
 
     /// Returns the durations of all requests with this operation, successful or not.
     #[must_use]
-    pub const fn request_times(&self, operation: Operation) -> &Histogram {
+    pub const fn request_times(&self, operation: RequestKind) -> &Histogram {
         &self.request_times[operation as usize]
     }
 
     /// Returns the number of open connections of this kind.
     #[must_use]
-    pub const fn connections(&self, side: Side) -> &Gauge {
+    pub const fn connections(&self, side: ConnectionKind) -> &Gauge {
         &self.connections[side as usize]
     }
 
     /// Returns the size of all sent frames in bytes, without encryption overhead.
     #[must_use]
-    pub const fn sent(&self, side: Side) -> &Counter {
+    pub const fn sent(&self, side: ConnectionKind) -> &Counter {
         &self.sent[side as usize]
     }
 
     /// Returns the size of all received frames in bytes, without encryption overhead.
     #[must_use]
-    pub const fn received(&self, side: Side) -> &Counter {
+    pub const fn received(&self, side: ConnectionKind) -> &Counter {
         &self.received[side as usize]
     }
 
     /// Returns the number of connections that were rejected for this reason.
     #[must_use]
-    pub const fn rejections(&self, rejection: Rejection) -> &Counter {
+    pub const fn rejections(&self, rejection: ConnectionRejection) -> &Counter {
         &self.rejections[rejection as usize]
     }
 
     /// Starts to measure a request.
     pub(super) fn start_request(&self, request: &Request) -> RequestTimer<'_> {
-        let operation = Operation::of(request);
-        RequestTimer { metrics: self, operation, start: Instant::now(), result: Ended::Canceled }
+        let operation = RequestKind::of(request);
+        RequestTimer {
+            metrics: self,
+            operation,
+            start: Instant::now(),
+            result: RequestResult::Canceled,
+        }
     }
 }
 
@@ -239,14 +244,14 @@ impl Metrics {
 /// The request counts as canceled unless [`RequestTimer::stop`] was called with its result.
 pub(super) struct RequestTimer<'a> {
     metrics: &'a Metrics,
-    operation: Operation,
+    operation: RequestKind,
     start: Instant,
-    result: Ended,
+    result: RequestResult,
 }
 
 impl RequestTimer<'_> {
-    pub fn stop(mut self, result: &Result<Answer, Failure>) {
-        self.result = Ended::of(result);
+    pub fn stop(mut self, result: &Result<Success, Failure>) {
+        self.result = RequestResult::of(result);
     }
 }
 
@@ -268,7 +273,10 @@ mod tests {
             histogram.observe(value);
         }
         let measured = histogram.measured();
-        assert_eq!(measured, Measured { bounds: &[10, 20], counts: vec![2, 2, 2], sum: 1_062 });
+        assert_eq!(
+            measured,
+            HistogramSnapshot { bounds: &[10, 20], counts: vec![2, 2, 2], sum: 1_062 }
+        );
     }
 
     #[test]
@@ -284,10 +292,10 @@ mod tests {
 
     #[test]
     fn label_values_are_distinct_and_in_order() {
-        let operations = Operation::ALL.map(|operation| (operation as usize, operation.as_str()));
-        let results = Ended::ALL.map(|result| (result as usize, result.as_str()));
-        let sides = Side::ALL.map(|side| (side as usize, side.as_str()));
-        let rejections = Rejection::ALL.map(|reason| (reason as usize, reason.as_str()));
+        let operations = RequestKind::ALL.map(|operation| (operation as usize, operation.as_str()));
+        let results = RequestResult::ALL.map(|result| (result as usize, result.as_str()));
+        let sides = ConnectionKind::ALL.map(|side| (side as usize, side.as_str()));
+        let rejections = ConnectionRejection::ALL.map(|reason| (reason as usize, reason.as_str()));
         for labels in [&operations[..], &results, &sides, &rejections] {
             let mut names = std::collections::BTreeSet::new();
             // The metrics are in arrays, so the number of each label must be its index.
@@ -302,9 +310,12 @@ mod tests {
     fn canceled_request_is_counted() {
         let metrics = Metrics::default();
         drop(metrics.start_request(&Request::Read));
-        metrics.start_request(&Request::Read).stop(&Ok(Answer::Read { index: 1 }));
-        assert_eq!(metrics.requests(Operation::Read, Ended::Canceled).value(), 1);
-        assert_eq!(metrics.requests(Operation::Read, Ended::Done).value(), 1);
-        assert_eq!(metrics.request_times(Operation::Read).measured().counts.iter().sum::<u64>(), 2);
+        metrics.start_request(&Request::Read).stop(&Ok(Success::Read { index: 1 }));
+        assert_eq!(metrics.requests(RequestKind::Read, RequestResult::Canceled).value(), 1);
+        assert_eq!(metrics.requests(RequestKind::Read, RequestResult::Done).value(), 1);
+        assert_eq!(
+            metrics.request_times(RequestKind::Read).measured().counts.iter().sum::<u64>(),
+            2
+        );
     }
 }

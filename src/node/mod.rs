@@ -50,7 +50,6 @@ mod membership;
 mod metadata;
 mod metrics;
 mod namespace_settings;
-mod old_names;
 mod options;
 mod owned_task;
 pub(crate) mod replica_requests;
@@ -79,19 +78,21 @@ pub use crdt::CrdtHandle;
 #[cfg(feature = "store")]
 pub(crate) use crdt::refusal_error;
 use driver::Driver;
-pub use driver_inbox::Figures;
+pub use driver_inbox::DetailedStatus;
 use driver_inbox::Input;
 use events::NODE;
-pub use handle::{NodeHandle, Published};
+pub use handle::{NodeHandle, PublishedState};
 use links::Links;
 use listen::Listener;
 use metadata::PublishedMetadata;
 pub use metrics::{
-    Counter, Ended, Gauge, Held, Histogram, Measured, Metrics, Operation, Rejection, Side,
+    ConnectionKind, ConnectionRejection, Counter, Gauge, GaugeGuard, Histogram, HistogramSnapshot,
+    Metrics, RequestKind, RequestResult,
 };
-pub use old_names::*;
-pub use options::{NetworkOptions, NodeOptions, Probe};
+pub use options::{NetworkOptions, NodeObserver, NodeOptions};
 pub use saved::{SavedMachine, read_machine, read_replica};
+
+pub use crate::old_names::node::*;
 
 /// A running node of a cluster. It stops when it is closed or dropped.
 pub struct ClusterNode {
@@ -120,7 +121,7 @@ pub struct Disks<D> {
 
 /// Random numbers for the start of a node. They must be independent and unpredictable.
 #[derive(Clone, Copy, Debug)]
-pub struct Drawn {
+pub struct RandomNumbers {
     /// Id for a new node, not 0. A node that has started before keeps the id in its directory.
     pub id: RaftId,
     /// Id of the cluster that this node may create.
@@ -131,7 +132,7 @@ pub struct Drawn {
     pub seed: u64,
 }
 
-impl Drawn {
+impl RandomNumbers {
     /// Returns random numbers from the operating system.
     ///
     /// # Panics
@@ -152,7 +153,7 @@ impl ClusterNode {
     pub async fn open<D: SharedDisk + Send + 'static>(
         disk: D,
         options: NodeOptions,
-        drawn: Drawn,
+        drawn: RandomNumbers,
     ) -> Result<Self> {
         Self::open_on(Disks { raft: disk, crdt: None }, options, drawn).await
     }
@@ -171,7 +172,7 @@ impl ClusterNode {
     pub async fn open_on<D: SharedDisk + Send + 'static>(
         disks: Disks<D>,
         options: NodeOptions,
-        drawn: Drawn,
+        drawn: RandomNumbers,
     ) -> Result<Self> {
         let Disks { raft, crdt } = disks;
         let metadata = PublishedMetadata::from_options(&options)?.encode();
@@ -185,7 +186,7 @@ impl ClusterNode {
         // Requests wait in these channels until the tasks of the node run.
         let (inbox, inputs) = mpsc::channel(NODE_INBOX_MAX);
         let machine = StateMachine::new(0);
-        let published = Published { machine, applied: 0, installs: 0, stopped: None };
+        let published = PublishedState { machine, applied: 0, installs: 0, stopped: None };
         let published = watch::Sender::new(published);
         let (crdt, channels) = crdt::channels(&options, replica_disk.is_some());
         let handle = NodeHandle {

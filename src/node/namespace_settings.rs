@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::limits::CRDT_CLAIMS_MAX;
 
 /// Encodes a node's configuration of its CRDT namespaces, to send it to other nodes.
 ///
 /// Each number contains the hash of a namespace's name, and 1 in the lowest bit if it is durable.
-pub(super) fn published_settings(namespaces: &BTreeMap<Keyspace, Space>) -> Vec<u64> {
+pub(super) fn published_settings(namespaces: &BTreeMap<Keyspace, ReplicaKind>) -> Vec<u64> {
     let published = namespaces.iter().take(CRDT_CLAIMS_MAX);
     published.map(|(keyspace, space)| encode(hash(keyspace.as_str()), *space)).collect()
 }
@@ -30,13 +30,13 @@ pub(super) fn hash(keyspace: &str) -> u64 {
 
 /// Encodes that a namespace is durable or volatile: as the hash of its name, with 1 in the lowest
 /// bit if it is durable.
-pub(super) fn encode(name_hash: u64, space: Space) -> u64 {
-    name_hash | u64::from(space == Space::Durable)
+pub(super) fn encode(name_hash: u64, space: ReplicaKind) -> u64 {
+    name_hash | u64::from(space == ReplicaKind::Durable)
 }
 
 /// Decodes a number from [`encode`]. Returns the hash of a namespace's name, and whether the
 /// namespace is durable or volatile.
-pub(super) const fn decode(setting: u64) -> (u64, Space) {
-    let space = if setting & 1 == 1 { Space::Durable } else { Space::Volatile };
+pub(super) const fn decode(setting: u64) -> (u64, ReplicaKind) {
+    let space = if setting & 1 == 1 { ReplicaKind::Durable } else { ReplicaKind::Volatile };
     (setting & !1, space)
 }

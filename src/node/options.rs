@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::clock::{Clock, UnixMillis};
-use crate::crdt::{self, MemberId, MemberList, Replica, Written};
-use crate::gossip::Space;
+use crate::crdt::{self, MemberId, MemberList, Replica, WriteResult};
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::QualifiedKey;
 use crate::limits::CRDT_SNAPSHOT_BYTES_MIN;
-use crate::raft::{self, Progress};
+use crate::raft::{self, StateChange};
 use crate::storage::StorageOptions;
 use crate::transport::Secret;
 use crate::value::Encoded;
@@ -56,22 +56,22 @@ pub struct NodeOptions {
     /// one.
     ///
     /// Members publish these assignments. If they disagree, all use the assignment of the majority.
-    pub namespaces: BTreeMap<Keyspace, Space>,
+    pub namespaces: BTreeMap<Keyspace, ReplicaKind>,
     /// Minimum size of the durable replica's log, in bytes, before a snapshot replaces it.
     pub crdt_snapshot_bytes_min: u64,
     /// Options of the storage.
     pub storage: StorageOptions,
     /// Observer in the same process, for simulations. None in production.
-    pub probe: Option<Arc<dyn Probe>>,
+    pub probe: Option<Arc<dyn NodeObserver>>,
 }
 
 /// Observer of a node in the same process, for simulations.
 ///
 /// It can also simulate a slow disk and lost messages. It has no other influence on the node.
-pub trait Probe: Send + Sync {
+pub trait NodeObserver: Send + Sync {
     /// Called after the state machine has changed, before the node publishes the change or sends
     /// responses.
-    fn progress(&self, progress: &Progress);
+    fn progress(&self, progress: &StateChange);
 
     /// Called after a CRDT replica of this node has executed a write. `value` is None for a delete.
     ///
@@ -79,10 +79,10 @@ pub trait Probe: Send + Sync {
     /// replicated it.
     fn replica_written(
         &self,
-        _space: Space,
+        _space: ReplicaKind,
         _key: &QualifiedKey,
         _value: Option<&Encoded>,
-        _written: &Written,
+        _written: &WriteResult,
     ) {
     }
 
@@ -94,7 +94,7 @@ pub trait Probe: Send + Sync {
         &self,
         _me: MemberId,
         _list: Option<&MemberList>,
-        _replicas: &BTreeMap<Space, Replica>,
+        _replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
     }
 

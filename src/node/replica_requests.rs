@@ -8,13 +8,13 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 
 use super::crdt::{CrdtHandle, refusal_error};
-use crate::crdt::{Shown, Written};
+use crate::crdt::{VisibleValue, WriteResult};
 use crate::entry::ListQuery;
 use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyPage, PageQuery, QualifiedKey};
-use crate::protocol::{ClientResponse, ReplicaRequest, Stamped};
+use crate::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
 use crate::raft::{Failure, FailureReason};
 
 /// Maximum number of keys that a listing may skip without a separate thread. This takes about a
@@ -25,7 +25,7 @@ const INLINE_SCAN_MAX: usize = 1_000;
 /// response.
 pub(super) async fn respond(
     replicas: &CrdtHandle,
-    space: Space,
+    space: ReplicaKind,
     request: ReplicaRequest,
     timeout: Duration,
 ) -> ClientResponse {
@@ -39,7 +39,7 @@ pub(super) async fn respond(
 /// the cluster keeps the keyspace in the volatile one, or the other way round.
 async fn execute(
     replicas: &CrdtHandle,
-    space: Space,
+    space: ReplicaKind,
     request: ReplicaRequest,
     timeout: Duration,
 ) -> Result<ClientResponse> {
@@ -94,14 +94,18 @@ async fn execute(
 /// Returns the entry of a key, or None if the key is absent or expired.
 pub(crate) async fn get(
     replicas: &CrdtHandle,
-    space: Space,
+    space: ReplicaKind,
     key: &QualifiedKey,
-) -> Result<Option<Shown>> {
+) -> Result<Option<VisibleValue>> {
     replicas.replica(space).await?.shown(key, replicas.wall()).map_err(refusal_error)
 }
 
 /// Returns true if a key is present.
-pub(crate) async fn has(replicas: &CrdtHandle, space: Space, key: &QualifiedKey) -> Result<bool> {
+pub(crate) async fn has(
+    replicas: &CrdtHandle,
+    space: ReplicaKind,
+    key: &QualifiedKey,
+) -> Result<bool> {
     let replica = replicas.replica(space).await?;
     Ok(replica.get(key, replicas.wall()).map_err(refusal_error)?.is_some())
 }
@@ -109,11 +113,11 @@ pub(crate) async fn has(replicas: &CrdtHandle, space: Space, key: &QualifiedKey)
 /// Returns one page of a keyspace. It contains only keys for which `filter` returns true.
 pub(crate) async fn page(
     replicas: &CrdtHandle,
-    space: Space,
+    space: ReplicaKind,
     keyspace: Keyspace,
     query: ListQuery,
     filter: Option<impl Fn(&str) -> bool + Send + 'static>,
-) -> Result<KeyPage<Shown>> {
+) -> Result<KeyPage<VisibleValue>> {
     // `space` selects the durable or the volatile replica of this node.
     let replica = replicas.replica(space).await?;
     let now = replicas.wall();
@@ -138,9 +142,9 @@ pub(crate) async fn page(
 }
 
 /// Returns the part of a write's result that clients receive.
-pub(crate) fn to_stamped(written: &Written) -> Stamped {
-    let Written { stamp, deadline, was_shown, .. } = *written;
-    Stamped { stamp, deadline, was_shown }
+pub(crate) fn to_stamped(written: &WriteResult) -> ReplicaWriteResult {
+    let WriteResult { stamp, deadline, was_shown, .. } = *written;
+    ReplicaWriteResult { stamp, deadline, was_shown }
 }
 
 /// Converts an error to the response for the client.

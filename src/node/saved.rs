@@ -5,7 +5,7 @@
 
 use super::crdt::read_durable_replica;
 use super::storage_error;
-use crate::crdt::{self, Incarnation, Replica, Start};
+use crate::crdt::{self, Incarnation, Replica, StartOptions};
 use crate::error::{Error, Result};
 use crate::kv::StateMachine;
 use crate::raft::{Identity, machine_of_only_member};
@@ -64,7 +64,7 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
     // replica only serves reads of the saved data. It therefore keeps the number of an earlier
     // start, which is saved as its incarnation.
     let Incarnation(number) = saved_state.author().incarnation;
-    let start = Start {
+    let start = StartOptions {
         member: metadata.member,
         number,
         members: metadata.member_list,

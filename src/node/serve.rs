@@ -27,8 +27,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::handle::{NodeHandle, Published};
-use super::metrics::{Metrics, Side};
+use super::handle::{NodeHandle, PublishedState};
+use super::metrics::{ConnectionKind, Metrics};
 use super::owned_task::OwnedTask;
 use super::replica_requests;
 use crate::error::{Error, ErrorKind};
@@ -38,9 +38,10 @@ use crate::limits::{
     CLIENT_REQUESTS_MAX, CLIENT_TIMEOUT_MS_MAX, CLIENT_WATCHES_MAX,
 };
 use crate::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, NodeFrame, Read, Seen, rejection_for, time_left,
+    ClientFrame, ClientRequest, ClientResponse, NodeFrame, Read, ReadPosition, rejection_for,
+    time_left,
 };
-use crate::raft::{Answer, Failure, FailureReason, Request};
+use crate::raft::{Failure, FailureReason, Request, Success};
 use crate::transport::{FrameReceiver, FrameSender};
 use watching::watch;
 
@@ -56,7 +57,7 @@ pub(super) const NODE_ALIVE_PERIOD: Duration = Duration::from_secs(2);
 /// Serves a client until the connection ends.
 pub(super) async fn serve(node: NodeHandle, sender: FrameSender, receiver: FrameReceiver) {
     let metrics = Arc::clone(&node.metrics);
-    let _open_connection = metrics.connections(Side::FromClient).hold();
+    let _open_connection = metrics.connections(ConnectionKind::FromClient).hold();
     let (responses, queued_responses) = mpsc::unbounded_channel();
     let (finished_sender, finished_requests) = mpsc::unbounded_channel();
     let connection = ClientConnection {
@@ -155,7 +156,7 @@ impl ClientConnection {
     /// Handles a message from the client.
     async fn handle_frame(&mut self, bytes: Bytes) -> Result<(), CloseConnection> {
         let length = bytes.len();
-        self.node.metrics.received(Side::FromClient).add(length as u64);
+        self.node.metrics.received(ConnectionKind::FromClient).add(length as u64);
         match ClientFrame::decode(bytes).map_err(|_| CloseConnection)? {
             ClientFrame::Alive => {}
             ClientFrame::Cancel(id) => {
@@ -266,8 +267,8 @@ impl Work {
     /// Changes the membership, or starts to transfer leadership.
     async fn change_cluster(&self, request: Request) -> Result<ClientResponse, Failure> {
         match self.node.request(request, time_left(self.deadline)).await? {
-            Answer::Changed { index } => Ok(ClientResponse::Changed(index)),
-            Answer::TransferStarted => Ok(ClientResponse::TransferStarted),
+            Success::Changed { index } => Ok(ClientResponse::Changed(index)),
+            Success::TransferStarted => Ok(ClientResponse::TransferStarted),
             other => unreachable!("unexpected answer to a change: {other:?}"),
         }
     }
@@ -281,7 +282,7 @@ impl Work {
     }
 
     /// Returns the state of this node with every write that was acknowledged before the call.
-    async fn read_published(&self) -> Result<Published, Failure> {
+    async fn read_published(&self) -> Result<PublishedState, Failure> {
         self.node.read_published(time_left(self.deadline)).await
     }
 
@@ -293,7 +294,7 @@ impl Work {
             return Ok(rate_limited(message));
         };
         // This state contains every write that was acknowledged before the backup.
-        let Published { machine, .. } = self.read_published().await?;
+        let PublishedState { machine, .. } = self.read_published().await?;
 
         // The parts are small enough to be encoded in a thread of the async runtime.
         let mut digest = Xxh3::new();
@@ -334,10 +335,10 @@ fn read_from(machine: &StateMachine, read: Read) -> ClientResponse {
 }
 
 /// Executes a read, and adds the log position of the state machine to the response.
-fn read_with_position(published: &Published, read: Read) -> ClientResponse {
+fn read_with_position(published: &PublishedState, read: Read) -> ClientResponse {
     let machine = &published.machine;
     let index = published.applied;
-    let position = Seen { index, log_time: machine.log_time(), epoch: machine.epoch() };
+    let position = ReadPosition { index, log_time: machine.log_time(), epoch: machine.epoch() };
     ClientResponse::ReadWithPosition { position, response: Box::new(read_from(machine, read)) }
 }
 
@@ -384,7 +385,7 @@ async fn send_responses(
     mut queue: mpsc::UnboundedReceiver<QueuedResponse>,
     metrics: &Metrics,
 ) {
-    let sent_bytes = metrics.sent(Side::FromClient);
+    let sent_bytes = metrics.sent(ConnectionKind::FromClient);
     let mut responses = Vec::with_capacity(FLUSH_FRAMES_MAX);
     loop {
         // Take all waiting responses. If there is none for a while, send a keepalive.

@@ -28,12 +28,12 @@ use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::raft::{Failure, FailureReason};
 
 pub(crate) use replica::ReplicaRequest;
-pub use replica::Stamped;
-pub use replica_status::{CrdtFigures, Dispute, SightFigures, SpaceFigures};
+pub use replica::ReplicaWriteResult;
+pub use replica_status::{CrdtStatus, DurabilityConflict, PeerStatus, ReplicaStatus};
 pub(crate) use request::{ClientFrame, ClientRequest, Read};
-pub use response::{Applied, Seen};
+pub use response::{AppliedWrite, ReadPosition};
 pub(crate) use response::{ClientResponse, NodeFrame};
-pub use status::{MemberStatus, NodeStatus, Part, Phase, Standing};
+pub use status::{MemberRole, MemberState, MemberStatus, NodeStatus, Phase};
 
 /// Result of decoding a message or a part of it.
 pub(crate) type Decoded<T> = Result<T, DecodeError>;

@@ -3,9 +3,9 @@
 use super::{Decoded, OVERHEAD_BYTES, read_flag, read_page_query, write_page_query};
 use crate::clock::UnixMillis;
 use crate::codec::{Reader, Writer};
-use crate::crdt::{Shown, Stamp};
+use crate::crdt::{Stamp, VisibleValue};
 use crate::entry::{ListQuery, Ttl};
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::wire::{decode_key, encode_key};
 use crate::kv::{KeyPage, QualifiedKey};
@@ -42,7 +42,7 @@ pub enum ReplicaRequest {
 
 /// Result of a write to a CRDT replica: the version and the deadline of the new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamped {
+pub struct ReplicaWriteResult {
     /// Stamp of the write. It is the version of the entry.
     pub stamp: Stamp,
     /// Time at which the entry expires, or None if it never does.
@@ -58,8 +58,8 @@ impl ReplicaRequest {
 
     /// Encodes the request. The first byte says whether it is for the durable or the volatile
     /// replica.
-    pub(super) fn write(&self, space: Space, writer: &mut Writer) {
-        writer.byte(if space == Space::Durable { DURABLE } else { VOLATILE });
+    pub(super) fn write(&self, space: ReplicaKind, writer: &mut Writer) {
+        writer.byte(if space == ReplicaKind::Durable { DURABLE } else { VOLATILE });
         match self {
             Self::Get(key) => {
                 writer.byte(GET);
@@ -86,10 +86,10 @@ impl ReplicaRequest {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Decoded<(Space, Self)> {
+    pub(super) fn read(reader: &mut Reader) -> Decoded<(ReplicaKind, Self)> {
         let space = match reader.byte("a replica")? {
-            VOLATILE => Space::Volatile,
-            DURABLE => Space::Durable,
+            VOLATILE => ReplicaKind::Volatile,
+            DURABLE => ReplicaKind::Durable,
             _ => return Err(reader.expected("a replica")),
         };
 
@@ -113,7 +113,7 @@ impl ReplicaRequest {
     }
 }
 
-impl Stamped {
+impl ReplicaWriteResult {
     pub(super) fn write(&self, writer: &mut Writer) {
         self.stamp.encode(writer);
         writer.optional(self.deadline.map(|deadline| deadline.0));
@@ -127,19 +127,19 @@ impl Stamped {
     }
 }
 
-pub(super) fn write_entry(writer: &mut Writer, entry: Option<&Shown>) {
+pub(super) fn write_entry(writer: &mut Writer, entry: Option<&VisibleValue>) {
     writer.byte(u8::from(entry.is_some()));
     if let Some(entry) = entry {
         entry.encode(writer);
     }
 }
 
-pub(super) fn read_entry(reader: &mut Reader) -> Decoded<Option<Shown>> {
+pub(super) fn read_entry(reader: &mut Reader) -> Decoded<Option<VisibleValue>> {
     let is_present = read_flag(reader)?;
-    if is_present { Shown::decode(reader).map(Some) } else { Ok(None) }
+    if is_present { VisibleValue::decode(reader).map(Some) } else { Ok(None) }
 }
 
-pub(super) fn write_page(writer: &mut Writer, page: &KeyPage<Shown>) {
+pub(super) fn write_page(writer: &mut Writer, page: &KeyPage<VisibleValue>) {
     writer.byte(u8::from(page.has_more));
     writer.count(page.items.len());
     for (key, entry) in &page.items {
@@ -148,19 +148,19 @@ pub(super) fn write_page(writer: &mut Writer, page: &KeyPage<Shown>) {
     }
 }
 
-pub(super) fn read_page(reader: &mut Reader) -> Decoded<KeyPage<Shown>> {
+pub(super) fn read_page(reader: &mut Reader) -> Decoded<KeyPage<VisibleValue>> {
     let has_more = read_flag(reader)?;
     let count = reader.count(ENTRY_BYTES_MIN, "the number of entries")?;
     let mut items = Vec::new();
     for _ in 0..count {
-        items.push((decode_key(reader)?, Shown::decode(reader)?));
+        items.push((decode_key(reader)?, VisibleValue::decode(reader)?));
     }
     Ok(KeyPage { items, has_more })
 }
 
 /// Returns the approximate encoded size of an entry in bytes. `key` is None if the message does not
 /// contain the key.
-pub(super) fn entry_bytes(key: Option<&QualifiedKey>, entry: &Shown) -> usize {
+pub(super) fn entry_bytes(key: Option<&QualifiedKey>, entry: &VisibleValue) -> usize {
     let key_bytes = key.map_or(0, |key| key.as_bytes().len());
     OVERHEAD_BYTES + key_bytes + entry.value.len()
 }

@@ -19,7 +19,7 @@ use super::{read_flag, read_map, read_set, read_size, read_text};
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::crdt::{Author, Incarnation, MemberId, Replica, Status};
-use crate::gossip::{KnownPeer, Lag, Space};
+use crate::gossip::{KnownPeer, Lag, ReplicaKind};
 use crate::keyspace::Keyspace;
 
 // Minimum encoded sizes, in bytes.
@@ -30,13 +30,13 @@ const LAG_BYTES_MIN: usize = 12;
 
 /// Status of a node's replicas and of gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CrdtFigures {
+pub struct CrdtStatus {
     /// Replicas that have started.
-    pub spaces: BTreeMap<Space, SpaceFigures>,
+    pub spaces: BTreeMap<ReplicaKind, ReplicaStatus>,
     /// Other nodes that gossip has found since the start, ordered by id.
-    pub sights: Vec<SightFigures>,
+    pub sights: Vec<PeerStatus>,
     /// Namespaces for which nodes have different values of `durable`.
-    pub disputes: Vec<Dispute>,
+    pub disputes: Vec<DurabilityConflict>,
     /// End of the timestamps that this node has reserved for its writes. This is saved on disk, and
     /// the clock continues there after a restart, so that no timestamp repeats.
     pub reserved: UnixMillis,
@@ -50,7 +50,7 @@ pub struct CrdtFigures {
 
 /// Status of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SpaceFigures {
+pub struct ReplicaStatus {
     /// State and counters of the replica.
     pub status: Status,
     /// Hash of all keys and values. Replicas with equal content have equal hashes.
@@ -65,7 +65,7 @@ pub struct SpaceFigures {
 
 /// Status of another node, as gossip last saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SightFigures {
+pub struct PeerStatus {
     /// Id of the node.
     pub member: MemberId,
     /// Address that the node published.
@@ -79,7 +79,7 @@ pub struct SightFigures {
 /// Conflict between the configurations of nodes: some have configured a CRDT namespace as durable,
 /// others as volatile.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dispute {
+pub struct DurabilityConflict {
     /// Namespace for which the configurations differ.
     pub keyspace: Keyspace,
     /// True if this node has configured the namespace as durable, false if as volatile.
@@ -92,7 +92,7 @@ pub struct Dispute {
     pub is_refused: bool,
 }
 
-impl SpaceFigures {
+impl ReplicaStatus {
     /// Returns the status of a replica. `lags` compares it with each other member.
     pub(crate) fn of(replica: &Replica, lags: impl Iterator<Item = (MemberId, Lag)>) -> Self {
         Self {
@@ -103,11 +103,11 @@ impl SpaceFigures {
         }
     }
 
-    fn write(&self, space: Space, writer: &mut Writer) {
+    fn write(&self, space: ReplicaKind, writer: &mut Writer) {
         // A node has two CRDT replicas, a durable and a volatile one. A replica has joined when it
         // accepts reads and writes. It is whole when it has fetched missing data from all members.
         let status = &self.status;
-        writer.byte(u8::from(space == Space::Durable));
+        writer.byte(u8::from(space == ReplicaKind::Durable));
         writer.fixed(status.author.member.0);
         writer.unsigned(status.author.incarnation.0);
         writer.unsigned(status.epoch);
@@ -146,11 +146,11 @@ impl SpaceFigures {
         }
     }
 
-    fn read(reader: &mut Reader) -> Result<(Space, Self), DecodeError> {
+    fn read(reader: &mut Reader) -> Result<(ReplicaKind, Self), DecodeError> {
         // A node has two CRDT replicas, a durable and a volatile one. A replica has joined when it
         // accepts reads and writes. It is whole when it has fetched missing data from all members.
         let is_durable = read_flag(reader)?;
-        let space = if is_durable { Space::Durable } else { Space::Volatile };
+        let space = if is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
         let member = read_member(reader)?;
         // The incarnation increases when the member restarts after losing data, the epoch when the
         // member list changes.
@@ -188,7 +188,7 @@ impl SpaceFigures {
     }
 }
 
-impl SightFigures {
+impl PeerStatus {
     /// Returns the status of another node. `now_ms` is the current time of the monotonic clock.
     pub(crate) fn of(sight: &KnownPeer, now_ms: u64) -> Self {
         Self {
@@ -216,7 +216,7 @@ impl SightFigures {
     }
 }
 
-impl CrdtFigures {
+impl CrdtStatus {
     /// Encodes the status of a node's CRDT replicas and of gossip, for a response to a client.
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.count(self.spaces.len());
@@ -244,12 +244,12 @@ impl CrdtFigures {
     }
 
     /// Decodes the status of a node's CRDT replicas and of gossip. Rejects every encoding that
-    /// [`CrdtFigures::write`] would not create.
+    /// [`CrdtStatus::write`] would not create.
     pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let spaces = read_map(reader, SPACE_BYTES_MIN, "replicas in order", SpaceFigures::read)?;
+        let spaces = read_map(reader, SPACE_BYTES_MIN, "replicas in order", ReplicaStatus::read)?;
         let mut other_nodes = Vec::new();
         for _ in 0..reader.count(SIGHT_BYTES_MIN, "the number of nodes")? {
-            other_nodes.push(SightFigures::read(reader)?);
+            other_nodes.push(PeerStatus::read(reader)?);
         }
         // CRDT namespaces that some nodes have configured as durable and others as volatile.
         let mut disputes = Vec::new();
@@ -272,13 +272,13 @@ impl CrdtFigures {
     }
 }
 
-fn write_dispute(writer: &mut Writer, dispute: &Dispute) {
+fn write_dispute(writer: &mut Writer, dispute: &DurabilityConflict) {
     writer.bytes(dispute.keyspace.as_str().as_bytes());
     write_flags(writer, dispute.durable, dispute.is_refused);
     write_members(writer, dispute.others.iter());
 }
 
-fn read_dispute(reader: &mut Reader) -> Result<Dispute, DecodeError> {
+fn read_dispute(reader: &mut Reader) -> Result<DurabilityConflict, DecodeError> {
     // In a dispute, this node has configured a CRDT namespace as durable and the other members as
     // volatile, or the other way round. The majority decides. If it is against this node, the node
     // refuses all calls on the namespace.
@@ -286,7 +286,7 @@ fn read_dispute(reader: &mut Reader) -> Result<Dispute, DecodeError> {
     let keyspace = Keyspace::new(&name).map_err(|_| reader.expected("a namespace"))?;
     let (durable, is_refused) = read_flags(reader, "flags of a namespace")?;
     let others = read_set(reader, "members in order", read_member)?;
-    Ok(Dispute { keyspace, durable, others, is_refused })
+    Ok(DurabilityConflict { keyspace, durable, others, is_refused })
 }
 
 /// Reads the id of another member, with the comparison of its replica and that of this node.

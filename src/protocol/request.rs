@@ -8,7 +8,7 @@ use super::{
 };
 use crate::codec::{Reader, Writer};
 use crate::entry::{ListQuery, Version};
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::wire::{decode_key, decode_version, encode_key, encode_version};
 use crate::kv::{Command, QualifiedKey, decode_command, encode_command};
@@ -67,7 +67,7 @@ pub enum ClientRequest {
     /// Send a snapshot of the state machine.
     Backup,
     /// Read or write a CRDT replica.
-    Replica(Space, ReplicaRequest),
+    Replica(ReplicaKind, ReplicaRequest),
 }
 
 /// Kind of read from the state machine.

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::replica::{self, Stamped};
+use super::replica::{self, ReplicaWriteResult};
 use super::{ALIVE, Decoded, NodeStatus, OVERHEAD_BYTES, read_flag, read_text, status};
 use crate::clock::UnixMillis;
 use crate::codec::{Reader, Writer};
-use crate::crdt::Shown;
+use crate::crdt::VisibleValue;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::kv::wire::{
     decode_events, decode_key, decode_record, decode_reply, encode_events, encode_key,
     encode_record, encode_reply,
 };
-use crate::kv::{KeyPage, MachinePage, QualifiedKey, Record, Reply, RevisionChange};
+use crate::kv::{CommandResult, KeyPage, MachinePage, QualifiedKey, Record, RevisionChange};
 use crate::raft::{Failure, FailureReason};
 use crate::value::Value;
 
@@ -68,7 +68,7 @@ pub enum ClientResponse {
     /// Result of a command. `was_repeated` is true if the cluster may have received several copies
     /// of it.
     Applied {
-        applied: Applied,
+        applied: AppliedWrite,
         was_repeated: bool,
     },
     /// Record of a key, or None if the key is absent.
@@ -103,13 +103,13 @@ pub enum ClientResponse {
     Failed(Failure),
     /// Result of a read, with the log position of the state that was read.
     ReadWithPosition {
-        position: Seen,
+        position: ReadPosition,
         response: Box<ClientResponse>,
     },
     /// Entry of a CRDT replica, or None if the key is absent.
-    ReplicaEntry(Option<Shown>),
-    ReplicaPage(KeyPage<Shown>),
-    ReplicaWritten(Stamped),
+    ReplicaEntry(Option<VisibleValue>),
+    ReplicaPage(KeyPage<VisibleValue>),
+    ReplicaWritten(ReplicaWriteResult),
     /// The node has rejected the request. Of the error, the client receives only kind, message and
     /// `details.reason`.
     Error(Error),
@@ -117,7 +117,7 @@ pub enum ClientResponse {
 
 /// Log position of the state machine at the time of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReadPosition {
     /// Index of the last log entry that the state machine had applied.
     pub index: u64,
     /// Greatest timestamp in the log up to this index. It decides which entries have expired.
@@ -128,7 +128,7 @@ pub struct Seen {
 
 /// Result of an executed command, and its position in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedWrite {
     /// Log index at which the command was executed. If the cluster received several copies, this is
     /// the index of the first one.
     pub index: u64,
@@ -136,7 +136,7 @@ pub struct Applied {
     /// have expired.
     pub log_time: UnixMillis,
     /// Reply of the state machine.
-    pub reply: Reply,
+    pub reply: CommandResult,
 }
 
 impl NodeFrame {
@@ -279,7 +279,7 @@ impl ClientResponse {
                 let was_repeated = read_flag(reader)?;
                 let index = reader.unsigned("an index")?;
                 let log_time = UnixMillis(reader.unsigned("a log time")?);
-                let applied = Applied { index, log_time, reply: decode_reply(reader)? };
+                let applied = AppliedWrite { index, log_time, reply: decode_reply(reader)? };
                 Self::Applied { applied, was_repeated }
             }
             read_type @ (RECORD | HAS | PAGE) => Self::read_result(read_type, reader)?,
@@ -311,7 +311,7 @@ impl ClientResponse {
             ERROR => Self::Error(read_error(reader)?),
             REPLICA_ENTRY => Self::ReplicaEntry(replica::read_entry(reader)?),
             REPLICA_PAGE => Self::ReplicaPage(replica::read_page(reader)?),
-            REPLICA_WRITTEN => Self::ReplicaWritten(Stamped::read(reader)?),
+            REPLICA_WRITTEN => Self::ReplicaWritten(ReplicaWriteResult::read(reader)?),
             _ => return Err(reader.expected("a response type")),
         })
     }
@@ -344,7 +344,7 @@ fn entry_bytes(key: &QualifiedKey, record: Option<&Record>) -> usize {
     OVERHEAD_BYTES + key.as_bytes().len() + value_bytes
 }
 
-fn write_applied(writer: &mut Writer, applied: &Applied, was_repeated: bool) {
+fn write_applied(writer: &mut Writer, applied: &AppliedWrite, was_repeated: bool) {
     writer.byte(APPLIED);
     writer.byte(u8::from(was_repeated));
     writer.unsigned(applied.index);
@@ -352,7 +352,11 @@ fn write_applied(writer: &mut Writer, applied: &Applied, was_repeated: bool) {
     encode_reply(writer, &applied.reply);
 }
 
-fn write_read_with_position(writer: &mut Writer, position: Seen, response: &ClientResponse) {
+fn write_read_with_position(
+    writer: &mut Writer,
+    position: ReadPosition,
+    response: &ClientResponse,
+) {
     writer.byte(READ_WITH_POSITION);
     writer.unsigned(position.index);
     writer.unsigned(position.log_time.0);
@@ -360,8 +364,8 @@ fn write_read_with_position(writer: &mut Writer, position: Seen, response: &Clie
     response.write(writer);
 }
 
-fn read_position(reader: &mut Reader) -> Decoded<Seen> {
-    Ok(Seen {
+fn read_position(reader: &mut Reader) -> Decoded<ReadPosition> {
+    Ok(ReadPosition {
         index: reader.unsigned("an index")?,
         log_time: UnixMillis(reader.unsigned("a log time")?),
         epoch: reader.fixed("an epoch")?,

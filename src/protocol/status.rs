@@ -25,10 +25,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{CrdtFigures, Decoded, read_flag, read_map, read_set, read_size, read_text};
+use super::{CrdtStatus, Decoded, read_flag, read_map, read_set, read_size, read_text};
 use crate::codec::{Reader, Writer};
 use crate::raft::{
-    ClusterId, FoundingStatus, MEMBER_BYTES_MIN, Member, RaftId, Role, Status, read_member,
+    BootstrapStatus, ClusterId, MEMBER_BYTES_MIN, Member, RaftId, Role, Status, read_member,
     write_member,
 };
 
@@ -58,14 +58,14 @@ pub struct NodeStatus {
     /// Membership in a cluster.
     pub phase: Phase,
     /// Status of the CRDT replicas and of gossip. None if their task has stopped.
-    pub crdt: Option<Box<CrdtFigures>>,
+    pub crdt: Option<Box<CrdtStatus>>,
 }
 
 /// Whether a node belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// The node belongs to no cluster yet. It creates one together with other nodes, or joins one.
-    Founding(FoundingStatus),
+    Founding(BootstrapStatus),
     /// The node is a member, or waits until the cluster adds it.
     Member(Box<MemberStatus>),
 }
@@ -91,7 +91,7 @@ pub struct MemberStatus {
     /// decides which entries of the store have expired.
     pub log_time_ms: u64,
     /// Role and reachability of each member, as known to this one.
-    pub standings: BTreeMap<RaftId, Standing>,
+    pub standings: BTreeMap<RaftId, MemberState>,
     /// Description of a problem that delays a membership change or keeps this node from joining.
     /// None if there is no problem.
     pub waits_for: Option<String>,
@@ -99,9 +99,9 @@ pub struct MemberStatus {
 
 /// Role and reachability of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct MemberState {
     /// Role of the member.
-    pub part: Part,
+    pub part: MemberRole,
     /// Failure domain of the member, such as its data center. None if it has none, or if this node
     /// does not know it yet.
     pub failure_domain: Option<String>,
@@ -114,7 +114,7 @@ pub struct Standing {
 
 /// Role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum MemberRole {
     /// The member votes.
     Voter,
     /// The member replicates the log and may be promoted to voter.
@@ -123,7 +123,7 @@ pub enum Part {
     Learner,
 }
 
-impl Part {
+impl MemberRole {
     /// Returns the name of the role.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -140,16 +140,16 @@ pub(super) fn write(writer: &mut Writer, status: &NodeStatus) {
     // Nodes that start a cluster wait until they see each other. Each then pledges to start one
     // particular cluster. The start fails if they are split: some have pledged to start another.
     match &status.phase {
-        Phase::Founding(FoundingStatus::Waiting { seen }) => {
+        Phase::Founding(BootstrapStatus::Waiting { seen }) => {
             writer.byte(PHASE_WAITING);
             writer.count(*seen);
         }
-        Phase::Founding(FoundingStatus::Pledged { agreed }) => {
+        Phase::Founding(BootstrapStatus::Pledged { agreed }) => {
             writer.byte(PHASE_PLEDGED);
             writer.count(*agreed);
         }
-        Phase::Founding(FoundingStatus::Split) => writer.byte(PHASE_SPLIT),
-        Phase::Founding(FoundingStatus::Join { cluster, via }) => {
+        Phase::Founding(BootstrapStatus::Split) => writer.byte(PHASE_SPLIT),
+        Phase::Founding(BootstrapStatus::Join { cluster, via }) => {
             writer.byte(PHASE_JOIN);
             writer.fixed(cluster.0);
             write_member(writer, via);
@@ -171,10 +171,10 @@ pub(super) fn read(reader: &mut Reader) -> Decoded<NodeStatus> {
     // Nodes that start a cluster wait until they see each other. Each then pledges to start one
     // particular cluster. The start fails if they are split: some have pledged to start another.
     let phase = match reader.byte("a phase")? {
-        PHASE_WAITING => Phase::Founding(FoundingStatus::Waiting { seen: read_size(reader)? }),
-        PHASE_PLEDGED => Phase::Founding(FoundingStatus::Pledged { agreed: read_size(reader)? }),
-        PHASE_SPLIT => Phase::Founding(FoundingStatus::Split),
-        PHASE_JOIN => Phase::Founding(FoundingStatus::Join {
+        PHASE_WAITING => Phase::Founding(BootstrapStatus::Waiting { seen: read_size(reader)? }),
+        PHASE_PLEDGED => Phase::Founding(BootstrapStatus::Pledged { agreed: read_size(reader)? }),
+        PHASE_SPLIT => Phase::Founding(BootstrapStatus::Split),
+        PHASE_JOIN => Phase::Founding(BootstrapStatus::Join {
             cluster: ClusterId(reader.fixed("a cluster id")?),
             via: read_member(reader)?,
         }),
@@ -183,7 +183,7 @@ pub(super) fn read(reader: &mut Reader) -> Decoded<NodeStatus> {
     };
 
     let has_crdt = read_flag(reader)?;
-    let crdt = if has_crdt { Some(Box::new(CrdtFigures::read(reader)?)) } else { None };
+    let crdt = if has_crdt { Some(Box::new(CrdtStatus::read(reader)?)) } else { None };
     Ok(NodeStatus { name, phase, crdt })
 }
 
@@ -207,9 +207,9 @@ fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
     for (id, standing) in &status.standings {
         writer.fixed(id.0);
         writer.byte(match standing.part {
-            Part::Voter => PART_VOTER,
-            Part::Standby => PART_STANDBY,
-            Part::Learner => PART_LEARNER,
+            MemberRole::Voter => PART_VOTER,
+            MemberRole::Standby => PART_STANDBY,
+            MemberRole::Learner => PART_LEARNER,
         });
         write_optional_text(writer, standing.failure_domain.as_deref());
         writer.optional(standing.away_ms);
@@ -305,18 +305,18 @@ fn read_raft(reader: &mut Reader) -> Decoded<Status> {
 }
 
 /// Reads the id of a member, with its role and reachability.
-fn read_standing(reader: &mut Reader) -> Decoded<(RaftId, Standing)> {
+fn read_standing(reader: &mut Reader) -> Decoded<(RaftId, MemberState)> {
     // Each node reports how it sees the members: their roles, and which of them are unreachable.
     let id = RaftId::read(reader)?;
     let role = match reader.byte("a role")? {
-        PART_VOTER => Part::Voter,
-        PART_STANDBY => Part::Standby,
-        PART_LEARNER => Part::Learner,
+        PART_VOTER => MemberRole::Voter,
+        PART_STANDBY => MemberRole::Standby,
+        PART_LEARNER => MemberRole::Learner,
         _ => return Err(reader.expected("a role")),
     };
     let failure_domain = read_optional_text(reader, "a failure domain")?;
     let unreachable_ms = reader.optional("a duration")?;
-    Ok((id, Standing { part: role, failure_domain, away_ms: unreachable_ms }))
+    Ok((id, MemberState { part: role, failure_domain, away_ms: unreachable_ms }))
 }
 
 /// Reads a text, or None if the text is empty. `what` describes it in the error.

@@ -7,20 +7,20 @@ use bytes::Bytes;
 
 use super::*;
 use crate::clock::UnixMillis;
-use crate::crdt::{self, Author, Incarnation, MemberId, Shown, Stamp};
+use crate::crdt::{self, Author, Incarnation, MemberId, Stamp, VisibleValue};
 use crate::entry::{Condition, EventKind, Key, ListQuery, Ttl, Version};
 use crate::error::{Error, ErrorKind, Outcome};
-use crate::gossip::{Lag, Space};
+use crate::gossip::{Lag, ReplicaKind};
 use crate::hlc::HybridTime;
 use crate::kv::{
-    KeyEvent, KeyPage, MachinePage, QualifiedKey, Reason, Record, Refusal, Reply, RevisionChange,
-    SessionId, SessionStamp, StateMachine, Written,
+    CommandResult, KeyEvent, KeyPage, MachinePage, QualifiedKey, Record, Rejection,
+    RejectionReason, RevisionChange, SessionId, SessionStamp, StateMachine, WriteResult,
 };
 use crate::protocol::{
-    CrdtFigures, Dispute, MemberStatus, NodeStatus, Part, Phase, SightFigures, SpaceFigures,
-    Standing,
+    CrdtStatus, DurabilityConflict, MemberRole, MemberState, MemberStatus, NodeStatus, PeerStatus,
+    Phase, ReplicaStatus,
 };
-use crate::raft::{ClusterId, FoundingStatus, Member, MemberChange, RaftId, Role, Status};
+use crate::raft::{BootstrapStatus, ClusterId, Member, MemberChange, RaftId, Role, Status};
 use crate::value::{Encoded, Value};
 
 /// Page that shows the bytes of one frame of each kind.
@@ -121,17 +121,20 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ("change", request(ClientRequest::Change(changes))),
         ("transfer", request(ClientRequest::Transfer(RaftId(0xe5)))),
         ("backup", request(ClientRequest::Backup)),
-        ("get of replica", of_replica(Space::Volatile, ReplicaRequest::Get(key("k")))),
-        ("has of replica", of_replica(Space::Durable, ReplicaRequest::Has(key("k")))),
-        ("page of replica", of_replica(Space::Volatile, replica_page)),
-        ("put to replica", of_replica(Space::Volatile, replica_put(Ttl::from_ms(500).unwrap()))),
-        ("", of_replica(Space::Durable, replica_put(None))),
-        ("delete in replica", of_replica(Space::Volatile, ReplicaRequest::Delete(key("k")))),
+        ("get of replica", of_replica(ReplicaKind::Volatile, ReplicaRequest::Get(key("k")))),
+        ("has of replica", of_replica(ReplicaKind::Durable, ReplicaRequest::Has(key("k")))),
+        ("page of replica", of_replica(ReplicaKind::Volatile, replica_page)),
+        (
+            "put to replica",
+            of_replica(ReplicaKind::Volatile, replica_put(Ttl::from_ms(500).unwrap())),
+        ),
+        ("", of_replica(ReplicaKind::Durable, replica_put(None))),
+        ("delete in replica", of_replica(ReplicaKind::Volatile, ReplicaRequest::Delete(key("k")))),
     ]
 }
 
-fn standing(part: Part, failure_domain: Option<&str>, away_ms: Option<u64>) -> Standing {
-    Standing { part, failure_domain: failure_domain.map(str::to_owned), away_ms }
+fn standing(part: MemberRole, failure_domain: Option<&str>, away_ms: Option<u64>) -> MemberState {
+    MemberState { part, failure_domain: failure_domain.map(str::to_owned), away_ms }
 }
 
 /// Returns the status of a leader with one standby.
@@ -164,8 +167,8 @@ fn status() -> NodeStatus {
         wall_ms: 1_000,
         log_time_ms: 900,
         standings: BTreeMap::from([
-            (RaftId(0xa1), standing(Part::Voter, Some("r1"), None)),
-            (RaftId(0xb2), standing(Part::Standby, None, Some(300))),
+            (RaftId(0xa1), standing(MemberRole::Voter, Some("r1"), None)),
+            (RaftId(0xb2), standing(MemberRole::Standby, None, Some(300))),
         ]),
         waits_for: Some("w".into()),
     };
@@ -174,7 +177,7 @@ fn status() -> NodeStatus {
 }
 
 /// Returns the status of CRDT replicas that wait for one other member.
-fn figures() -> CrdtFigures {
+fn figures() -> CrdtStatus {
     let status = crdt::Status {
         author: crdt::Author { member: MemberId(0xa1), incarnation: Incarnation(2) },
         epoch: 5,
@@ -190,12 +193,12 @@ fn figures() -> CrdtFigures {
     };
     let lag = Lag { missing: 3, unconfirmed: 300, apart_ms: 5_000, told_ms: 700 };
     let lags = BTreeMap::from([(MemberId(0xb2), lag)]);
-    let space = SpaceFigures { status, digest: 0xdd, coverage_runs: 2, lags };
+    let space = ReplicaStatus { status, digest: 0xdd, coverage_runs: 2, lags };
     let (member, address) = (MemberId(0xb2), "h:1".into());
-    CrdtFigures {
-        spaces: BTreeMap::from([(Space::Durable, space)]),
-        sights: vec![SightFigures { member, address, is_up: true, for_ms: 8 }],
-        disputes: vec![Dispute {
+    CrdtStatus {
+        spaces: BTreeMap::from([(ReplicaKind::Durable, space)]),
+        sights: vec![PeerStatus { member, address, is_up: true, for_ms: 8 }],
+        disputes: vec![DurabilityConflict {
             keyspace: keyspace(),
             durable: true,
             others: [member].into(),
@@ -209,31 +212,35 @@ fn figures() -> CrdtFigures {
 }
 
 /// Returns the status of a node that belongs to no cluster yet.
-fn founding(status: FoundingStatus) -> NodeFrame {
+fn founding(status: BootstrapStatus) -> NodeFrame {
     let phase = Phase::Founding(status);
     response(ClientResponse::Status(Box::new(NodeStatus { name: "n1".into(), phase, crdt: None })))
 }
 
 fn with_position(read_response: ClientResponse) -> NodeFrame {
-    let position = Seen { index: 12, log_time: UnixMillis(1_000), epoch: 0xe7 };
+    let position = ReadPosition { index: 12, log_time: UnixMillis(1_000), epoch: 0xe7 };
     response(ClientResponse::ReadWithPosition { position, response: Box::new(read_response) })
 }
 
 /// Returns a reply of the state machine of each kind.
-fn replies() -> Vec<Reply> {
+fn replies() -> Vec<CommandResult> {
     let version = Version::Numbered { epoch: 0xe7, revision: 8 };
-    let refused = |reason, index| Reply::Refused(Refusal { reason, index });
+    let refused = |reason, index| CommandResult::Refused(Rejection { reason, index });
     vec![
-        Reply::Written(Written::Put { version, deadline: Some(UnixMillis(1_500)) }),
-        Reply::Transacted(vec![Written::Deleted(true), Written::Deleted(false), Written::Checked]),
-        Reply::Advanced(3),
-        Reply::SessionOpened(SessionId { epoch: 0xe7, index: 12 }),
-        refused(Reason::Exists(version), None),
-        refused(Reason::Absent, Some(2)),
-        refused(Reason::OtherVersion(version), None),
-        refused(Reason::SessionExpired, None),
-        refused(Reason::SequenceTooLow, None),
-        refused(Reason::SequenceTooHigh, None),
+        CommandResult::Written(WriteResult::Put { version, deadline: Some(UnixMillis(1_500)) }),
+        CommandResult::Transacted(vec![
+            WriteResult::Deleted(true),
+            WriteResult::Deleted(false),
+            WriteResult::Checked,
+        ]),
+        CommandResult::Advanced(3),
+        CommandResult::SessionOpened(SessionId { epoch: 0xe7, index: 12 }),
+        refused(RejectionReason::Exists(version), None),
+        refused(RejectionReason::Absent, Some(2)),
+        refused(RejectionReason::OtherVersion(version), None),
+        refused(RejectionReason::SessionExpired, None),
+        refused(RejectionReason::SequenceTooLow, None),
+        refused(RejectionReason::SequenceTooHigh, None),
     ]
 }
 
@@ -242,7 +249,7 @@ fn replies() -> Vec<Reply> {
 fn node_frames() -> Vec<(&'static str, NodeFrame)> {
     let failed = |reason, outcome| response(ClientResponse::Failed(Failure { reason, outcome }));
     let applied = |reply| {
-        let applied = Applied { index: 12, log_time: UnixMillis(1_000), reply };
+        let applied = AppliedWrite { index: 12, log_time: UnixMillis(1_000), reply };
         response(ClientResponse::Applied { applied, was_repeated: false })
     };
     let events = [EventKind::Put, EventKind::Delete, EventKind::Expire].map(|kind| {
@@ -253,12 +260,16 @@ fn node_frames() -> Vec<(&'static str, NodeFrame)> {
     let page = MachinePage { items: vec![record("k"), record("m")], has_more: true };
     let shown = |deadline| {
         let value = Encoded::new(&Value::from("v")).unwrap();
-        Shown { value, stamp: stamp(), deadline }
+        VisibleValue { value, stamp: stamp(), deadline }
     };
     let items = vec![(key("k"), shown(Some(UnixMillis(1_500)))), (key("m"), shown(None))];
     let shown_page = KeyPage { items, has_more: true };
     let stamped = |deadline| {
-        ClientResponse::ReplicaWritten(Stamped { stamp: stamp(), deadline, was_shown: true })
+        ClientResponse::ReplicaWritten(ReplicaWriteResult {
+            stamp: stamp(),
+            deadline,
+            was_shown: true,
+        })
     };
     let compacted = Error::invalid("gone").with_detail("reason", "compacted");
     let mut frames: Vec<_> = replies().into_iter().map(|reply| ("", applied(reply))).collect();
@@ -274,10 +285,10 @@ fn node_frames() -> Vec<(&'static str, NodeFrame)> {
         ("watching", response(ClientResponse::Watching { epoch: 0xe7, revision: 8 })),
         ("revision", response(ClientResponse::Revision { epoch: 0xe7, change })),
         ("status", response(ClientResponse::Status(Box::new(status())))),
-        ("", founding(FoundingStatus::Waiting { seen: 2 })),
-        ("", founding(FoundingStatus::Pledged { agreed: 1 })),
-        ("", founding(FoundingStatus::Split)),
-        ("", founding(FoundingStatus::Join { cluster: ClusterId(0xc3), via: member(2) })),
+        ("", founding(BootstrapStatus::Waiting { seen: 2 })),
+        ("", founding(BootstrapStatus::Pledged { agreed: 1 })),
+        ("", founding(BootstrapStatus::Split)),
+        ("", founding(BootstrapStatus::Join { cluster: ClusterId(0xc3), via: member(2) })),
         ("changed", response(ClientResponse::Changed(13))),
         ("transfer started", response(ClientResponse::TransferStarted)),
         ("chunk", response(ClientResponse::Chunk(Bytes::from_static(&[1, 2, 3])))),

@@ -135,19 +135,6 @@ impl ClientSession {
     fn lowest_open_seq(&self) -> u64 {
         self.open_writes.first_key_value().map_or(self.next_seq, |(seq, _)| *seq)
     }
-
-    /// Old name of [`ClientSession::stamp_for_retry`].
-    #[must_use]
-    #[deprecated(note = "renamed to `stamp_for_retry`")]
-    pub fn restamp(&self, stamp: SessionStamp) -> Option<SessionStamp> {
-        self.stamp_for_retry(stamp)
-    }
-
-    /// Old name of [`ClientSession::keep_for_retry`].
-    #[deprecated(note = "renamed to `keep_for_retry`")]
-    pub fn hold(&mut self, stamp: SessionStamp) {
-        self.keep_for_retry(stamp);
-    }
 }
 
 fn too_many_writes() -> Error {

@@ -4,7 +4,7 @@
 //! never reused. The start number grows by one at every start, and is durable before the node sends
 //! its first message. A late response to a message from before a restart therefore never matches.
 //!
-//! A *pledge* is a node's durable agreement to start one particular cluster; see [`Pledge`].
+//! A *pledge* is a node's durable agreement to start one particular cluster; see [`BootstrapAgreement`].
 //!
 //! Format version 1 (primitives of [`crate::codec`]):
 //!
@@ -34,14 +34,14 @@ pub struct Identity {
     /// Cluster of the node, or None before the node has started or joined one.
     pub cluster: Option<ClusterId>,
     /// Agreement of the node to start a new cluster, or None. Removed once that cluster exists.
-    pub pledge: Option<Pledge>,
+    pub pledge: Option<BootstrapAgreement>,
 }
 
 /// Durable agreement of a node to start a new cluster with exactly these members.
 ///
 /// A node never agrees to a second list, so it cannot become a member of two new clusters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pledge {
+pub struct BootstrapAgreement {
     /// Id of the new cluster.
     pub cluster: ClusterId,
     /// Epoch of the new cluster's state machine.
@@ -86,13 +86,13 @@ impl Identity {
         let start = reader.unsigned("a start number")?;
         let cluster = reader.optional_with("a cluster", |reader| reader.fixed("a cluster id"))?;
         // A pledge is the agreement of a node without a cluster to start a certain new one.
-        let pledge = reader.optional_with("a pledge", Pledge::read)?;
+        let pledge = reader.optional_with("a pledge", BootstrapAgreement::read)?;
         reader.finish("the end of the identity")?;
         Ok(Self { id, start, cluster: cluster.map(ClusterId), pledge })
     }
 }
 
-impl Pledge {
+impl BootstrapAgreement {
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.fixed(self.cluster.0);
         writer.fixed(self.epoch);
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn identities_round_trip() {
         // The agreement of a node to start a new cluster with the members 1, 2 and `u64::MAX`.
-        let pledge = Pledge {
+        let pledge = BootstrapAgreement {
             cluster: ClusterId(5),
             epoch: 6,
             at: UnixMillis(300),
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn founders_out_of_order_are_rejected() {
         let (at, founders) = (UnixMillis(300), vec![member(2), member(2)]);
-        let pledge = Pledge { cluster: ClusterId(5), epoch: 6, at, founders };
+        let pledge = BootstrapAgreement { cluster: ClusterId(5), epoch: 6, at, founders };
         let identity = Identity { pledge: Some(pledge), ..Identity::new(RaftId(7)) };
         assert!(Identity::decode(identity.encode()).is_err());
     }

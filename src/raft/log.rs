@@ -14,7 +14,7 @@ use protobuf::ProtobufEnum as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use super::message::SnapshotName;
+use super::message::SnapshotId;
 use super::state::State;
 use crate::clock::UnixMillis;
 use crate::codec::Writer;
@@ -36,7 +36,7 @@ pub struct Log {
     hard_state: HardState,
     conf: ConfState,
     /// Snapshot that is ready to be sent, and the configuration at its index.
-    sendable_snapshot: Option<(SnapshotName, ConfState)>,
+    sendable_snapshot: Option<(SnapshotId, ConfState)>,
     /// True if a follower needs a snapshot and none is ready. A `Cell`, because raft-rs asks for
     /// snapshots through a shared reference.
     needs_snapshot: Cell<bool>,
@@ -210,7 +210,7 @@ impl Log {
 
     /// Sets the snapshot for followers that need entries from before the start of the log. None
     /// means that there is no suitable snapshot.
-    pub(super) fn set_sendable_snapshot(&mut self, snapshot: Option<(SnapshotName, ConfState)>) {
+    pub(super) fn set_sendable_snapshot(&mut self, snapshot: Option<(SnapshotId, ConfState)>) {
         self.sendable_snapshot = snapshot;
         if self.sendable_snapshot.is_some() {
             self.needs_snapshot.set(false);

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 
-use super::request::{MemberChange, Origin, RequestId};
+use super::request::{MemberChange, RequestId, RequestOrigin};
 use super::{ClusterId, RaftId};
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -84,14 +84,14 @@ pub enum Body {
     /// Request to the leader to propose a command that another node has received from a client.
     Forward {
         /// Node that received the request, and the id of the request there.
-        origin: Origin,
+        origin: RequestOrigin,
         /// Encoded command.
         command: Bytes,
     },
     /// Request to the leader to change the membership.
     ForwardChange {
         /// Node that received the request, and the id of the request there.
-        origin: Origin,
+        origin: RequestOrigin,
         /// Requested changes.
         changes: Vec<MemberChange>,
     },
@@ -103,12 +103,12 @@ pub enum Body {
         /// Id of the rejected request.
         request: RequestId,
         /// Reason for the rejection.
-        why: Decline,
+        why: ForwardRejection,
     },
     /// Part of a snapshot. An empty chunk asks the receiver how much of the snapshot has arrived.
     Chunk {
         /// Snapshot that the chunk belongs to.
-        snapshot: SnapshotName,
+        snapshot: SnapshotId,
         /// Position of the chunk in the snapshot, in bytes from the start.
         offset: u64,
         /// Content of the chunk.
@@ -117,7 +117,7 @@ pub enum Body {
     /// Report of how much of a snapshot has arrived.
     ChunkReceived {
         /// Snapshot that is being transferred.
-        snapshot: SnapshotName,
+        snapshot: SnapshotId,
         /// Number of bytes that have arrived, counted from the start of the snapshot to the first
         /// missing byte.
         offset: u64,
@@ -131,7 +131,7 @@ pub enum Body {
 
 /// Reason why a node did not propose a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decline {
+pub enum ForwardRejection {
     /// The node is not the leader. It names the leader if it knows one.
     NotLeader(Option<RaftId>),
     /// The node accepts no proposals at the moment.
@@ -144,7 +144,7 @@ pub enum Decline {
 ///
 /// The snapshot message of raft-rs contains this name instead of the data, which can be large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SnapshotName {
+pub struct SnapshotId {
     /// Last log index that the snapshot covers.
     pub index: u64,
     /// Term of the last log entry that the snapshot covers.
@@ -155,7 +155,7 @@ pub struct SnapshotName {
     pub digest: u64,
 }
 
-impl SnapshotName {
+impl SnapshotId {
     /// Returns the name of an encoded snapshot that covers the log up to `index`.
     pub(super) fn of(index: u64, term: u64, bytes: &[u8]) -> Self {
         let digest = xxhash_rust::xxh3::xxh3_64(bytes);

@@ -24,7 +24,7 @@
 //!    [`Node::handle_snapshot_saved`]. That method returns how far the log on disk may be
 //!    compacted. The snapshot is a copy of the state, so another thread can encode it while further
 //!    steps are written.
-//! 8. Treat an [`Answer::Read`] as valid for the state machine as it is when the response is
+//! 8. Treat an [`Success::Read`] as valid for the state machine as it is when the response is
 //!    polled.
 //! 9. If this module panics, stop the node and restart it from its storage.
 //!
@@ -49,9 +49,9 @@
 //! reads.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+mod bootstrap;
 mod client;
 mod clock;
-mod founding;
 mod identity;
 mod log;
 mod message;
@@ -67,24 +67,28 @@ use std::fmt;
 use crate::codec::{DecodeError, Reader};
 
 pub use crate::clock::Now;
+pub use bootstrap::{Bootstrap, BootstrapStatus, Hello};
 pub use client::ClientSession;
-pub use founding::{Founding, FoundingStatus, Hello};
-pub use identity::{Identity, Pledge};
+pub use identity::{BootstrapAgreement, Identity};
 pub use log::Log;
-pub use message::{Body, Decline, Envelope, SnapshotName};
+pub use message::{Body, Envelope, ForwardRejection, SnapshotId};
 pub use node::{
-    Node, Persist, Progress, Reached, Role, SavedSnapshot, SnapshotJob, StartError, Status,
+    DiskWrite, MemberActivity, Node, Role, SavedSnapshot, SnapshotJob, StartError, StateChange,
+    Status,
 };
 pub use options::Options;
 pub use recovery::{Recovery, force_new_cluster, machine_of_only_member, own_member, restore};
 pub use request::{
-    Answer, Applied, Failure, FailureReason, MemberChange, Origin, Request, RequestId, Response,
+    AppliedCommand, Failure, FailureReason, MemberChange, Request, RequestId, RequestOrigin,
+    Response, Success,
 };
 pub use state::first_snapshot;
 #[cfg(feature = "node")]
 pub(crate) use state::{FIRST_INDEX, MEMBER_BYTES_MIN, read_member, write_member};
 #[cfg(feature = "node")]
 pub(crate) use wire::{read_change, write_change};
+
+pub use crate::old_names::raft::*;
 
 /// Random id of a data directory as a member of its cluster. Never 0 and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -136,16 +140,4 @@ impl fmt::Debug for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.0)
     }
-}
-
-/// Old name of [`first_snapshot`].
-#[must_use]
-#[deprecated(note = "renamed to `first_snapshot`")]
-pub fn found(
-    cluster: ClusterId,
-    epoch: u64,
-    at: crate::clock::UnixMillis,
-    founders: &[Member],
-) -> (crate::storage::SnapshotMeta, bytes::Bytes) {
-    first_snapshot(cluster, epoch, at, founders)
 }

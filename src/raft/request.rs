@@ -54,12 +54,12 @@ pub struct Response {
     /// Id of the request.
     pub request: RequestId,
     /// Answer, or the reason for the failure.
-    pub result: Result<Answer, Failure>,
+    pub result: Result<Success, Failure>,
 }
 
 /// Result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Success {
     /// The command was applied.
     Applied {
         /// Log index at which the command was executed.
@@ -69,7 +69,7 @@ pub enum Answer {
         /// Greatest timestamp of all commands up to this one.
         log_time: UnixMillis,
         /// Reply of the state machine.
-        reply: kv::Reply,
+        reply: kv::CommandResult,
     },
     /// The state machine includes every write that was acknowledged before the request.
     Read {
@@ -160,7 +160,7 @@ impl fmt::Display for Failure {
 /// The log entry of a request contains its origin. The node can therefore respond to the client
 /// when it applies the entry, even if another node has proposed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Origin {
+pub struct RequestOrigin {
     /// Node that received the request.
     pub node: RaftId,
     /// Number of times that the node had been started when it received the request. Request ids
@@ -172,7 +172,7 @@ pub struct Origin {
 
 /// Command that a node has applied to its state machine, with its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedCommand {
     /// Log index of the command.
     pub index: u64,
     /// Term of the log entry.
@@ -180,11 +180,11 @@ pub struct Applied {
     /// Greatest timestamp of all commands up to this one.
     pub log_time: UnixMillis,
     /// Origin of the command, or None if the leader proposed it on its own.
-    pub origin: Option<Origin>,
+    pub origin: Option<RequestOrigin>,
     /// Command that was applied.
     pub command: kv::Command,
     /// Effect of the command on the state machine.
-    pub outcome: kv::Outcome,
+    pub outcome: kv::ApplyResult,
 }
 
 #[cfg(test)]

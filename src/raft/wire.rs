@@ -23,10 +23,10 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
 
-use super::founding::Hello;
-use super::identity::Pledge;
-use super::message::{Body, Decline, Envelope, SnapshotName};
-use super::request::{MemberChange, Origin, RequestId};
+use super::bootstrap::Hello;
+use super::identity::BootstrapAgreement;
+use super::message::{Body, Envelope, ForwardRejection, SnapshotId};
+use super::request::{MemberChange, RequestId, RequestOrigin};
 use super::state::{read_member, write_member};
 use super::{ClusterId, RaftId};
 use crate::clock::UnixMillis;
@@ -137,7 +137,7 @@ impl Hello {
         // start a new one: this is its pledge. `founds` is false if it only joins an existing one.
         let member = read_member(&mut reader)?;
         let cluster = reader.optional_with("a flag", |reader| reader.fixed("a cluster id"))?;
-        let pledge = reader.optional_with("a flag", Pledge::read)?;
+        let pledge = reader.optional_with("a flag", BootstrapAgreement::read)?;
         let wall = UnixMillis(reader.unsigned("a wall clock")?);
         let founds = reader.byte("a flag")? == 1;
         reader.finish("the end of the hello")?;
@@ -176,12 +176,12 @@ fn read_body(reader: &mut Reader) -> Decoded<Body> {
             why: read_decline(reader)?,
         },
         BODY_CHUNK => Body::Chunk {
-            snapshot: SnapshotName::read(reader)?,
+            snapshot: SnapshotId::read(reader)?,
             offset: reader.unsigned("an offset")?,
             bytes: reader.bytes("a chunk")?,
         },
         BODY_CHUNK_RECEIVED => Body::ChunkReceived {
-            snapshot: SnapshotName::read(reader)?,
+            snapshot: SnapshotId::read(reader)?,
             offset: reader.unsigned("an offset")?,
         },
         BODY_NOT_MEMBER => Body::NotMember { index: reader.unsigned("an index")? },
@@ -189,16 +189,16 @@ fn read_body(reader: &mut Reader) -> Decoded<Body> {
     })
 }
 
-pub(super) fn write_origin(writer: &mut Writer, origin: Origin) {
+pub(super) fn write_origin(writer: &mut Writer, origin: RequestOrigin) {
     writer.fixed(origin.node.0);
     writer.unsigned(origin.start);
     writer.unsigned(origin.request.0);
 }
 
-pub(super) fn read_origin(reader: &mut Reader) -> Decoded<Origin> {
+pub(super) fn read_origin(reader: &mut Reader) -> Decoded<RequestOrigin> {
     let node = RaftId::read(reader)?;
     let start = reader.unsigned("a start")?;
-    Ok(Origin { node, start, request: RequestId(reader.unsigned("a request")?) })
+    Ok(RequestOrigin { node, start, request: RequestId(reader.unsigned("a request")?) })
 }
 
 pub(crate) fn write_change(writer: &mut Writer, change: &MemberChange) {
@@ -239,27 +239,27 @@ pub(crate) fn read_change(reader: &mut Reader) -> Decoded<MemberChange> {
 }
 
 /// Encodes the reason why a node did not propose a forwarded request.
-fn write_decline(writer: &mut Writer, why: &Decline) {
+fn write_decline(writer: &mut Writer, why: &ForwardRejection) {
     match why {
-        Decline::NotLeader(None) => writer.byte(DECLINE_NO_LEADER),
-        Decline::NotLeader(Some(leader)) => {
+        ForwardRejection::NotLeader(None) => writer.byte(DECLINE_NO_LEADER),
+        ForwardRejection::NotLeader(Some(leader)) => {
             writer.byte(DECLINE_OTHER_LEADER);
             writer.fixed(leader.0);
         }
-        Decline::Busy => writer.byte(DECLINE_BUSY),
-        Decline::Refused(why) => {
+        ForwardRejection::Busy => writer.byte(DECLINE_BUSY),
+        ForwardRejection::Refused(why) => {
             writer.byte(DECLINE_REFUSED);
             writer.bytes(why.as_bytes());
         }
     }
 }
 
-fn read_decline(reader: &mut Reader) -> Decoded<Decline> {
+fn read_decline(reader: &mut Reader) -> Decoded<ForwardRejection> {
     Ok(match reader.byte("a reason")? {
-        DECLINE_NO_LEADER => Decline::NotLeader(None),
-        DECLINE_OTHER_LEADER => Decline::NotLeader(Some(RaftId::read(reader)?)),
-        DECLINE_BUSY => Decline::Busy,
-        DECLINE_REFUSED => Decline::Refused(reader.text("a reason")?),
+        DECLINE_NO_LEADER => ForwardRejection::NotLeader(None),
+        DECLINE_OTHER_LEADER => ForwardRejection::NotLeader(Some(RaftId::read(reader)?)),
+        DECLINE_BUSY => ForwardRejection::Busy,
+        DECLINE_REFUSED => ForwardRejection::Refused(reader.text("a reason")?),
         _ => return Err(reader.expected("a reason")),
     })
 }
@@ -293,9 +293,9 @@ mod tests {
     /// Returns a message of every kind.
     fn sample_bodies() -> Vec<Body> {
         // Contents of messages between members, to test that each can be encoded and decoded.
-        let origin = Origin { node: RaftId(1), start: 2, request: RequestId(3) };
+        let origin = RequestOrigin { node: RaftId(1), start: 2, request: RequestId(3) };
         let member = Member { id: RaftId(4), name: "n4".into(), address: "host:1".into() };
-        let snapshot = SnapshotName::of(10, 2, b"bytes");
+        let snapshot = SnapshotId::of(10, 2, b"bytes");
         let raft_message = Message { term: 3, from: 1, to: 2, index: 300, ..Message::default() };
         let decline = |why| Body::Decline { start: 2, request: RequestId(3), why };
         vec![
@@ -311,10 +311,10 @@ mod tests {
                     MemberChange::Demote(RaftId(7)),
                 ],
             },
-            decline(Decline::NotLeader(None)),
-            decline(Decline::NotLeader(Some(RaftId(7)))),
-            decline(Decline::Busy),
-            decline(Decline::Refused("no".into())),
+            decline(ForwardRejection::NotLeader(None)),
+            decline(ForwardRejection::NotLeader(Some(RaftId(7)))),
+            decline(ForwardRejection::Busy),
+            decline(ForwardRejection::Refused("no".into())),
             Body::Chunk { snapshot, offset: 5, bytes: Bytes::from_static(b"part") },
             Body::ChunkReceived { snapshot, offset: 9 },
             Body::NotMember { index: 12 },
@@ -326,7 +326,8 @@ mod tests {
         let member =
             |id| Member { id: RaftId(id), name: format!("n{id}"), address: "host:1".into() };
         let (cluster, at) = (ClusterId(9), UnixMillis(70));
-        let pledge = Pledge { cluster, epoch: 4, at, founders: vec![member(1), member(2)] };
+        let pledge =
+            BootstrapAgreement { cluster, epoch: 4, at, founders: vec![member(1), member(2)] };
 
         // A node introduces itself in a hello. If it founds a new cluster together with others, it
         // first makes a pledge. The pledge ends when the node belongs to the cluster.

@@ -43,12 +43,12 @@ pub(super) fn snapshot_index(name: &str) -> Option<u64> {
 }
 
 /// Function that writes the next part of a snapshot to the disk.
-pub type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), StorageError> + 'a;
+pub type SnapshotSink<'a> = dyn FnMut(&[u8]) -> Result<(), StorageError> + 'a;
 
 /// Saves the identity or a snapshot under `name`. It is durable when this function returns.
 ///
 /// The file is called `temporary_name` while it is unfinished. `meta` is zero for the identity.
-/// `write_content` passes the content to the [`Sink`], in parts.
+/// `write_content` passes the content to the [`SnapshotSink`], in parts.
 ///
 /// # Panics
 /// If `write_content` passes more or fewer bytes than `length`.
@@ -58,7 +58,7 @@ pub(super) fn save<D: Disk>(
     name: &str,
     meta: SnapshotMeta,
     length: u64,
-    write_content: impl FnOnce(&mut Sink<'_>) -> Result<(), StorageError>,
+    write_content: impl FnOnce(&mut SnapshotSink<'_>) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let mut header = Writer::with_capacity(HEADER_BYTES);
     header.raw(magic_of(name));

@@ -47,7 +47,7 @@ pub struct MemDisk {
 
 /// Change that was not synced, so that a crash may keep or lose it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unsynced<'a> {
+pub enum UnsyncedChange<'a> {
     /// Bytes that one write has changed in one sector.
     Sector {
         /// Name of the file.
@@ -120,12 +120,12 @@ impl MemDisk {
     /// Simulates a power failure. `survives` decides for each unsynced change whether it survives.
     ///
     /// This clears all faults. The operation counter keeps its value.
-    pub fn crash(&mut self, mut survives: impl FnMut(Unsynced<'_>) -> bool) {
+    pub fn crash(&mut self, mut survives: impl FnMut(UnsyncedChange<'_>) -> bool) {
         // After a power failure, this simulated disk contains everything that was synced. The test
         // decides with `survives` which other changes had reached the disk too. Begin with the
         // files that were created, renamed or removed.
         for change in std::mem::take(&mut self.name_changes) {
-            if survives(Unsynced::Name { name: change.name() }) {
+            if survives(UnsyncedChange::Name { name: change.name() }) {
                 change.apply(&mut self.durable_names);
             }
         }
@@ -418,7 +418,7 @@ impl File {
     }
 
     /// Simulates a power failure. `survives` decides for each unsynced sector whether it remains.
-    fn crash(&mut self, name: &str, survives: &mut impl FnMut(Unsynced<'_>) -> bool) {
+    fn crash(&mut self, name: &str, survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool) {
         // The file goes back to the content of its last sync. Of the writes since then, each sector
         // can survive or be lost. The test decides.
         let bytes_before = std::mem::replace(&mut self.bytes, Arc::clone(&self.durable_bytes));
@@ -436,14 +436,14 @@ impl File {
                 let written = &bytes[range.start - offset..range.end - offset];
                 let is_unchanged =
                     has_sync_failed && self.bytes.get(range.clone()) == Some(written);
-                if !is_unchanged && survives(Unsynced::Sector { name, write, sector }) {
+                if !is_unchanged && survives(UnsyncedChange::Sector { name, write, sector }) {
                     write_at(Arc::make_mut(&mut self.bytes), range.start, written);
                 }
             }
         }
 
         // The length of a file can survive without the data. The missing bytes are then zeros.
-        if self.bytes.len() < bytes_before.len() && survives(Unsynced::Length { name }) {
+        if self.bytes.len() < bytes_before.len() && survives(UnsyncedChange::Length { name }) {
             Arc::make_mut(&mut self.bytes).resize(bytes_before.len(), 0);
         }
         self.durable_bytes = Arc::clone(&self.bytes);

@@ -37,15 +37,17 @@ mod wal;
 use bytes::Bytes;
 
 pub use batch::{Batch, HardState, StoredEntry};
-pub use blob::Sink;
+pub use blob::SnapshotSink;
 pub use disk::{Disk, DiskError, DiskErrorKind, SECTOR_BYTES, SharedDisk};
 pub use error::{Damage, StorageError};
-pub use mem::{MemDisk, Unsynced};
+pub use mem::{MemDisk, UnsyncedChange};
 
 use crate::limits::{IDENTITY_BYTES_MAX, SEGMENT_BYTES};
 use batch::Position;
 use recovery::RecoveredLog;
 use wal::Wal;
+
+pub use crate::old_names::storage::*;
 
 /// Settings of the storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,12 +232,12 @@ impl<D: Disk> Storage<D> {
     ///
     /// A spare segment is a file of zeros that can become the next segment of the log. Writing the
     /// zeros takes time, so it is better done before the log needs the segment.
-    pub fn spare_maker(&self) -> Option<SpareMaker<D>>
+    pub fn spare_maker(&self) -> Option<SpareSegmentWriter<D>>
     where
         D: SharedDisk,
     {
         let sectors = self.wal.needed_spare()?;
-        Some(SpareMaker { disk: self.disk.beside(), sectors })
+        Some(SpareSegmentWriter { disk: self.disk.beside(), sectors })
     }
 
     /// Creates a spare segment now, if one is needed.
@@ -249,7 +251,7 @@ impl<D: Disk> Storage<D> {
         Ok(())
     }
 
-    /// Reports that a [`SpareMaker`] has created a spare segment.
+    /// Reports that a [`SpareSegmentWriter`] has created a spare segment.
     pub fn adopt_spare(&mut self) {
         self.wal.adopt_spare();
     }
@@ -318,7 +320,7 @@ pub struct SnapshotSaver<D> {
 impl<D: Disk> SnapshotSaver<D> {
     /// Saves a snapshot of `length` bytes. It is durable when this method returns.
     ///
-    /// `write_content` passes the bytes to the [`Sink`], in parts. Call [`Storage::adopt_snapshot`]
+    /// `write_content` passes the bytes to the [`SnapshotSink`], in parts. Call [`Storage::adopt_snapshot`]
     /// afterwards. If another snapshot was installed in the meantime, the one with the higher index
     /// counts.
     ///
@@ -331,7 +333,7 @@ impl<D: Disk> SnapshotSaver<D> {
         &mut self,
         meta: SnapshotMeta,
         length: u64,
-        write_content: impl FnOnce(&mut Sink<'_>) -> Result<(), StorageError>,
+        write_content: impl FnOnce(&mut SnapshotSink<'_>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         // Another thread may be saving a snapshot from the leader at the same time. Both files are
         // unfinished then, so they need different temporary names.
@@ -343,13 +345,13 @@ impl<D: Disk> SnapshotSaver<D> {
 
 /// Creates one spare segment. Call [`Storage::adopt_spare`] afterwards.
 #[derive(Debug)]
-pub struct SpareMaker<D> {
+pub struct SpareSegmentWriter<D> {
     disk: D,
     /// Number of sectors in the segment.
     sectors: u32,
 }
 
-impl<D: Disk> SpareMaker<D> {
+impl<D: Disk> SpareSegmentWriter<D> {
     /// Creates the spare segment. It is durable when this method returns.
     ///
     /// # Errors

@@ -26,7 +26,7 @@ use crate::clock::UnixMillis;
 use crate::entry::{Entry, Key, ListQuery, Ttl};
 use crate::error::{Error, Result};
 use crate::json;
-use crate::kv_api::{Answer, Backend, Batch, Range, Record, Row};
+use crate::kv_api::{Backend, BackendFuture, Batch, Range, Record, Row};
 use crate::value::{Table, Value};
 
 // Fields of the table in which the store keeps an entry of the Lua `KV` API.
@@ -38,15 +38,15 @@ const METADATA_TEXT: &str = "metadata_json";
 const EXPIRATION: &str = "expiration";
 
 /// Backend of the Lua `KV` API that keeps the entries of all its namespaces in one store.
-pub struct BoundStore {
+pub struct StoreBackend {
     /// Returns a handle to the store. Every operation calls this function.
-    acquire: Box<dyn Fn() -> Acquiring + Send + Sync>,
+    acquire: Box<dyn Fn() -> HandleFuture + Send + Sync>,
 }
 
 /// Future that acquires a store handle.
-pub type Acquiring = Pin<Box<dyn Future<Output = Result<StoreHandle>> + Send>>;
+pub type HandleFuture = Pin<Box<dyn Future<Output = Result<StoreHandle>> + Send>>;
 
-impl BoundStore {
+impl StoreBackend {
     /// Creates a backend for the Lua `KV` API that keeps the entries of all namespaces in the given
     /// store.
     #[must_use]
@@ -59,7 +59,7 @@ impl BoundStore {
     ///
     /// Every operation calls `acquire`, so the store opens at the first use.
     #[must_use]
-    pub fn acquiring(acquire: impl Fn() -> Acquiring + Send + Sync + 'static) -> Arc<Self> {
+    pub fn acquiring(acquire: impl Fn() -> HandleFuture + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self { acquire: Box::new(acquire) })
     }
 
@@ -102,13 +102,13 @@ impl BoundStore {
     }
 }
 
-impl Backend for BoundStore {
+impl Backend for StoreBackend {
     fn read<'a>(
         &'a self,
         namespace: &'a [u8],
         key: &'a [u8],
         _: UnixMillis,
-    ) -> Answer<'a, Option<Record>> {
+    ) -> BackendFuture<'a, Option<Record>> {
         // The time is not needed, because the store has its own clock.
         Box::pin(async move {
             let key = encoded_key(namespace, key)?;
@@ -123,11 +123,11 @@ impl Backend for BoundStore {
         key: &'a [u8],
         record: Record,
         now: UnixMillis,
-    ) -> Answer<'a, ()> {
+    ) -> BackendFuture<'a, ()> {
         Box::pin(self.write_record(namespace, key, record, now))
     }
 
-    fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> BackendFuture<'a, ()> {
         Box::pin(async move {
             let key = encoded_key(namespace, key)?;
             self.store().await?.delete(&key, None).await.map(drop)
@@ -139,7 +139,7 @@ impl Backend for BoundStore {
         namespace: &'a [u8],
         range: &'a Range,
         _: UnixMillis,
-    ) -> Answer<'a, Batch> {
+    ) -> BackendFuture<'a, Batch> {
         Box::pin(self.scan_page(namespace, range))
     }
 }

@@ -67,9 +67,9 @@ impl Clock for WallClock {
 /// Cluster nodes use it, because they detect wrong clocks themselves. With [`WallClock`], a node
 /// whose system time was briefly an hour ahead would stand still for an hour.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct BareWallClock;
+pub struct RawWallClock;
 
-impl Clock for BareWallClock {
+impl Clock for RawWallClock {
     fn now(&self) -> UnixMillis {
         wall_now()
     }

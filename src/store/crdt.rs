@@ -14,11 +14,11 @@ use async_trait::async_trait;
 
 use super::paging::{list_remotely, page_from};
 use super::{Backend, Consistency, Info, Store};
-use crate::cluster::{Access, Replicas};
-use crate::crdt::Shown;
+use crate::cluster::{ClusterAccess, Replicas};
+use crate::crdt::VisibleValue;
 use crate::entry::{Entry, Key, ListQuery, Page, PutOptions, Version};
 use crate::error::Result;
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyPage, QualifiedKey};
 use crate::policy::Rights;
@@ -36,8 +36,8 @@ impl CrdtStore {
     /// Creates a store in a keyspace. If `durable` is true, the nodes save the entries on disk.
     /// Every node must use the same value for the same keyspace.
     #[must_use]
-    pub const fn new(access: Access, keyspace: Keyspace, durable: bool) -> Self {
-        let space = if durable { Space::Durable } else { Space::Volatile };
+    pub const fn new(access: ClusterAccess, keyspace: Keyspace, durable: bool) -> Self {
+        let space = if durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
         Self { replicas: Replicas::new(access, space, keyspace) }
     }
 
@@ -79,7 +79,7 @@ impl CrdtStore {
 #[async_trait]
 impl Store for CrdtStore {
     fn info(&self) -> Info {
-        Self::common_info(self.replicas.space() == Space::Durable)
+        Self::common_info(self.replicas.space() == ReplicaKind::Durable)
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
@@ -115,7 +115,7 @@ impl Store for CrdtStore {
 }
 
 /// Returns an entry in the form that all stores share. `shown` is the entry of the replica.
-pub(super) fn to_entry(key: Key, shown: &Shown) -> Entry {
+pub(super) fn to_entry(key: Key, shown: &VisibleValue) -> Entry {
     Entry {
         key,
         value: shown.value.decode(),
@@ -124,7 +124,7 @@ pub(super) fn to_entry(key: Key, shown: &Shown) -> Entry {
     }
 }
 
-pub(super) fn to_page(page: KeyPage<Shown>) -> Page {
+pub(super) fn to_page(page: KeyPage<VisibleValue>) -> Page {
     let items = page.items.iter().map(|(key, shown)| to_entry(key.to_key(), shown)).collect();
     page_from(items, page.has_more)
 }

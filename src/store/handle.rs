@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Backend, Info, Resolved, Store, Watch, WatchQuery};
+use super::{Backend, Info, ResolvedWrite, Store, Watch, WatchQuery};
 use crate::entry::{
     Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version,
 };
@@ -290,7 +290,7 @@ impl StoreHandle {
     /// The error of the write; `INVALID` if `error` has another outcome or the store does not
     /// support this; `UNAVAILABLE` with `details.reason = "forgotten"` if the store no longer knows
     /// the write.
-    pub async fn resolve(&self, error: &Error) -> Result<Resolved> {
+    pub async fn resolve(&self, error: &Error) -> Result<ResolvedWrite> {
         // The caller has received an error, and does not know whether its write has happened. To
         // find out, the store sends the same write again and returns its result. This needs a store
         // that executes each write at most once.
@@ -323,7 +323,7 @@ impl StoreHandle {
             None => (operation, false),
         };
         let resolved = store.resolve(operation, &self.0.rights).await.map_err(add_outcome_none)?;
-        if is_set { Ok(Resolved::Set) } else { Ok(resolved) }
+        if is_set { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
     }
 
     /// Returns the store, or an error if the handle was released.

@@ -25,7 +25,9 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
-use crate::kv::{Action, Command, KeyRef, QualifiedKey, Reply, Room, StateMachine, Write};
+use crate::kv::{
+    Action, Command, CommandResult, FreeSpace, KeyRef, QualifiedKey, StateMachine, Write,
+};
 use crate::limits::MEMORY_ENTRIES_DEFAULT;
 use crate::policy::Rights;
 use crate::value::Value;
@@ -156,22 +158,22 @@ impl MemoryStore {
             return Ok(0);
         }
         match self.apply(&mut machine, now, &Command::new(Action::Advance)) {
-            Reply::Advanced(removed) => Ok(removed),
+            CommandResult::Advanced(removed) => Ok(removed),
             reply => Err(unexpected_reply(&reply)),
         }
     }
 
     /// Applies an action to the state machine. Returns an error if the action is rejected, or if
     /// the store has no room for its entries.
-    fn execute(&self, mut action: Action) -> Result<Reply> {
+    fn execute(&self, mut action: Action) -> Result<CommandResult> {
         let mut machine = self.write()?;
         let now = self.clock.now();
 
         // If the store is full, the command first removes expired entries, if there are enough.
         match machine.room_for(action.writes(), self.entries_max, now) {
-            Room::Enough => {}
-            Room::AfterRemovals => action = action.making_room(),
-            Room::None => {
+            FreeSpace::Enough => {}
+            FreeSpace::AfterRemovals => action = action.making_room(),
+            FreeSpace::None => {
                 // If the condition fails too, that is the more useful error.
                 return Err(match machine.refusal(&action, now) {
                     Some(refusal) => rejection_error(&refusal, &action),
@@ -182,7 +184,7 @@ impl MemoryStore {
 
         let command = Command::new(action);
         match self.apply(&mut machine, now, &command) {
-            Reply::Refused(refusal) => Err(rejection_error(&refusal, &command.action)),
+            CommandResult::Refused(refusal) => Err(rejection_error(&refusal, &command.action)),
             reply => Ok(reply),
         }
     }
@@ -195,7 +197,12 @@ impl MemoryStore {
     }
 
     /// Applies a command to the state machine, and wakes the watches if it changed an entry.
-    fn apply(&self, machine: &mut StateMachine, now: UnixMillis, command: &Command) -> Reply {
+    fn apply(
+        &self,
+        machine: &mut StateMachine,
+        now: UnixMillis,
+        command: &Command,
+    ) -> CommandResult {
         // The index of a command matters only to client sessions, which this store does not have.
         let outcome = machine.apply(0, now, command);
         if let Some(change) = outcome.change {

@@ -50,8 +50,8 @@ use crate::error::{Error, Result};
 use crate::policy::Rights;
 use crate::value::Value;
 
-pub use bound::{Acquiring, BoundStore};
-pub use clock::{BareWallClock, SystemClock, WallClock};
+pub use bound::{HandleFuture, StoreBackend};
+pub use clock::{RawWallClock, SystemClock, WallClock};
 #[cfg(feature = "node")]
 pub use crdt::CrdtStore;
 pub use handle::StoreHandle;
@@ -69,9 +69,11 @@ pub(crate) use state_machine::WatchCursor;
 pub(crate) use watch::{ChangeSource, NextChange};
 pub use watch::{Watch, WatchQuery};
 
+pub use crate::old_names::store::*;
+
 /// Result of [`StoreHandle::resolve`], which repeats a write: the result of the original call.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Resolved {
+pub enum ResolvedWrite {
     /// Result of `set`.
     Set,
     /// Result of `put`: the new entry.
@@ -140,7 +142,7 @@ pub trait Store: Send + Sync {
     ///
     /// # Errors
     /// The error of the write; `INVALID` if the store does not support this.
-    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<Resolved> {
+    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
         let _ = (operation, rights);
         Err(Error::invalid("this kind of store cannot resolve writes; read the key instead"))
     }

@@ -20,17 +20,17 @@ use super::state_machine::{
     write_result,
 };
 use super::watch::{ChangeSource, NextChange};
-use super::{Backend, Consistency, Info, Resolved, Store, Watch, WatchQuery};
+use super::{Backend, Consistency, Info, ResolvedWrite, Store, Watch, WatchQuery};
 use crate::client::{Client, ClientWatch};
 use crate::clock::UnixMillis;
-use crate::cluster::{Access, Session};
+use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::entry::{
     Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
 };
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
-use crate::kv::{Action, QualifiedKey, Reply, StateMachine, Write};
-use crate::node::{Held, NodeHandle, Published};
+use crate::kv::{Action, CommandResult, QualifiedKey, StateMachine, Write};
+use crate::node::{GaugeGuard, NodeHandle, PublishedState};
 use crate::policy::{Permission, Rights, Subject};
 use crate::value::Value;
 
@@ -40,14 +40,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Store in one keyspace of the replicated state machine of a cluster.
 pub struct RaftStore {
     /// Client session for the writes, in which the cluster executes each write at most once.
-    session: Arc<Session>,
+    session: Arc<ClusterSession>,
     keyspace: Keyspace,
 }
 
 impl RaftStore {
     /// Creates a store in a keyspace. Several stores can share a client session.
     #[must_use]
-    pub const fn new(session: Arc<Session>, keyspace: Keyspace) -> Self {
+    pub const fn new(session: Arc<ClusterSession>, keyspace: Keyspace) -> Self {
         Self { session, keyspace }
     }
 
@@ -79,7 +79,7 @@ impl RaftStore {
         query: &WatchQuery,
         rights: &Rights,
     ) -> Result<Watch> {
-        let Access::Node(node) = self.session.access() else {
+        let ClusterAccess::Node(node) = self.session.access() else {
             return Err(Error::invalid(
                 "only a member of the cluster can watch from the beginning",
             ));
@@ -97,9 +97,9 @@ impl RaftStore {
     }
 
     /// Executes an action on the cluster, and returns the reply of the state machine.
-    async fn execute(&self, action: &Action) -> Result<Reply> {
+    async fn execute(&self, action: &Action) -> Result<CommandResult> {
         match self.session.write(action.clone(), TIMEOUT).await? {
-            Reply::Refused(refusal) => Err(rejection_error(&refusal, action)),
+            CommandResult::Refused(refusal) => Err(rejection_error(&refusal, action)),
             reply => Ok(reply),
         }
     }
@@ -193,12 +193,12 @@ impl Store for RaftStore {
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
         match self.session.access() {
-            Access::Node(node) => {
+            ClusterAccess::Node(node) => {
                 let machine = read_machine(node).await?;
                 // Entries expire by the time in the replicated log, which is always later than 0.
                 list_readable(machine, &self.keyspace, query, UnixMillis(0), rights).await
             }
-            Access::Client(client) => {
+            ClusterAccess::Client(client) => {
                 list_remotely(query, rights, |query| async move {
                     let page = client.page(&self.keyspace, &query, TIMEOUT).await;
                     page.map(|page| to_page(&page))
@@ -216,12 +216,12 @@ impl Store for RaftStore {
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
         match self.session.access() {
-            Access::Node(node) => self.watch_node(node, query, rights).await,
-            Access::Client(client) => self.watch_with_client(client, query, rights).await,
+            ClusterAccess::Node(node) => self.watch_node(node, query, rights).await,
+            ClusterAccess::Client(client) => self.watch_with_client(client, query, rights).await,
         }
     }
 
-    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<Resolved> {
+    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
         // The caller does not know whether this write has happened. Repeating it is safe, because
         // the cluster executes it only once. Check the permissions first.
         if let Some(action) = self.session.action_of(operation) {
@@ -230,16 +230,20 @@ impl Store for RaftStore {
 
         let (action, reply) = self.session.resolve(operation, TIMEOUT).await?;
         match (&action, reply) {
-            (_, Reply::Refused(refusal)) => Err(rejection_error(&refusal, &action)),
+            (_, CommandResult::Refused(refusal)) => Err(rejection_error(&refusal, &action)),
             (Action::Transact { writes, .. }, reply) => {
-                transaction_results(writes, reply).map(Resolved::Transacted)
+                transaction_results(writes, reply).map(ResolvedWrite::Transacted)
             }
-            (Action::Write { write, .. }, Reply::Written(written)) => {
+            (Action::Write { write, .. }, CommandResult::Written(written)) => {
                 match write_result(write, written) {
-                    OperationResult::Put(entry) => Ok(Resolved::Put(entry)),
-                    OperationResult::Deleted(was_present) => Ok(Resolved::Deleted(was_present)),
+                    OperationResult::Put(entry) => Ok(ResolvedWrite::Put(entry)),
+                    OperationResult::Deleted(was_present) => {
+                        Ok(ResolvedWrite::Deleted(was_present))
+                    }
                     // Stores send a check only as part of a transaction.
-                    OperationResult::Checked => Err(unexpected_reply(&Reply::Written(written))),
+                    OperationResult::Checked => {
+                        Err(unexpected_reply(&CommandResult::Written(written)))
+                    }
                 }
             }
             (_, reply) => Err(unexpected_reply(&reply)),
@@ -255,10 +259,10 @@ async fn read_machine(node: &NodeHandle) -> Result<StateMachine> {
 /// The changes that a watch returns if this process is a node of the cluster.
 struct NodeChanges {
     /// Newest state of the node.
-    published: watch::Receiver<Published>,
+    published: watch::Receiver<PublishedState>,
     cursor: WatchCursor,
     /// Keeps this watch in the node's number of open watches until it is dropped.
-    _open_watch: Held,
+    _open_watch: GaugeGuard,
 }
 
 impl NodeChanges {

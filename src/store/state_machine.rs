@@ -11,8 +11,8 @@ use crate::entry::{
 use crate::error::{Error, ErrorKind, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{
-    Action, KeyEvent, MachinePage, QualifiedKey, Record, Refusal, Reply, RevisionChange,
-    StateMachine, Write, Written,
+    Action, CommandResult, KeyEvent, MachinePage, QualifiedKey, Record, Rejection, RevisionChange,
+    StateMachine, Write, WriteResult,
 };
 use crate::policy::Rights;
 use crate::value::{Encoded, Value};
@@ -52,9 +52,9 @@ pub(super) fn to_transaction(keyspace: &Keyspace, operations: &[Operation]) -> R
 }
 
 /// Returns the entry that a put has written. The reply contains only its version and deadline.
-pub(super) fn put_entry(key: Key, value: Value, reply: Reply) -> Result<Entry> {
+pub(super) fn put_entry(key: Key, value: Value, reply: CommandResult) -> Result<Entry> {
     match reply {
-        Reply::Written(Written::Put { version, deadline }) => {
+        CommandResult::Written(WriteResult::Put { version, deadline }) => {
             Ok(Entry { key, value, version, expires_at: deadline })
         }
         reply => Err(unexpected_reply(&reply)),
@@ -62,16 +62,19 @@ pub(super) fn put_entry(key: Key, value: Value, reply: Reply) -> Result<Entry> {
 }
 
 /// Returns the result of a delete: true if the key was present.
-pub(super) fn was_deleted(reply: Reply) -> Result<bool> {
+pub(super) fn was_deleted(reply: CommandResult) -> Result<bool> {
     match reply {
-        Reply::Written(Written::Deleted(was_present)) => Ok(was_present),
+        CommandResult::Written(WriteResult::Deleted(was_present)) => Ok(was_present),
         reply => Err(unexpected_reply(&reply)),
     }
 }
 
 /// Returns the results of a transaction, one for each write.
-pub(super) fn transaction_results(writes: &[Write], reply: Reply) -> Result<Vec<OperationResult>> {
-    let Reply::Transacted(written) = reply else {
+pub(super) fn transaction_results(
+    writes: &[Write],
+    reply: CommandResult,
+) -> Result<Vec<OperationResult>> {
+    let CommandResult::Transacted(written) = reply else {
         return Err(unexpected_reply(&reply));
     };
     let results = writes.iter().zip(written);
@@ -82,14 +85,14 @@ pub(super) fn transaction_results(writes: &[Write], reply: Reply) -> Result<Vec<
 ///
 /// The reply of the state machine contains no value, so the entry of a put gets the value from the
 /// write itself.
-pub(super) fn write_result(write: &Write, written: Written) -> OperationResult {
+pub(super) fn write_result(write: &Write, written: WriteResult) -> OperationResult {
     match (write, written) {
-        (Write::Put { key, value, .. }, Written::Put { version, deadline }) => {
+        (Write::Put { key, value, .. }, WriteResult::Put { version, deadline }) => {
             let (key, value) = (key.to_key(), value.decode());
             OperationResult::Put(Entry { key, value, version, expires_at: deadline })
         }
-        (_, Written::Deleted(was_present)) => OperationResult::Deleted(was_present),
-        (_, Written::Checked | Written::Put { .. }) => OperationResult::Checked,
+        (_, WriteResult::Deleted(was_present)) => OperationResult::Deleted(was_present),
+        (_, WriteResult::Checked | WriteResult::Put { .. }) => OperationResult::Checked,
     }
 }
 
@@ -281,13 +284,13 @@ pub(super) fn closed_error() -> Error {
 
 /// Returns the error for an action that the state machine has rejected. The error names the key of
 /// the write whose condition failed.
-pub(super) fn rejection_error(refusal: &Refusal, action: &Action) -> Error {
+pub(super) fn rejection_error(refusal: &Rejection, action: &Action) -> Error {
     // Only the refusal of a transaction has an index, which starts at 1.
     let position = refusal.index.map_or(0, |index| index - 1);
     refusal.to_error(action.writes()[position].key().key())
 }
 
 /// Returns the error for a reply that does not fit the command. It indicates a bug.
-pub(super) fn unexpected_reply(reply: &Reply) -> Error {
+pub(super) fn unexpected_reply(reply: &CommandResult) -> Error {
     Error::internal(format!("the state machine returned {reply:?} for another kind of command"))
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use crdts::CvRDT;
 use plimsoll::clock::UnixMillis;
 use plimsoll::codec::{Reader, Writer};
-use plimsoll::crdt::{Author, Coverage, Entry, Incarnation, LwwMap, MemberId, Stamp, WriteId};
+use plimsoll::crdt::{Author, Entry, Incarnation, LwwMap, MemberId, Stamp, WriteId, WriteIdSet};
 use plimsoll::entry::Key;
 use plimsoll::hlc::HybridTime;
 use plimsoll::keyspace::Keyspace;
@@ -144,8 +144,8 @@ proptest! {
     fn coverage_behaves_like_a_set_of_writes(one in ids(), other in ids(), extra in id()) {
         let (set, others): (BTreeSet<_>, BTreeSet<_>) =
             (one.iter().copied().collect(), other.iter().copied().collect());
-        let coverage: Coverage = one.into_iter().collect();
-        let theirs: Coverage = other.into_iter().collect();
+        let coverage: WriteIdSet = one.into_iter().collect();
+        let theirs: WriteIdSet = other.into_iter().collect();
         prop_assert_eq!(&coverage, &set.iter().copied().collect(), "order does not matter");
         prop_assert_eq!(coverage.len(), set.len() as u64);
         prop_assert_eq!(coverage.covers(extra), set.contains(&extra));
@@ -162,18 +162,18 @@ proptest! {
         coverage.encode(&mut writer);
         let bytes = writer.finish();
         let mut reader = Reader::new(bytes.clone());
-        prop_assert_eq!(Coverage::decode(&mut reader).unwrap(), coverage);
+        prop_assert_eq!(WriteIdSet::decode(&mut reader).unwrap(), coverage);
         reader.finish("the end").unwrap();
         for length in 0..bytes.len() {
             let mut reader = Reader::new(bytes.slice(..length));
-            prop_assert!(Coverage::decode(&mut reader).is_err(), "what is cut is refused");
+            prop_assert!(WriteIdSet::decode(&mut reader).is_err(), "what is cut is refused");
         }
     }
 
     #[test]
     fn coverage_decoder_accepts_only_canonical_encodings(bytes in vec(0..4_u8, 0..60)) {
         let mut reader = Reader::new(bytes.clone().into());
-        if let Ok(coverage) = Coverage::decode(&mut reader) {
+        if let Ok(coverage) = WriteIdSet::decode(&mut reader) {
             let mut writer = Writer::new();
             coverage.encode(&mut writer);
             prop_assert_eq!(writer.as_slice(), &bytes[..writer.len()]);
@@ -194,7 +194,7 @@ fn coverage_of_maximum_size_is_counted_and_larger_ones_are_rejected() {
             writer.unsigned(0);
             writer.unsigned(last - 1);
         }
-        Coverage::decode(&mut Reader::new(writer.finish()))
+        WriteIdSet::decode(&mut Reader::new(writer.finish()))
     };
     assert_eq!(decode(u64::MAX - 1).unwrap().len(), u64::MAX, "and no more");
     assert_eq!(decode(7).unwrap().len(), 21);

@@ -7,8 +7,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::crdt::{
-    Body, Entry, Envelope, Handled, Incarnation, MemberId, MemberList, Options, Pushed, Question,
-    Refusal, Replica, Reply, SavedState, Start, TrieComparison, TrieNode, WriteId,
+    Body, Entry, Envelope, ExchangeData, ExchangeQuery, Incarnation, MemberId, MemberList,
+    MessageResult, Options, PushedWrite, Replica, ReplicaRejection, SavedState, StartOptions,
+    TrieComparison, TrieNode, WriteId,
 };
 use plimsoll::entry::{Key, Ttl};
 use plimsoll::keyspace::Keyspace;
@@ -26,8 +27,8 @@ fn at(ms: u64) -> Now {
     Now { monotonic_ms: ms, wall: UnixMillis(1_000_000 + ms) }
 }
 
-fn start(member: u64, members: u64, number: u64) -> Start {
-    Start {
+fn start(member: u64, members: u64, number: u64) -> StartOptions {
+    StartOptions {
         member: MemberId(member),
         number,
         members: list(0, &(1..=members).collect::<Vec<_>>()),
@@ -41,7 +42,7 @@ fn list(epoch: u64, members: &[u64]) -> MemberList {
     MemberList { epoch, members: members.iter().copied().map(MemberId).collect() }
 }
 
-fn begin(start: Start) -> Replica {
+fn begin(start: StartOptions) -> Replica {
     let mut replica = Replica::begin(start, None, Incarnation(0));
     replica.reserve(UnixMillis(u64::MAX));
     replica
@@ -97,12 +98,12 @@ fn sole_member_serves_at_once_and_others_after_joining() {
     assert_eq!(alone.poll_push(), None, "there is nobody to tell");
 
     let (mut one, mut other) = (begin(start(1, 2, 1)), begin(start(2, 2, 1)));
-    assert_eq!(one.put(&key("a"), value(1), None, NOW), Err(Refusal::NotJoined));
-    assert_eq!(one.get(&key("a"), NOW.wall), Err(Refusal::NotJoined));
+    assert_eq!(one.put(&key("a"), value(1), None, NOW), Err(ReplicaRejection::NotJoined));
+    assert_eq!(one.get(&key("a"), NOW.wall), Err(ReplicaRejection::NotJoined));
     assert_eq!(one.digest(MemberId(2), NOW), None);
     exchange(&mut one, &mut other, NOW);
     one.put(&key("a"), value(1), None, NOW).unwrap();
-    assert_eq!(other.get(&key("a"), NOW.wall), Err(Refusal::NotJoined));
+    assert_eq!(other.get(&key("a"), NOW.wall), Err(ReplicaRejection::NotJoined));
     assert_eq!(other.members_to_ask().collect::<Vec<_>>(), [MemberId(1)]);
     exchange(&mut other, &mut one, NOW);
     assert_eq!(shown(&other, "a", NOW), Some(1.into()));
@@ -173,20 +174,20 @@ fn push_names_a_limited_number_of_replaced_writes() {
 #[test]
 fn new_keys_are_rejected_at_the_tombstone_limit() {
     let options = Options { tombstones_max: 2, ..Options::default() };
-    let mut replica = begin(Start { options, ..start(1, 1, 1) });
+    let mut replica = begin(StartOptions { options, ..start(1, 1, 1) });
     replica.delete(&key("a"), NOW).unwrap();
     let ttl = Ttl::from_ms(1).unwrap();
     replica.put(&key("b"), value(1), ttl, NOW).unwrap();
     replica.put(&key("c"), value(1), None, NOW).unwrap();
     let later = at(10);
     let before = replica.status();
-    assert_eq!(replica.put(&key("d"), value(1), None, later), Err(Refusal::Tombstones));
-    assert_eq!(replica.delete(&key("d"), later), Err(Refusal::Tombstones));
+    assert_eq!(replica.put(&key("d"), value(1), None, later), Err(ReplicaRejection::Tombstones));
+    assert_eq!(replica.delete(&key("d"), later), Err(ReplicaRejection::Tombstones));
     assert_eq!(replica.status().registers, before.registers);
     replica.put(&key("a"), value(2), None, later).unwrap();
     replica.put(&key("d"), value(1), None, later).unwrap();
     replica.delete(&key("c"), later).unwrap();
-    assert_eq!(replica.delete(&key("e"), later), Err(Refusal::Tombstones));
+    assert_eq!(replica.delete(&key("e"), later), Err(ReplicaRejection::Tombstones));
     replica.collect(100, later);
     assert_eq!(replica.status().dropped, 1, "the delete; what expired waits for the clocks");
     replica.delete(&key("e"), later).unwrap();
@@ -249,7 +250,7 @@ fn sync_size_is_proportional_to_the_difference() {
 fn large_difference_is_sent_in_chunks_ordered_by_key() {
     for chunk_bytes in [1, 300, 2_000] {
         let options = Options { chunk_bytes, ..Options::default() };
-        let of = |member| begin(Start { options, ..start(member, 2, 1) });
+        let of = |member| begin(StartOptions { options, ..start(member, 2, 1) });
         let (mut one, mut other) = (of(1), of(2));
         exchange(&mut one, &mut other, NOW);
         for number in 0..400 {
@@ -265,7 +266,9 @@ fn large_difference_is_sent_in_chunks_ordered_by_key() {
         let mut keys = Vec::new();
         for message in &messages {
             let Body::Answer(answer) = &message.body else { continue };
-            let Reply::Entries { entries, .. } = &answer.reply else { panic!("there is no walk") };
+            let ExchangeData::Entries { entries, .. } = &answer.reply else {
+                panic!("there is no walk")
+            };
             keys.extend(entries.iter().map(Entry::key));
         }
         assert_eq!(keys.len(), 40, "none of them twice");
@@ -303,7 +306,7 @@ fn write_during_a_sync_does_not_hide_dropped_entries() {
     let mut is_written = false;
     while let Some(ask) = next {
         let Body::Ask(step) = &ask.body else { panic!("{ask:?}") };
-        if matches!(step.question, Question::Nodes(_)) && !is_written {
+        if matches!(step.question, ExchangeQuery::Nodes(_)) && !is_written {
             one.put(&key(60), value("anew"), None, NOW).unwrap();
             is_written = true;
         }
@@ -339,7 +342,7 @@ fn set_back() -> (Replica, Replica) {
 
 fn has_nodes(envelope: &Envelope, is_it: impl Fn(&TrieNode) -> bool) -> bool {
     let Body::Answer(answer) = &envelope.body else { return false };
-    let Reply::Nodes(nodes) = &answer.reply else { return false };
+    let ExchangeData::Nodes(nodes) = &answer.reply else { return false };
     nodes.iter().any(|(_, node)| is_it(node))
 }
 
@@ -359,7 +362,7 @@ fn replica_stops_when_its_member_has_started_again_elsewhere() {
     exchange(&mut again, &mut other, NOW);
     let digest = other.digest(MemberId(1), NOW).unwrap();
     one.handle(digest, NOW);
-    let refusal = Refusal::Superseded(Incarnation(5));
+    let refusal = ReplicaRejection::Superseded(Incarnation(5));
     assert_eq!(one.put(&key("a"), value(1), None, NOW), Err(refusal));
     assert_eq!(one.get(&key("a"), NOW.wall), Err(refusal));
     again.put(&key("a"), value(1), None, NOW).unwrap();
@@ -367,7 +370,7 @@ fn replica_stops_when_its_member_has_started_again_elsewhere() {
 
 #[test]
 fn durable_replica_sends_and_returns_only_durable_writes() {
-    let mut one = begin(Start { is_durable: true, ..start(1, 2, 1) });
+    let mut one = begin(StartOptions { is_durable: true, ..start(1, 2, 1) });
     let mut other = begin(start(2, 2, 1));
     let ask = other.start_exchange(MemberId(1), NOW);
     assert_eq!(one.handle(ask, NOW).reply, None, "whom it answers is not durable yet");
@@ -404,11 +407,11 @@ fn durable_replica_returns_no_data_before_its_join_is_durable() {
     exchange(&mut other, &mut one, NOW);
     let older = kept_of(&other);
     one.delete(&key("a"), NOW).unwrap();
-    let start = Start { is_durable: true, ..start(2, 2, 2) };
+    let start = StartOptions { is_durable: true, ..start(2, 2, 2) };
     let mut set_back = Replica::begin(start, Some(older), Incarnation(1));
     exchange(&mut set_back, &mut one, NOW);
     // What it was set back to has a value that was deleted since.
-    assert_eq!(set_back.get(&key("a"), NOW.wall), Err(Refusal::NotJoined));
+    assert_eq!(set_back.get(&key("a"), NOW.wall), Err(ReplicaRejection::NotJoined));
     assert!(set_back.range(Bound::Unbounded, NOW.wall).is_err());
     let (number, _) = set_back.poll_record().unwrap();
     set_back.handle_durable(number);
@@ -420,7 +423,7 @@ fn durable_replica_returns_no_data_before_its_join_is_durable() {
 fn replica_records_and_snapshots_survive_a_crash() {
     let options = StorageOptions::default();
     let (mut storage, _) = Storage::open(MemDisk::new(), options).unwrap();
-    let durable = |number| Start { is_durable: true, ..start(1, 1, number) };
+    let durable = |number| StartOptions { is_durable: true, ..start(1, 1, number) };
     let mut replica = begin(durable(1));
     storage.save_snapshot(SnapshotMeta::default(), &replica.snapshot().1).unwrap();
     let (mut acknowledged, mut saved) = (0, 0);
@@ -523,7 +526,7 @@ fn inconsistent_replica_snapshot_is_rejected() {
 
 #[test]
 fn record_out_of_order_is_rejected() {
-    let mut replica = begin(Start { is_durable: true, ..start(1, 1, 1) });
+    let mut replica = begin(StartOptions { is_durable: true, ..start(1, 1, 1) });
     let (_, snapshot) = replica.snapshot();
     let mut records = Vec::new();
     for number in 0..3 {
@@ -547,14 +550,14 @@ fn removed_replica_rejects_calls_and_sends_nothing() {
     let late = other.digest(MemberId(1), NOW).unwrap();
     one.set_list(list(1, &[1]), NOW);
     other.set_list(list(1, &[1]), NOW);
-    assert_eq!(other.get(&key("a"), NOW.wall), Err(Refusal::Removed));
-    assert_eq!(other.put(&key("a"), value(2), None, NOW), Err(Refusal::Removed));
+    assert_eq!(other.get(&key("a"), NOW.wall), Err(ReplicaRejection::Removed));
+    assert_eq!(other.put(&key("a"), value(2), None, NOW), Err(ReplicaRejection::Removed));
     assert_eq!(other.digest(MemberId(1), NOW), None);
     assert_eq!(other.poll_push(), None);
     let ask = other.start_exchange(MemberId(1), NOW);
     let before = one.clone();
-    assert_eq!(one.handle(ask, NOW), Handled::default(), "it is not served");
-    assert_eq!(one.handle(late, NOW), Handled::default(), "what it said before is not heard");
+    assert_eq!(one.handle(ask, NOW), MessageResult::default(), "it is not served");
+    assert_eq!(one.handle(late, NOW), MessageResult::default(), "what it said before is not heard");
     assert_eq!(one, before);
     one.put(&key("a"), value(3), None, NOW).unwrap();
     assert_eq!(one.poll_push(), None, "there is nobody to tell");
@@ -571,10 +574,10 @@ fn members_with_different_lists_ignore_each_other() {
     let (early, ask) = (other.clone(), other.start_exchange(MemberId(1), NOW));
     let mut receiver = early.clone();
     for message in [&push, &digest] {
-        assert_eq!(receiver.handle(message.clone(), NOW), Handled::default());
+        assert_eq!(receiver.handle(message.clone(), NOW), MessageResult::default());
     }
     assert_eq!(receiver, early);
-    assert_eq!(one.handle(ask, NOW), Handled::default());
+    assert_eq!(one.handle(ask, NOW), MessageResult::default());
     assert_eq!((one.status().epoch, other.status().epoch), (1, 0));
     other.set_list(list(1, &[1, 2, 3]), NOW);
     assert_eq!(other.exchange_server(), None, "the exchange was given up");
@@ -598,8 +601,8 @@ fn tombstones_stay_until_all_members_of_a_new_list_report() {
     assert_eq!(one.members_to_ask().collect::<Vec<_>>(), [MemberId(9)]);
     one.collect(100, NOW);
     assert_eq!(one.status().dropped, 0);
-    let mut added = begin(Start { members: list(3, &[1, 2, 9]), ..start(9, 1, 1) });
-    assert_eq!(added.get(&key("a"), NOW.wall), Err(Refusal::NotJoined));
+    let mut added = begin(StartOptions { members: list(3, &[1, 2, 9]), ..start(9, 1, 1) });
+    assert_eq!(added.get(&key("a"), NOW.wall), Err(ReplicaRejection::NotJoined));
     exchange(&mut added, &mut other, NOW);
     assert_eq!(added.get(&key("a"), NOW.wall), Ok(None));
     exchange(&mut added, &mut one, NOW);
@@ -617,7 +620,7 @@ fn last_remaining_member_serves() {
     let (_, mut one) = pair();
     one.delete(&key("a"), NOW).unwrap();
     let mut again = begin(start(2, 2, 2));
-    assert_eq!(again.get(&key("a"), NOW.wall), Err(Refusal::NotJoined));
+    assert_eq!(again.get(&key("a"), NOW.wall), Err(ReplicaRejection::NotJoined));
     again.set_list(list(1, &[2]), NOW);
     assert_eq!(again.get(&key("a"), NOW.wall), Ok(None));
     one.set_list(list(1, &[2]), NOW);
@@ -628,8 +631,11 @@ fn last_remaining_member_serves() {
 /// What is kept does not tell the list: the start does.
 #[test]
 fn durable_replica_restarts_with_a_later_member_list() {
-    let durable =
-        |members: MemberList, number| Start { is_durable: true, members, ..start(1, 1, number) };
+    let durable = |members: MemberList, number| StartOptions {
+        is_durable: true,
+        members,
+        ..start(1, 1, number)
+    };
     let mut one = begin(durable(list(0, &[1, 2]), 1));
     let mut other = begin(start(2, 2, 1));
     let sync = |replica: &mut Replica| {
@@ -653,7 +659,7 @@ fn durable_replica_restarts_with_a_later_member_list() {
     assert_eq!(resumed.members_to_ask().collect::<Vec<_>>(), [MemberId(3)]);
     assert_eq!(shown(&resumed, "a", NOW), Some(1.into()));
     let removed = Replica::resume(durable(list(2, &[3]), 2), kept);
-    assert_eq!(removed.get(&key("a"), NOW.wall), Err(Refusal::Removed));
+    assert_eq!(removed.get(&key("a"), NOW.wall), Err(ReplicaRejection::Removed));
 }
 
 #[test]

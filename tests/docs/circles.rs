@@ -54,6 +54,10 @@ fn read_modules(folder: &Path, parent: &[String], sources: &mut BTreeMap<Module,
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
+        // Former names point back to the modules that re-export them.
+        if name == "old_names" {
+            continue;
+        }
         let mut module = parent.to_vec();
         if path.is_dir() {
             module.push(name);
@@ -61,8 +65,7 @@ fn read_modules(folder: &Path, parent: &[String], sources: &mut BTreeMap<Module,
             continue;
         }
         let is_source = path.extension().is_some_and(|extension| extension == "rs");
-        // Files with former names import what has moved to other modules.
-        if !is_source || ["lib", "main", "old_names", "tests"].contains(&name.as_str()) {
+        if !is_source || ["lib", "main", "tests"].contains(&name.as_str()) {
             continue;
         }
         if name != "mod" {

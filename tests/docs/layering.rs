@@ -77,8 +77,7 @@ fn sources() -> Vec<Source> {
                 let relative = path.strip_prefix(&root).unwrap();
                 let first = relative.iter().next().unwrap().to_str().unwrap();
                 let module = match first {
-                    "lib.rs" | "main.rs" => String::new(),
-                    _ if path.ends_with("old_names.rs") => String::new(),
+                    "lib.rs" | "main.rs" | "old_names" => String::new(),
                     first => first.trim_end_matches(".rs").to_owned(),
                 };
                 let text = fs::read_to_string(&path).unwrap();

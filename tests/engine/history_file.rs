@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use crate::support::histories::{Shape, generate};
 use plimsoll::check::history::{
-    Answer, CommandId, History, Label, Observation, Outcome, Request, Upkeep, Work,
+    CallResult, CommandId, History, LogPosition, Maintenance, MaintenanceKind, Observation,
+    Request, ReturnValue,
 };
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::ListQuery;
@@ -53,15 +54,15 @@ fn history_file_round_trips_unchanged() {
                 (Request::List(query), _) if number % 7 == 0 => {
                     **query = ListQuery::new().prefix([0xff, b'a']).after([0xc3]).limit(5);
                 }
-                (_, Outcome::Ok(Answer::Entry(seen))) => {
+                (_, CallResult::Ok(ReturnValue::Entry(seen))) => {
                     *seen = Arc::new(Observation { value, ..seen.as_ref().clone() });
                 }
                 _ => {}
             }
         }
-        let label = Label { index: 9, log_time: UnixMillis(8), epoch: u64::MAX };
+        let label = LogPosition { index: 9, log_time: UnixMillis(8), epoch: u64::MAX };
         let command = CommandId { session: (u64::MAX, 3), seq: 4 };
-        history.upkeep.push(Upkeep { label, work: Work::Execute(command) });
+        history.upkeep.push(Maintenance { label, work: MaintenanceKind::Execute(command) });
         let text = written(&history);
         let back = read(text.as_bytes()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert_eq!(back, history, "seed {seed}");
@@ -78,7 +79,7 @@ fn equal_values_and_observations_share_memory() {
     let text = format!("{HEADER}\n{}\n{}\n", call(1), call(2));
     let history = read(text.as_bytes()).unwrap();
     let seen = |position: usize| match &history.calls[position].outcome {
-        Outcome::Ok(Answer::Entry(seen)) => Arc::as_ptr(seen),
+        CallResult::Ok(ReturnValue::Entry(seen)) => Arc::as_ptr(seen),
         other => panic!("{other:?}"),
     };
     assert_eq!(seen(0), seen(1));

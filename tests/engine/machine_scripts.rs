@@ -14,8 +14,8 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Condition, EventKind, Key, ListQuery, Ttl, Version};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{
-    Action, Command, KeyRef, Outcome, QualifiedKey, Reason, Record, Refusal, Reply, RevisionChange,
-    SessionId, SessionStamp, StateMachine, Write, Written,
+    Action, ApplyResult, Command, CommandResult, KeyRef, QualifiedKey, Record, Rejection,
+    RejectionReason, RevisionChange, SessionId, SessionStamp, StateMachine, Write, WriteResult,
 };
 use plimsoll::value::Encoded;
 
@@ -294,17 +294,17 @@ fn keyspace() -> Keyspace {
     Keyspace::new(KEYSPACE).unwrap()
 }
 
-fn show_outcome(outcome: &Outcome) -> Result<String> {
+fn show_outcome(outcome: &ApplyResult) -> Result<String> {
     let mut output = String::new();
     match &outcome.reply {
-        Reply::Written(written) => writeln!(output, "{}", show_written(written))?,
-        Reply::Transacted(written) => {
+        CommandResult::Written(written) => writeln!(output, "{}", show_written(written))?,
+        CommandResult::Transacted(written) => {
             let written: Vec<_> = written.iter().map(show_written).collect();
             writeln!(output, "{}", written.join(", "))?;
         }
-        Reply::Advanced(removed) => writeln!(output, "removed {removed}")?,
-        Reply::SessionOpened(session) => writeln!(output, "session {session:?}")?,
-        Reply::Refused(refusal) => writeln!(output, "{}", show_refusal(refusal))?,
+        CommandResult::Advanced(removed) => writeln!(output, "removed {removed}")?,
+        CommandResult::SessionOpened(session) => writeln!(output, "session {session:?}")?,
+        CommandResult::Refused(refusal) => writeln!(output, "{}", show_refusal(refusal))?,
     }
     if let Some(change) = &outcome.change {
         output += &show_change(change);
@@ -312,26 +312,26 @@ fn show_outcome(outcome: &Outcome) -> Result<String> {
     Ok(output)
 }
 
-fn show_written(written: &Written) -> String {
+fn show_written(written: &WriteResult) -> String {
     match written {
-        Written::Put { version, deadline: None } => show_version(*version),
-        Written::Put { version, deadline: Some(deadline) } => {
+        WriteResult::Put { version, deadline: None } => show_version(*version),
+        WriteResult::Put { version, deadline: Some(deadline) } => {
             format!("{} until {}", show_version(*version), deadline.0)
         }
-        Written::Deleted(true) => "deleted".to_owned(),
-        Written::Deleted(false) => "was absent".to_owned(),
-        Written::Checked => "holds".to_owned(),
+        WriteResult::Deleted(true) => "deleted".to_owned(),
+        WriteResult::Deleted(false) => "was absent".to_owned(),
+        WriteResult::Checked => "holds".to_owned(),
     }
 }
 
-fn show_refusal(refusal: &Refusal) -> String {
+fn show_refusal(refusal: &Rejection) -> String {
     let reason = match refusal.reason {
-        Reason::Exists(version) => format!("exists as {}", show_version(version)),
-        Reason::Absent => "is absent".to_owned(),
-        Reason::OtherVersion(version) => format!("has {}", show_version(version)),
-        Reason::SessionExpired => "the session is unknown".to_owned(),
-        Reason::SequenceTooLow => "the number is below low".to_owned(),
-        Reason::SequenceTooHigh => "the number is beyond the window".to_owned(),
+        RejectionReason::Exists(version) => format!("exists as {}", show_version(version)),
+        RejectionReason::Absent => "is absent".to_owned(),
+        RejectionReason::OtherVersion(version) => format!("has {}", show_version(version)),
+        RejectionReason::SessionExpired => "the session is unknown".to_owned(),
+        RejectionReason::SequenceTooLow => "the number is below low".to_owned(),
+        RejectionReason::SequenceTooHigh => "the number is beyond the window".to_owned(),
     };
     match refusal.index {
         None => format!("refused: {reason}"),

@@ -6,7 +6,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::support::storage_runs::{OPTIONS, entry};
 use plimsoll::limits::IDENTITY_BYTES_MAX;
 use plimsoll::storage::{
-    Batch, Disk, DiskErrorKind, HardState, MemDisk, SnapshotMeta, Storage, StorageError, Unsynced,
+    Batch, Disk, DiskErrorKind, HardState, MemDisk, SnapshotMeta, Storage, StorageError,
+    UnsyncedChange,
 };
 
 fn opened() -> Storage<MemDisk> {
@@ -183,14 +184,14 @@ fn simulated_disk_can_lose_any_unsynced_sector() {
     image.crash(|unsynced| {
         matches!(
             unsynced,
-            Unsynced::Sector { write: 0, sector: 2, .. }
-                | Unsynced::Sector { write: 1, sector: 3, .. }
+            UnsyncedChange::Sector { write: 0, sector: 2, .. }
+                | UnsyncedChange::Sector { write: 1, sector: 3, .. }
         )
     });
     let expected = [[1; 512], [1; 512], [2; 512], [3; 512]].concat();
     assert_eq!(image.read("a").unwrap().to_vec(), expected);
     // The length alone.
-    disk.crash(|unsynced| matches!(unsynced, Unsynced::Length { .. }));
+    disk.crash(|unsynced| matches!(unsynced, UnsyncedChange::Length { .. }));
     let expected = [[1; 512], [1; 512], [1; 512], [0; 512], [0; 512]].concat();
     assert_eq!(disk.read("a").unwrap().to_vec(), expected);
 }
@@ -213,7 +214,7 @@ fn simulated_disk_keeps_or_loses_names_independently() {
     assert_eq!(lost.names().unwrap(), ["new", "old"]);
     assert_eq!(lost.durable_digest(), digest);
 
-    disk.crash(|unsynced| matches!(unsynced, Unsynced::Name { .. }));
+    disk.crash(|unsynced| matches!(unsynced, UnsyncedChange::Name { .. }));
     assert_eq!(disk.read("old").unwrap().to_vec(), b"new");
     assert_eq!(disk.names().unwrap(), ["old", "other"]);
     assert_eq!(disk.read("other").unwrap().to_vec(), b"");

@@ -14,7 +14,9 @@ use plimsoll::client::{Client, ClientOptions};
 use plimsoll::config::{ClusterOptions, RaftStoreOptions};
 use plimsoll::entry::{Condition, EventKind, ListQuery, Version};
 use plimsoll::error::{ErrorKind, Outcome};
-use plimsoll::kv::{Action, Command, Reason, Refusal, Reply, StateMachine, Written};
+use plimsoll::kv::{
+    Action, Command, CommandResult, Rejection, RejectionReason, StateMachine, WriteResult,
+};
 use plimsoll::protocol::Phase;
 use plimsoll::raft::{Member, MemberChange, RaftId, Role};
 use plimsoll::transport::{Connection, Greeting, Role as TransportRole, Secret, accept};
@@ -29,7 +31,7 @@ async fn client_operations_return_the_documented_results() {
     let session = Session::open(&client).await;
     let sent = session.send(put("k", "v")).await;
     let Ok(applied) = &sent.answer else { panic!("{sent:?}") };
-    let Reply::Written(Written::Put { version, deadline: None }) = applied.reply else {
+    let CommandResult::Written(WriteResult::Put { version, deadline: None }) = applied.reply else {
         panic!("{applied:?}")
     };
     assert!(!sent.was_repeated);
@@ -41,8 +43,8 @@ async fn client_operations_return_the_documented_results() {
     assert_eq!(client.record(key("none"), PATIENCE).await.unwrap(), None);
 
     let refused = session.write(put_if("k", "w", Condition::Absent)).await;
-    let exists = Refusal { reason: Reason::Exists(version), index: None };
-    assert_eq!(refused, Reply::Refused(exists));
+    let exists = Rejection { reason: RejectionReason::Exists(version), index: None };
+    assert_eq!(refused, CommandResult::Refused(exists));
     for n in 0..5 {
         session.write(put(&format!("page{n}"), "v")).await;
     }
@@ -50,7 +52,10 @@ async fn client_operations_return_the_documented_results() {
     let page = client.page(&keyspace(), &query, PATIENCE).await.unwrap();
     let keys: Vec<_> = page.items.iter().map(|(key, _)| key.key().to_owned()).collect();
     assert_eq!((keys, page.has_more), (vec!["page0".into(), "page1".into(), "page2".into()], true));
-    assert_eq!(session.write(delete("k")).await, Reply::Written(Written::Deleted(true)));
+    assert_eq!(
+        session.write(delete("k")).await,
+        CommandResult::Written(WriteResult::Deleted(true))
+    );
 
     let status = client.status(PATIENCE).await.unwrap();
     let Phase::Member(member) = status.phase else { panic!("{status:?}") };
@@ -102,7 +107,7 @@ async fn two_clients_see_each_others_writes() {
         assert_eq!(record.value.decode(), Value::from(n.to_string().as_str()));
         let version = Condition::Version(record.version);
         let reply = sessions.1.write(put_if("ours", "theirs", version)).await;
-        assert!(matches!(reply, Reply::Written(_)), "{reply:?}");
+        assert!(matches!(reply, CommandResult::Written(_)), "{reply:?}");
         let seen = one.record(key("ours"), PATIENCE).await.unwrap().unwrap();
         assert_eq!(seen.value.decode(), Value::from("theirs"));
     }
@@ -129,7 +134,7 @@ async fn writes_are_applied_once_while_nodes_stop_and_start() {
                 let sent = session.send(put_if(&name, &n.to_string(), condition)).await;
                 repeated += usize::from(sent.was_repeated);
                 let applied = sent.answer.unwrap_or_else(|failure| panic!("{name} {n}: {failure}"));
-                let Reply::Written(Written::Put { version, .. }) = applied.reply else {
+                let CommandResult::Written(WriteResult::Put { version, .. }) = applied.reply else {
                     panic!("{name} {n}: {applied:?}")
                 };
                 condition = Condition::Version(version);
@@ -320,7 +325,7 @@ async fn calls_without_a_majority_end_by_their_deadline_with_the_outcome() {
     // Resolving it: the same command again, once there is a majority.
     cluster.start(1).await;
     let sent = client.write(command, PATIENCE).await;
-    assert!(matches!(sent.answer.unwrap().reply, Reply::Written(Written::Put { .. })));
+    assert!(matches!(sent.answer.unwrap().reply, CommandResult::Written(WriteResult::Put { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,12 +13,12 @@ use crate::support::false_node::FalseNode;
 use crate::support::nodes::{PATIENCE, eventually};
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::clock::Clock as _;
-use plimsoll::cluster::Access;
+use plimsoll::cluster::ClusterAccess;
 use plimsoll::entry::{Entry, ListQuery, PutOptions, Ttl, Version};
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::limits::PAGE_BYTES_MAX;
-use plimsoll::node::{ClusterNode, Disks, Drawn, NetworkOptions};
+use plimsoll::node::{ClusterNode, Disks, NetworkOptions, RandomNumbers};
 use plimsoll::policy::{
     Actor, Effect, Field, Operand, Operator, Pattern, Policies, Policy, PolicyCondition, Rights,
 };
@@ -43,7 +43,7 @@ async fn founded_saying(durable: &[Option<bool>]) -> Cluster {
         start(&mut cluster, place, *durable).await;
     }
     for place in 0..count {
-        for space in [Space::Volatile, Space::Durable] {
+        for space in [ReplicaKind::Volatile, ReplicaKind::Durable] {
             let replicas = cluster.nodes.handle(place).crdt();
             eventually("it has joined", async || replicas.replica(space).await.ok()).await;
         }
@@ -53,7 +53,7 @@ async fn founded_saying(durable: &[Option<bool>]) -> Cluster {
 
 async fn start(cluster: &mut Cluster, place: usize, durable: Option<bool>) {
     let mut options = cluster.nodes.options(place);
-    let space = |durable| if durable { Space::Durable } else { Space::Volatile };
+    let space = |durable| if durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
     options.namespaces = durable.map(|durable| (keyspace(), space(durable))).into_iter().collect();
     let network = options.network.take().unwrap();
     let listen_clients = Some(cluster.clients[place].clone());
@@ -61,16 +61,16 @@ async fn start(cluster: &mut Cluster, place: usize, durable: Option<bool>) {
     let folder = cluster.nodes.data_dir(place);
     let open = |name| FsDisk::open(&folder.join(name)).unwrap();
     let disks = Disks { raft: open("raft"), crdt: Some(open("kvcrdt")) };
-    let node = ClusterNode::open_on(disks, options, Drawn::from_system()).await.unwrap();
+    let node = ClusterNode::open_on(disks, options, RandomNumbers::from_system()).await.unwrap();
     cluster.nodes.nodes[place] = Some(node);
 }
 
-fn store(access: Access, durable: bool) -> StoreHandle {
+fn store(access: ClusterAccess, durable: bool) -> StoreHandle {
     StoreHandle::new("app:sessions", Arc::new(CrdtStore::new(access, keyspace(), durable)))
 }
 
 fn on_node(cluster: &Cluster, place: usize) -> StoreHandle {
-    store(Access::Node(cluster.nodes.handle(place).clone()), false)
+    store(ClusterAccess::Node(cluster.nodes.handle(place).clone()), false)
 }
 
 async fn write(store: &StoreHandle, key: &str, value: impl Into<Value>) -> Entry {
@@ -81,8 +81,8 @@ async fn write(store: &StoreHandle, key: &str, value: impl Into<Value>) -> Entry
 async fn client_gets_the_same_crdt_results_as_its_node() {
     let cluster = founded().await;
     for durable in [false, true] {
-        let through = store(Access::Client(cluster.client_from(1)), durable);
-        let itself = store(Access::Node(cluster.nodes.handle(1).clone()), durable);
+        let through = store(ClusterAccess::Client(cluster.client_from(1)), durable);
+        let itself = store(ClusterAccess::Node(cluster.nodes.handle(1).clone()), durable);
         assert_eq!(through.info().unwrap(), itself.info().unwrap());
 
         let options = PutOptions { ttl: Ttl::from_ms(60_000).unwrap(), ..PutOptions::default() };
@@ -114,8 +114,8 @@ async fn client_gets_the_same_crdt_results_as_its_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_of_a_client_reaches_every_node() {
     let cluster = founded().await;
-    let first = store(Access::Client(cluster.client_from(0)), false);
-    let other = store(Access::Client(cluster.client_from(2)), false);
+    let first = store(ClusterAccess::Client(cluster.client_from(0)), false);
+    let other = store(ClusterAccess::Client(cluster.client_from(2)), false);
     write(&first, "k", "one").await;
     let seen = async || other.entry("k").await.unwrap();
     let entry = eventually("the other node shows it", seen).await;
@@ -157,8 +157,9 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
         for place in 0..odd {
             assert!(!disputes(&cluster, place, 1).await, "the others go on");
         }
-        let own =
-            |place, durable| store(Access::Node(cluster.nodes.handle(place).clone()), durable);
+        let own = |place, durable| {
+            store(ClusterAccess::Node(cluster.nodes.handle(place).clone()), durable)
+        };
         let (refusing, serving) = (own(odd, !most), own(0, most));
         write(&serving, "k", "v").await;
         assert_disputed(refusing.get("k").await, None);
@@ -169,7 +170,7 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
 
         // Through any node nothing new gets to where it would not be looked for.
         for place in 0..says.len() {
-            let client = || Access::Client(cluster.client_from(place));
+            let client = || ClusterAccess::Client(cluster.client_from(place));
             write(&store(client(), most), "c", place as i64).await;
             let other = store(client(), !most);
             assert_disputed(other.set("c", 1, None).await, Some(Outcome::None));
@@ -178,7 +179,7 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
             assert_disputed(other.delete("c", None).await, Some(Outcome::None));
             assert_disputed(other.list(&ListQuery::new().prefix("c")).await, None);
             // What lies there all the same can be saved, and removed.
-            let space = if most { Space::Volatile } else { Space::Durable };
+            let space = if most { ReplicaKind::Volatile } else { ReplicaKind::Durable };
             let value = Encoded::new(&Value::from("left")).unwrap();
             let (replicas, left) = (cluster.nodes.handle(place).crdt(), format!("left{place}"));
             replicas.put(space, key(&left), value, None, PATIENCE).await.unwrap();
@@ -190,7 +191,7 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
 
         cluster.nodes.stop(odd).await;
         start(&mut cluster, odd, Some(most)).await;
-        let agreeing = store(Access::Node(cluster.nodes.handle(odd).clone()), most);
+        let agreeing = store(ClusterAccess::Node(cluster.nodes.handle(odd).clone()), most);
         let reads = async || (agreeing.get("k").await.ok()?? == "v".into()).then_some(());
         eventually("it serves what the others hold", reads).await;
         for place in 0..says.len() {
@@ -205,7 +206,7 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
 
 /// A store of the namespace on a node itself.
 fn own(cluster: &Cluster, place: usize, durable: bool) -> StoreHandle {
-    store(Access::Node(cluster.nodes.handle(place).clone()), durable)
+    store(ClusterAccess::Node(cluster.nodes.handle(place).clone()), durable)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -230,7 +231,7 @@ async fn tie_keeps_the_value_of_durable_in_force() {
     }
     start(&mut cluster, 0, Some(true)).await;
     let replicas = cluster.nodes.handle(0).crdt();
-    eventually("it serves", async || replicas.replica(Space::Durable).await.ok()).await;
+    eventually("it serves", async || replicas.replica(ReplicaKind::Durable).await.ok()).await;
     assert_disputed(own(&cluster, 0, true).set("k", 1, None).await, Some(Outcome::None));
     assert!(disputes(&cluster, 0, 0).await, "it says so");
 }
@@ -276,7 +277,7 @@ async fn joining_node_does_not_change_durable_while_a_member_is_down() {
 async fn client_stays_with_its_node_without_a_majority() {
     let mut cluster = founded().await;
     let client = cluster.client_from(0);
-    let sessions = store(Access::Client(client.clone()), false);
+    let sessions = store(ClusterAccess::Client(client.clone()), false);
     write(&sessions, "before", 1).await;
     for place in [1, 2] {
         cluster.kill(place);
@@ -310,7 +311,7 @@ async fn client_pages_respect_the_byte_limit_and_rights() {
         let owner = if number % 3 == 0 { "mine" } else { "theirs" };
         write(&own, &format!("small:{number:02}:{owner}"), number).await;
     }
-    let access = || Access::Client(cluster.client_from(0));
+    let access = || ClusterAccess::Client(cluster.client_from(0));
     let page = store(access(), false).list(&ListQuery::new()).await.unwrap();
     assert!(page.has_more && page.items.len() * 1_000_000 >= PAGE_BYTES_MAX);
     assert!(page.items.len() < 6, "{}", page.items.len());
@@ -324,7 +325,7 @@ async fn client_pages_respect_the_byte_limit_and_rights() {
     let (mut query, mut seen) = (query, Vec::new());
     loop {
         let page = restricted(access()).list(&query).await.unwrap();
-        let node = Access::Node(cluster.nodes.handle(0).clone());
+        let node = ClusterAccess::Node(cluster.nodes.handle(0).clone());
         assert_eq!(restricted(node).list(&query).await.unwrap(), page);
         seen.extend(page.items.iter().map(|entry| entry.key.to_string()));
         if !page.has_more {
@@ -381,7 +382,7 @@ fn refusal(id: u8, reason: &str) -> Vec<u8> {
 
 async fn put(client: &Client, name: &str) -> Result<()> {
     let value = Encoded::new(&Value::from("v")).unwrap();
-    client.replica_put(Space::Volatile, key(name), value, None, PATIENCE).await.map(drop)
+    client.replica_put(ReplicaKind::Volatile, key(name), value, None, PATIENCE).await.map(drop)
 }
 
 #[tokio::test]
@@ -401,9 +402,9 @@ async fn only_reads_are_retried_after_the_connection_breaks() {
     assert!(!error.retryable());
     assert!(error.message().contains("the connection ended before"), "{error}");
     assert_eq!(node.asked(), 1, "it was sent once");
-    let shown = client.replica_get(Space::Volatile, key("k"), PATIENCE).await.unwrap();
+    let shown = client.replica_get(ReplicaKind::Volatile, key("k"), PATIENCE).await.unwrap();
     assert_eq!((shown, node.asked()), (None, 3), "the read was sent twice");
-    let error = store(Access::Client(client), false).set("k", "v", None).await.unwrap_err();
+    let error = store(ClusterAccess::Client(client), false).set("k", "v", None).await.unwrap_err();
     assert_eq!(error.detail("outcome"), Some(&"unknown".into()));
     assert_eq!(error.detail("operation"), None, "nobody can be asked what became of it");
 }
@@ -476,8 +477,9 @@ async fn call_without_a_reachable_node_ends_by_its_deadline() {
     let client = Client::new(options);
     let brief = Duration::from_millis(200);
     let value = Encoded::new(&Value::from("v")).unwrap();
-    let write = client.replica_put(Space::Durable, key("k"), value, None, brief).await.unwrap_err();
-    let read = client.replica_has(Space::Durable, key("k"), brief).await.unwrap_err();
+    let write =
+        client.replica_put(ReplicaKind::Durable, key("k"), value, None, brief).await.unwrap_err();
+    let read = client.replica_has(ReplicaKind::Durable, key("k"), brief).await.unwrap_err();
     for error in [write, read] {
         assert_eq!(error.kind(), ErrorKind::Unavailable);
         assert_eq!(error.outcome(), Some(Outcome::None));
@@ -492,7 +494,7 @@ async fn invalid_input_is_rejected_without_a_request() {
         secret: Secret::from_bytes([7; 32]),
         name: "c".into(),
     });
-    let sessions = store(Access::Client(client), true);
+    let sessions = store(ClusterAccess::Client(client), true);
     let began = Instant::now();
     let version = Version::Unversioned;
     let large = Value::from(vec![0; 2 << 20]);

@@ -14,7 +14,7 @@ use plimsoll::http::{HttpListener, HttpServer};
 use plimsoll::limits::{
     HTTP_CONNECTION_MS_MAX, HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PROBE_MS_MAX,
 };
-use plimsoll::node::{ClusterNode, Ended, NodeHandle, NodeOptions, Operation};
+use plimsoll::node::{ClusterNode, NodeHandle, NodeOptions, RequestKind, RequestResult};
 use plimsoll::store::WatchQuery;
 use plimsoll::{Plimsoll, keyspace::Keyspace};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -322,7 +322,10 @@ async fn concurrent_readiness_probes_share_one_quorum_check() {
     }
     let metrics = nodes.handle(left).metrics();
     let reads = || -> u64 {
-        Ended::ALL.map(|ended| metrics.requests(Operation::Read, ended).value()).iter().sum()
+        RequestResult::ALL
+            .map(|ended| metrics.requests(RequestKind::Read, ended).value())
+            .iter()
+            .sum()
     };
     // Without a majority each waits until its deadline: they are under way together.
     let before = reads();

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use crate::support::nodes::{Nodes, PATIENCE, Wall, eventually, open, value_of, write};
 use plimsoll::clock::UnixMillis;
 use plimsoll::error::Outcome;
-use plimsoll::node::{ClusterNode, Drawn, NodeOptions, Probe};
+use plimsoll::node::{ClusterNode, NodeObserver, NodeOptions, RandomNumbers};
 use plimsoll::raft::{
-    ClusterId, FailureReason, Identity, Member, MemberChange, Options, Progress, RaftId, Request,
-    Role, first_snapshot,
+    ClusterId, FailureReason, Identity, Member, MemberChange, Options, RaftId, Request, Role,
+    StateChange, first_snapshot,
 };
 use plimsoll::storage::{Storage, StorageOptions};
 use plimsoll::storage_fs::FsDisk;
@@ -54,8 +54,8 @@ async fn read_after_a_restart_sees_data_that_only_the_snapshot_has() {
 #[derive(Default)]
 struct SlowDisk(AtomicU64);
 
-impl Probe for SlowDisk {
-    fn progress(&self, _: &Progress) {}
+impl NodeObserver for SlowDisk {
+    fn progress(&self, _: &StateChange) {}
 
     fn disk_wait(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::SeqCst))
@@ -267,7 +267,7 @@ async fn error_for_an_address_in_use_names_the_address() {
     let nodes = Nodes::places(1, 1);
     let _taken = std::net::TcpListener::bind(&nodes.addresses[0]).unwrap();
     let disk = FsDisk::open(&nodes.data_dir(0)).unwrap();
-    let opened = ClusterNode::open(disk, nodes.options(0), Drawn::from_system()).await;
+    let opened = ClusterNode::open(disk, nodes.options(0), RandomNumbers::from_system()).await;
     let error = opened.err().unwrap();
     assert!(error.message().contains(&nodes.addresses[0]), "{error}");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::nodes::{Nodes, PATIENCE, eventually, free_address, value_of, write};
 use plimsoll::node::NodeOptions;
-use plimsoll::protocol::{MemberStatus, Part};
+use plimsoll::protocol::{MemberRole, MemberStatus};
 use plimsoll::raft::{MemberChange, RaftId, Request};
 use plimsoll::value::Value;
 
@@ -25,7 +25,7 @@ async fn founded(others: usize) -> Nodes {
         }
         if place >= 3 {
             let what = "it is a learner that could vote";
-            part_is(&nodes, place, Part::Standby, what).await;
+            part_is(&nodes, place, MemberRole::Standby, what).await;
         }
     }
     nodes
@@ -50,7 +50,7 @@ async fn leader_status(nodes: &Nodes) -> MemberStatus {
 }
 
 /// Waits until a node is something, as the leader sees it and as it knows itself.
-async fn part_is(nodes: &Nodes, place: usize, part: Part, what: &str) {
+async fn part_is(nodes: &Nodes, place: usize, part: MemberRole, what: &str) {
     eventually(what, async || {
         let own = nodes.status(place).await?;
         for status in [&own, &leader_status(nodes).await] {
@@ -100,7 +100,7 @@ async fn standby_replaces_a_killed_voter() {
     start(&mut nodes, other).await;
     // Back again it takes part with what it has, and votes once there is room.
     start(&mut nodes, dead).await;
-    part_is(&nodes, dead, Part::Standby, "it is a standby").await;
+    part_is(&nodes, dead, MemberRole::Standby, "it is a standby").await;
     for place in [other, dead] {
         let machine = nodes.handle(place).read(PATIENCE).await.unwrap();
         for key in ["meanwhile", "after"] {
@@ -163,7 +163,7 @@ async fn node_over_the_member_limit_joins_once_there_is_room() {
         nodes.start_with(place, options).await;
     }
     nodes.leader().await;
-    part_is(&nodes, 3, Part::Standby, "the fourth is a standby").await;
+    part_is(&nodes, 3, MemberRole::Standby, "the fourth is a standby").await;
     let options = limited(&nodes, 4);
     nodes.start_with(4, options).await;
     eventually("the fifth is told", async || {
@@ -179,7 +179,7 @@ async fn node_over_the_member_limit_joins_once_there_is_room() {
     // A standby that is away for too long makes room.
     let gone = id_of(&nodes, 3).await;
     kill(&mut nodes, 3);
-    part_is(&nodes, 4, Part::Standby, "the fifth takes the room of the fourth").await;
+    part_is(&nodes, 4, MemberRole::Standby, "the fifth takes the room of the fourth").await;
     let status = leader_status(&nodes).await;
     assert!(status.members.contains_key(&gone), "it stays a member: {status:?}");
     eventually("the fifth waits no more", async || {
@@ -219,7 +219,7 @@ async fn ineligible_learner_is_notified_of_its_removal() {
     nodes.leader().await;
     let as_learner = NodeOptions { is_eligible: false, ..options(&nodes, 1) };
     nodes.start_with(1, as_learner.clone()).await;
-    part_is(&nodes, 1, Part::Learner, "it is a learner").await;
+    part_is(&nodes, 1, MemberRole::Learner, "it is a learner").await;
     let id = id_of(&nodes, 1).await;
     nodes.stop(1).await;
     let removal = Request::Change(vec![MemberChange::Remove(id)]);
@@ -245,13 +245,14 @@ async fn voters_spread_over_failure_domains_and_keep_their_data() {
     }
     let spread = eventually("there is a voter in each failure domain", async || {
         let status = leader_status(&nodes).await;
-        let voters = status.standings.values().filter(|standing| standing.part == Part::Voter);
+        let voters =
+            status.standings.values().filter(|standing| standing.part == MemberRole::Voter);
         let domains: BTreeSet<_> = voters.map(|it| it.failure_domain.clone()).collect();
         (domains.len() == 3 && !domains.contains(&None)).then_some(status)
     })
     .await;
     assert_eq!((spread.raft.voters.len(), spread.members.len()), (3, 4));
-    let mut standbys = spread.standings.values().filter(|it| it.part == Part::Standby);
+    let mut standbys = spread.standings.values().filter(|it| it.part == MemberRole::Standby);
     assert_eq!(standbys.next().unwrap().failure_domain.as_deref(), Some("a"));
     // It is at rest.
     tokio::time::sleep(Duration::from_millis(FAILURE_MS) * 2).await;
@@ -271,7 +272,7 @@ async fn ineligible_voter_becomes_a_learner_after_transferring_leadership() {
         let options = NodeOptions { is_eligible, ..options(&nodes, place) };
         nodes.start_with(place, options).await;
     }
-    part_is(&nodes, leader, Part::Learner, "it is a learner").await;
+    part_is(&nodes, leader, MemberRole::Learner, "it is a learner").await;
     voters_are(&nodes, &[(leader + 1) % 3, (leader + 2) % 3], "the others vote").await;
     write(nodes.handle(leader), "k", "v").await.unwrap();
 }

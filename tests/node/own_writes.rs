@@ -10,12 +10,12 @@ use std::time::Duration;
 use crate::support::nodes::{Nodes, PATIENCE, eventually, free_address};
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::clock::UnixMillis;
-use plimsoll::cluster::{Access, Replicas, Session};
+use plimsoll::cluster::{ClusterAccess, ClusterSession, Replicas};
 use plimsoll::entry::{Condition, Key};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, KeyRef, QualifiedKey, Write};
-use plimsoll::node::{ClusterNode, Disks, Drawn, NodeOptions};
+use plimsoll::node::{ClusterNode, Disks, NodeOptions, RandomNumbers};
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::value::{Encoded, Value};
 use tokio::runtime::Builder;
@@ -26,8 +26,8 @@ struct Trial(AtomicBool);
 
 impl Trial {
     /// Writes and reads a key in turn until a read misses its write.
-    async fn use_cluster(self: Arc<Self>, access: Access, task: usize, rounds: i64) {
-        let session = Session::new(access.clone());
+    async fn use_cluster(self: Arc<Self>, access: ClusterAccess, task: usize, rounds: i64) {
+        let session = ClusterSession::new(access.clone());
         let key = key_of(task);
         for number in 0..rounds {
             let value = value_of(number);
@@ -38,7 +38,7 @@ impl Trial {
                 condition: Condition::None,
             };
             session.write(Action::Write { write: put, make_room: false }, PATIENCE).await.unwrap();
-            if let Access::Node(node) = &access {
+            if let ClusterAccess::Node(node) = &access {
                 // The node publishes its state before it responds.
                 let machine = node.published().borrow().machine.clone();
                 let place = KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() };
@@ -55,9 +55,9 @@ impl Trial {
     }
 
     /// Does the same with a replica.
-    async fn use_replica(self: Arc<Self>, access: Access, task: usize, rounds: i64) {
+    async fn use_replica(self: Arc<Self>, access: ClusterAccess, task: usize, rounds: i64) {
         let key = key_of(task);
-        let replicas = Replicas::new(access, Space::Volatile, Keyspace::new("app").unwrap());
+        let replicas = Replicas::new(access, ReplicaKind::Volatile, Keyspace::new("app").unwrap());
         for number in 0..rounds {
             let value = value_of(number);
             replicas.put(key.clone(), value.clone(), None, PATIENCE).await.unwrap();
@@ -99,7 +99,8 @@ fn has_stale_read(on_start: impl Fn() + Send + Sync + 'static, rounds: i64) -> b
             let folder = nodes.data_dir(place);
             let open = |name| FsDisk::open(&folder.join(name)).unwrap();
             let disks = Disks { raft: open("raft"), crdt: Some(open("kvcrdt")) };
-            let node = ClusterNode::open_on(disks, options, Drawn::from_system()).await.unwrap();
+            let node =
+                ClusterNode::open_on(disks, options, RandomNumbers::from_system()).await.unwrap();
             nodes.nodes[place] = Some(node);
         }
         let follower = (nodes.leader().await + 1) % 3;
@@ -109,16 +110,16 @@ fn has_stale_read(on_start: impl Fn() + Send + Sync + 'static, rounds: i64) -> b
             name: "test".to_owned(),
         });
         let handle = nodes.handle(follower);
-        let joined = async || handle.crdt().replica(Space::Volatile).await.ok();
+        let joined = async || handle.crdt().replica(ReplicaKind::Volatile).await.ok();
         eventually("the replica has joined", joined).await;
         let trial = Arc::new(Trial::default());
         let mut tasks = tokio::task::JoinSet::new();
         for task in 0..TASKS {
             let is_remote = task % 4 >= 2;
             let access = if is_remote {
-                Access::Client(client.clone())
+                ClusterAccess::Client(client.clone())
             } else {
-                Access::Node(handle.clone())
+                ClusterAccess::Node(handle.clone())
             };
             if task % 2 == 0 {
                 let work = Arc::clone(&trial).use_cluster(access, task, rounds);

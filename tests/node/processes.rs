@@ -15,7 +15,7 @@ use crate::support::processes::links::{CLIENTS, Links};
 use crate::support::processes::load::Load;
 use crate::support::processes::{NODES, PATIENCE, Processes, SNAPSHOT_THRESHOLD, skipped};
 use plimsoll::client::Client;
-use plimsoll::cluster::{Access, Session};
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::store::{RaftStore, StoreHandle};
 
@@ -216,9 +216,10 @@ fn logs_contain_no_secrets_keys_or_values() {
     let away = (processes.settled_leader() + 1) % NODES;
     processes.kill(away);
     runtime.block_on(async {
-        let access = Access::Client(Client::new(processes.client_options((away + 1) % NODES)));
+        let access =
+            ClusterAccess::Client(Client::new(processes.client_options((away + 1) % NODES)));
         let keyspace = Keyspace::new("deployments").unwrap();
-        let store = Arc::new(RaftStore::new(Arc::new(Session::new(access)), keyspace));
+        let store = Arc::new(RaftStore::new(Arc::new(ClusterSession::new(access)), keyspace));
         let store = StoreHandle::new("deployments", store);
         for _ in 0..SNAPSHOT_THRESHOLD + 100 {
             store.set(KEY, VALUE, None).await.unwrap();

@@ -20,7 +20,7 @@ use crate::support::processes::residents::{Notes, Resident, Residents, SPACES};
 use crate::support::processes::{Draw, Processes};
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{Author, Incarnation, MemberId, Stamp};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::hlc::HybridTime;
 use plimsoll::value::{Table, Value};
 use tokio::runtime::Runtime;
@@ -99,7 +99,7 @@ impl Cluster {
                 for _ in 0..LIVES {
                     self.restart(victim, true);
                     // It has its disk, and needs nobody.
-                    self.writes(victim, Space::Durable);
+                    self.writes(victim, ReplicaKind::Durable);
                 }
             }
             Fault::LoseDisk => {
@@ -205,7 +205,7 @@ impl Cluster {
     }
 
     /// Waits until a member takes a write.
-    fn writes(&mut self, node: usize, space: Space) {
+    fn writes(&mut self, node: usize, space: ReplicaKind) {
         let (resident, key) = (self.resident(node), format!("n{node}"));
         self.processes.wait(PATIENCE, || {
             self.written += 1;
@@ -228,11 +228,11 @@ impl Cluster {
 }
 
 /// What a node tells of one of its replicas.
-fn of_replica<'a>(node: &'a Table, space: Space, field: &str) -> Option<&'a Value> {
+fn of_replica<'a>(node: &'a Table, space: ReplicaKind, field: &str) -> Option<&'a Value> {
     node.get("replicas")?.as_table()?.get(space.as_str())?.as_table()?.get(field)
 }
 
-fn is(node: &Table, space: Space, field: &str, value: impl Into<Value>) -> bool {
+fn is(node: &Table, space: ReplicaKind, field: &str, value: impl Into<Value>) -> bool {
     of_replica(node, space, field) == Some(&value.into())
 }
 
@@ -299,7 +299,7 @@ struct Story {
 impl Story {
     fn asks(&mut self, node: usize, ask: Ask) -> usize {
         self.now_ms += 1_000;
-        self.book.ask(node, Space::Durable, ask, UnixMillis(self.now_ms))
+        self.book.ask(node, ReplicaKind::Durable, ask, UnixMillis(self.now_ms))
     }
 
     fn hears(mut self, node: usize, ask: Ask, told: Told) -> Self {

@@ -15,13 +15,13 @@ use crate::support::replicas::{
 };
 use plimsoll::clock::{Clock, UnixMillis};
 use plimsoll::error::{ErrorKind, Outcome};
-use plimsoll::gossip::Space;
-use plimsoll::node::{ClusterNode, Disks, Drawn, NodeHandle, NodeOptions};
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::node::{ClusterNode, Disks, NodeHandle, NodeOptions, RandomNumbers};
 use plimsoll::raft::{MemberChange, Request};
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::value::Value;
 
-async fn shows(handle: &NodeHandle, space: Space, text: &str, is: &str) {
+async fn shows(handle: &NodeHandle, space: ReplicaKind, text: &str, is: &str) {
     let what = format!("{text} is {is} in {space:?}");
     let look =
         async || (read(handle.crdt(), space, text).await == Some(Value::from(is))).then_some(());
@@ -34,7 +34,7 @@ async fn open_in(folder: &Path, options: NodeOptions) -> ClusterNode {
     eventually("the node starts", async || {
         let open = |name| FsDisk::open(&folder.join("_sys").join(name)).ok();
         let disks = Disks { raft: open("raft")?, crdt: Some(open("kvcrdt")?) };
-        ClusterNode::open_on(disks, options.clone(), Drawn::from_system()).await.ok()
+        ClusterNode::open_on(disks, options.clone(), RandomNumbers::from_system()).await.ok()
     })
     .await
 }
@@ -70,12 +70,12 @@ async fn single_node_serves_at_once_and_reads_its_own_writes() {
         assert_eq!(read(crdt, space, "a").await, None);
     }
     let figures = crdt.figures().await.unwrap();
-    let status = &figures.spaces[&Space::Volatile].status;
+    let status = &figures.spaces[&ReplicaKind::Volatile].status;
     assert!(status.has_joined && status.is_whole && status.blocking.is_empty());
     node.close().await;
-    let error = crdt.replica(Space::Volatile).await.unwrap_err();
+    let error = crdt.replica(ReplicaKind::Volatile).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    let error = put(crdt, Space::Volatile, "a", "2").await.unwrap_err();
+    let error = put(crdt, ReplicaKind::Volatile, "a", "2").await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Some(Outcome::None)));
 }
 
@@ -89,17 +89,17 @@ async fn only_durable_writes_survive_a_kill() {
         joined(node.handle()).await;
         let crdt = node.handle().crdt();
         for before in 0..round {
-            let kept = read(crdt, Space::Durable, &format!("k{before}")).await;
+            let kept = read(crdt, ReplicaKind::Durable, &format!("k{before}")).await;
             assert_eq!(kept, Some(Value::from("v")), "in round {round}");
         }
-        assert_eq!(read(crdt, Space::Volatile, "k0").await, None);
+        assert_eq!(read(crdt, ReplicaKind::Volatile, "k0").await, None);
         for (space, last) in SPACES.into_iter().zip(&mut last) {
             let key = key(&format!("k{round}"));
             let written = crdt.put(space, key, value("v"), None, PATIENCE).await.unwrap();
             assert!(*last < Some(written.stamp), "stamps grow over starts");
             *last = Some(written.stamp);
         }
-        let status = crdt.figures().await.unwrap().spaces[&Space::Durable].status.clone();
+        let status = crdt.figures().await.unwrap().spaces[&ReplicaKind::Durable].status.clone();
         assert_eq!(status.author.incarnation.0, 1, "a restart is a pause");
         drop(node);
     }
@@ -189,7 +189,7 @@ async fn returning_node_receives_missed_writes_with_or_without_its_disk() {
         let handle = nodes.handle(2).clone();
         if has_disk {
             // Before anybody can have answered: it has no need of others.
-            let own = async || handle.crdt().replica(Space::Durable).await.ok();
+            let own = async || handle.crdt().replica(ReplicaKind::Durable).await.ok();
             let replica = eventually("it serves", own).await;
             assert!(replica.get(&key("own"), handle.crdt().wall()).unwrap().is_some());
         }
@@ -200,7 +200,7 @@ async fn returning_node_receives_missed_writes_with_or_without_its_disk() {
             put(handle.crdt(), space, "own", "v").await.unwrap();
         }
         let figures = handle.crdt().figures().await.unwrap();
-        let incarnation = figures.spaces[&Space::Durable].status.author.incarnation.0;
+        let incarnation = figures.spaces[&ReplicaKind::Durable].status.author.incarnation.0;
         assert_eq!(incarnation, if has_disk { 1 } else { 3 });
     }
 }
@@ -208,14 +208,14 @@ async fn returning_node_receives_missed_writes_with_or_without_its_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn durable_replica_serves_before_other_nodes_start() {
     let mut nodes = founded(3).await;
-    put(nodes.handle(0).crdt(), Space::Durable, "k", "v").await.unwrap();
+    put(nodes.handle(0).crdt(), ReplicaKind::Durable, "k", "v").await.unwrap();
     for place in 0..3 {
         nodes.stop(place).await;
     }
     start(&mut nodes, 0).await;
-    shows(nodes.handle(0), Space::Durable, "k", "v").await;
-    put(nodes.handle(0).crdt(), Space::Durable, "k", "w").await.unwrap();
-    let error = put(nodes.handle(0).crdt(), Space::Volatile, "k", "v").await.unwrap_err();
+    shows(nodes.handle(0), ReplicaKind::Durable, "k", "v").await;
+    put(nodes.handle(0).crdt(), ReplicaKind::Durable, "k", "w").await.unwrap();
+    let error = put(nodes.handle(0).crdt(), ReplicaKind::Volatile, "k", "v").await.unwrap_err();
     assert_eq!(error.detail("reason"), Some(&Value::from("not_joined")));
     assert!(error.retryable() && error.outcome() == Some(Outcome::None));
 }
@@ -228,7 +228,7 @@ async fn demoted_member_keeps_writes_accepted_while_partitioned() {
     for place in 0..2 {
         nodes.stop(place).await;
     }
-    put(nodes.handle(2).crdt(), Space::Durable, "only here", "v").await.unwrap();
+    put(nodes.handle(2).crdt(), ReplicaKind::Durable, "only here", "v").await.unwrap();
     nodes.stop(2).await;
     for place in 0..2 {
         let options = NodeOptions { failure_timeout_ms: 3_000, ..nodes.options(place) };
@@ -240,7 +240,7 @@ async fn demoted_member_keeps_writes_accepted_while_partitioned() {
     .await;
     start(&mut nodes, 2).await;
     for place in 0..3 {
-        shows(nodes.handle(place), Space::Durable, "only here", "v").await;
+        shows(nodes.handle(place), ReplicaKind::Durable, "only here", "v").await;
     }
 }
 
@@ -280,13 +280,13 @@ async fn closing_node_first_sends_its_latest_writes() {
     let large = "x".repeat(100 << 10);
     let crdt = nodes.handle(0).crdt();
     for number in 0..50 {
-        put(crdt, Space::Volatile, &format!("k{number}"), "v").await.unwrap();
+        put(crdt, ReplicaKind::Volatile, &format!("k{number}"), "v").await.unwrap();
     }
-    put(crdt, Space::Volatile, "large", &large).await.unwrap();
+    put(crdt, ReplicaKind::Volatile, "large", &large).await.unwrap();
     nodes.stop(0).await;
     for place in 1..3 {
-        shows(nodes.handle(place), Space::Volatile, "k49", "v").await;
-        shows(nodes.handle(place), Space::Volatile, "large", &large).await;
+        shows(nodes.handle(place), ReplicaKind::Volatile, "k49", "v").await;
+        shows(nodes.handle(place), ReplicaKind::Volatile, "large", &large).await;
     }
 }
 
@@ -302,7 +302,7 @@ impl Clock for Settable {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_clock_at_the_start_has_no_effect_after_its_correction() {
     let mut nodes = founded(3).await;
-    put(nodes.handle(1).crdt(), Space::Durable, "early", "v").await.unwrap();
+    put(nodes.handle(1).crdt(), ReplicaKind::Durable, "early", "v").await.unwrap();
     nodes.stop(0).await;
     let clock = Arc::new(Settable(AtomicI64::new(3_600_000)));
     let options = NodeOptions { clock: Arc::clone(&clock) as _, ..nodes.options(0) };
@@ -310,7 +310,8 @@ async fn wrong_clock_at_the_start_has_no_effect_after_its_correction() {
     // At once, before anybody had a reason to talk to it.
     let crdt = nodes.handle(0).crdt();
     eventually("the clock is refused", async || {
-        let error = put(crdt, Space::Durable, "k", "wrong").await.expect_err("it is an hour ahead");
+        let error =
+            put(crdt, ReplicaKind::Durable, "k", "wrong").await.expect_err("it is an hour ahead");
         (error.detail("reason") == Some(&"clock".into())).then_some(())
     })
     .await;
@@ -332,8 +333,8 @@ async fn node_closes_while_a_write_waits_for_another_clock() {
     let options = NodeOptions { monotonic: Arc::new(Slow(Instant::now())), ..nodes.options(0) };
     nodes.nodes[0] = Some(open_in(&nodes.data_dir(0), options).await);
     let crdt = nodes.handle(0).crdt().clone();
-    eventually("it serves", async || crdt.replica(Space::Durable).await.ok()).await;
-    let (written, closed) = tokio::join!(put(&crdt, Space::Durable, "k", "v"), async {
+    eventually("it serves", async || crdt.replica(ReplicaKind::Durable).await.ok()).await;
+    let (written, closed) = tokio::join!(put(&crdt, ReplicaKind::Durable, "k", "v"), async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         tokio::time::timeout(PATIENCE, nodes.stop(0)).await
     });
@@ -353,10 +354,11 @@ impl Clock for Slow {
 
 #[tokio::test]
 async fn node_without_a_replica_disk_rejects_crdt_calls() {
-    let node = ClusterNode::open(Lent::default(), alone(), Drawn::from_system()).await.unwrap();
+    let node =
+        ClusterNode::open(Lent::default(), alone(), RandomNumbers::from_system()).await.unwrap();
     for error in [
-        node.handle().crdt().replica(Space::Volatile).await.unwrap_err(),
-        put(node.handle().crdt(), Space::Durable, "k", "v").await.unwrap_err(),
+        node.handle().crdt().replica(ReplicaKind::Volatile).await.unwrap_err(),
+        put(node.handle().crdt(), ReplicaKind::Durable, "k", "v").await.unwrap_err(),
     ] {
         assert_eq!(error.kind(), ErrorKind::Invalid);
     }
@@ -369,16 +371,16 @@ async fn closed_or_dropped_node_releases_its_disks() {
         let node = open_on(&raft, &crdt, 0).await.unwrap();
         let handle = node.handle().clone();
         joined(&handle).await;
-        put(handle.crdt(), Space::Durable, "k", "v").await.unwrap();
+        put(handle.crdt(), ReplicaKind::Durable, "k", "v").await.unwrap();
         if closes {
             node.close().await;
         } else {
             drop(node);
         }
         released([&raft, &crdt]).await;
-        let error = put(handle.crdt(), Space::Durable, "k", "v").await.unwrap_err();
+        let error = put(handle.crdt(), ReplicaKind::Durable, "k", "v").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable);
-        assert!(handle.crdt().replica(Space::Volatile).await.is_err());
+        assert!(handle.crdt().replica(ReplicaKind::Volatile).await.is_err());
         assert!(handle.crdt().figures().await.is_none());
     }
 }
@@ -437,12 +439,12 @@ async fn added_node_receives_the_data_and_the_member_list() {
     })
     .await;
     let figures = nodes.handle(3).crdt().figures().await.unwrap();
-    let before = figures.spaces[&Space::Durable].status.epoch;
+    let before = figures.spaces[&ReplicaKind::Durable].status.epoch;
     nodes.stop(3).await;
     nodes.nodes[3] = Some(open_in(&nodes.data_dir(3), options).await);
     joined(nodes.handle(3)).await;
     let figures = nodes.handle(3).crdt().figures().await.unwrap();
-    assert_eq!(figures.spaces[&Space::Durable].status.epoch, before);
+    assert_eq!(figures.spaces[&ReplicaKind::Durable].status.epoch, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -483,21 +485,23 @@ async fn restart_restores_replicas_from_a_snapshot_and_a_log() {
     let large = |number: usize| format!("{number} {}", "x".repeat(100 << 10));
     for number in 0..120 {
         let key = format!("k{}", number % 10);
-        put(node.handle().crdt(), Space::Durable, &key, &large(number)).await.unwrap();
+        put(node.handle().crdt(), ReplicaKind::Durable, &key, &large(number)).await.unwrap();
     }
     eventually("there is another snapshot", async || (snapshots() != first).then_some(())).await;
-    put(node.handle().crdt(), Space::Durable, "last", "v").await.unwrap();
+    put(node.handle().crdt(), ReplicaKind::Durable, "last", "v").await.unwrap();
     drop(node);
     released([&raft, &crdt]).await;
     crdt.0.lock().unwrap().lose_unsynced();
     let node = open_on(&raft, &crdt, 0).await.unwrap();
     joined(node.handle()).await;
     for number in 110..120 {
-        let kept = read(node.handle().crdt(), Space::Durable, &format!("k{}", number % 10)).await;
+        let kept =
+            read(node.handle().crdt(), ReplicaKind::Durable, &format!("k{}", number % 10)).await;
         assert_eq!(kept, Some(Value::from(large(number).as_str())), "{number}");
     }
-    assert_eq!(read(node.handle().crdt(), Space::Durable, "last").await, Some("v".into()));
-    let status = node.handle().crdt().figures().await.unwrap().spaces[&Space::Durable].clone();
+    assert_eq!(read(node.handle().crdt(), ReplicaKind::Durable, "last").await, Some("v".into()));
+    let status =
+        node.handle().crdt().figures().await.unwrap().spaces[&ReplicaKind::Durable].clone();
     assert_eq!(status.status.author.incarnation.0, 1, "it goes on");
     assert!(snapshots().len() <= 2, "older ones are removed: {:?}", snapshots());
 }

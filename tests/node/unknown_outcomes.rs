@@ -5,9 +5,9 @@ use crate::support::nodes;
 use std::time::Duration;
 
 use crate::support::nodes::{Nodes, PATIENCE, eventually, value_of};
-use plimsoll::cluster::{Access, Session};
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::error::{Error, Outcome};
-use plimsoll::kv::{Action, Reply, Written};
+use plimsoll::kv::{Action, CommandResult, WriteResult};
 use plimsoll::raft::{Request, Role};
 use plimsoll::value::Value;
 
@@ -29,7 +29,7 @@ const SHORT: Duration = Duration::from_millis(300);
 async fn unknown_write_is_resolved_after_failed_attempts() {
     let mut nodes = Nodes::founded(3).await;
     let leader = nodes.leader().await;
-    let session = Session::new(Access::Node(nodes.handle(leader).clone()));
+    let session = ClusterSession::new(ClusterAccess::Node(nodes.handle(leader).clone()));
     session.write(action("k", "first"), PATIENCE).await.unwrap();
     for place in (0..3).filter(|place| *place != leader) {
         nodes.stop(place).await;
@@ -56,7 +56,7 @@ async fn unknown_write_is_resolved_after_failed_attempts() {
         tokio::join!(session.resolve(&name, PATIENCE), session.resolve(&name, PATIENCE));
     let [(_, reply)]: [_; 1] =
         [one, other].into_iter().flatten().collect::<Vec<_>>().try_into().unwrap();
-    assert!(matches!(reply, Reply::Written(Written::Put { .. })), "{reply:?}");
+    assert!(matches!(reply, CommandResult::Written(WriteResult::Put { .. })), "{reply:?}");
     let machine = nodes.handle(leader).read(PATIENCE).await.unwrap();
     assert_eq!(value_of(&machine, "k"), Some(Value::from("second")));
     assert_eq!(machine.revision(), 2, "it was applied once");

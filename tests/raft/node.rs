@@ -6,12 +6,13 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Condition, Key};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{
-    Action, Command, KeyRef, QualifiedKey, Reply, SessionId, SessionStamp, Write, Written,
+    Action, Command, CommandResult, KeyRef, QualifiedKey, SessionId, SessionStamp, Write,
+    WriteResult,
 };
 use plimsoll::limits::RAFT_MEMBERS_MAX;
 use plimsoll::raft::{
-    Answer, Body, ClusterId, FailureReason, Member, MemberChange, Node, Options, Persist, RaftId,
-    Request, RequestId, Role, force_new_cluster,
+    Body, ClusterId, DiskWrite, FailureReason, Member, MemberChange, Node, Options, RaftId,
+    Request, RequestId, Role, Success, force_new_cluster,
 };
 use plimsoll::storage::{Batch, HardState, SnapshotMeta, StoredEntry};
 use plimsoll::value::{Encoded, Value};
@@ -53,12 +54,12 @@ fn value_of(node: &Node, key: &str) -> Option<Value> {
     node.machine().get(key, UnixMillis(0)).map(|record| record.value.decode())
 }
 
-fn write(cluster: &mut Cluster, at: RaftId, action: Action) -> Reply {
+fn write(cluster: &mut Cluster, at: RaftId, action: Action) -> CommandResult {
     let request = cluster.request(at, Request::Write(Command::new(action)), 5_000);
     cluster.deliver();
     cluster.tick(2, None);
     match cluster.response(at, request).expect("it has ended").result {
-        Ok(Answer::Applied { reply, .. }) => reply,
+        Ok(Success::Applied { reply, .. }) => reply,
         other => panic!("{other:?}"),
     }
 }
@@ -69,7 +70,7 @@ fn a_sole_voter_elects_itself_and_serves() {
     write(&mut cluster, A, put("k", "v"));
     assert_eq!(value_of(cluster.node(A), "k"), Some("v".into()));
     let read = cluster.request(A, Request::Read, 1_000);
-    assert!(matches!(cluster.response(A, read).unwrap().result, Ok(Answer::Read { .. })));
+    assert!(matches!(cluster.response(A, read).unwrap().result, Ok(Success::Read { .. })));
     cluster.crash(A);
     cluster.start(A);
     cluster.tick(40, None);
@@ -87,7 +88,7 @@ fn read_on_any_node_sees_completed_writes_of_other_nodes() {
         let read = cluster.request(reader, Request::Read, 1_000);
         cluster.deliver();
         let response = cluster.response(reader, read).expect("answered within a round trip");
-        assert!(matches!(response.result, Ok(Answer::Read { .. })), "{response:?}");
+        assert!(matches!(response.result, Ok(Success::Read { .. })), "{response:?}");
         assert_eq!(value_of(cluster.node(reader), "k"), Some(value.into()));
     }
     let digests: Vec<_> =
@@ -99,7 +100,8 @@ fn read_on_any_node_sees_completed_writes_of_other_nodes() {
 fn retried_write_with_a_session_stamp_is_applied_once() {
     let mut cluster = elected(3);
     let follower = *[A, B, C].iter().find(|id| **id != leader(&cluster)).unwrap();
-    let Reply::SessionOpened(session) = write(&mut cluster, follower, Action::OpenSession) else {
+    let CommandResult::SessionOpened(session) = write(&mut cluster, follower, Action::OpenSession)
+    else {
         panic!("a session is opened")
     };
     let stamp = SessionStamp { session, seq: 0, low: 0 };
@@ -110,7 +112,10 @@ fn retried_write_with_a_session_stamp_is_applied_once() {
         cluster.deliver();
         cluster.tick(2, None);
         match cluster.response(at, request).unwrap().result {
-            Ok(Answer::Applied { reply: Reply::Written(Written::Put { version, .. }), .. }) => {
+            Ok(Success::Applied {
+                reply: CommandResult::Written(WriteResult::Put { version, .. }),
+                ..
+            }) => {
                 versions.push(version);
             }
             other => panic!("{other:?}"),
@@ -185,7 +190,7 @@ fn added_node_is_promoted_and_replaces_a_voter() {
         cluster.deliver();
         cluster.tick(60, None);
         let response = cluster.response(at, request).expect("ended");
-        assert!(matches!(response.result, Ok(Answer::Changed { .. })), "{response:?}");
+        assert!(matches!(response.result, Ok(Success::Changed { .. })), "{response:?}");
     }
     let status = cluster.node(new).status();
     assert_eq!(status.voters, [B, C, new].into());
@@ -208,7 +213,7 @@ fn recovered_member_ignores_members_of_the_old_cluster() {
     let recovery =
         force_new_cluster(&host.identity, member(1), recovered, ClusterId(0xc2), 0xf).unwrap();
     let (snapshot, batch) = (Some(recovery.snapshot), recovery.batch);
-    cluster::persist_to(host.storage(), &Persist { number: 0, snapshot, batch });
+    cluster::persist_to(host.storage(), &DiskWrite { number: 0, snapshot, batch });
     host.identity = recovery.identity;
     cluster.start(A);
     cluster.tick(40, None);
@@ -237,7 +242,7 @@ fn recovery_does_not_reuse_an_old_snapshot_of_the_same_index() {
     let recovery =
         force_new_cluster(&host.identity, member(1), recovered, ClusterId(0xc2), 0xf).unwrap();
     let (snapshot, batch) = (Some(recovery.snapshot), recovery.batch);
-    cluster::persist_to(host.storage(), &Persist { number: 0, snapshot, batch });
+    cluster::persist_to(host.storage(), &DiskWrite { number: 0, snapshot, batch });
     host.identity = recovery.identity;
     cluster.start(A);
     cluster.tick(40, None);
@@ -311,7 +316,7 @@ fn concurrent_requests_are_persisted_together() {
 #[test]
 fn steps_merge_into_one_batch_without_replaced_entries() {
     let entry = |index, term| StoredEntry { index, term, ..StoredEntry::default() };
-    let step = |number, commit, entries| Persist {
+    let step = |number, commit, entries| DiskWrite {
         number,
         snapshot: None,
         batch: Batch {
@@ -324,7 +329,7 @@ fn steps_merge_into_one_batch_without_replaced_entries() {
     assert!(first.join(step(2, 5, vec![entry(6, 2)])).is_none());
     assert_eq!((first.number, first.batch.hard_state.unwrap().commit), (2, 5));
     assert_eq!(first.batch.entries, [entry(5, 1), entry(6, 2)]);
-    let installed = Persist {
+    let installed = DiskWrite {
         snapshot: Some((SnapshotMeta::default(), Vec::new().into())),
         ..step(3, 9, vec![])
     };

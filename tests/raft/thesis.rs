@@ -6,10 +6,10 @@
 
 use crate::support::raft::faults::Pick;
 use crate::support::raft::{CLUSTER, Cluster, member};
-use plimsoll::kv::{Action, Command, Reply, SessionStamp};
+use plimsoll::kv::{Action, Command, CommandResult, SessionStamp};
 use plimsoll::raft::{
-    Answer, Body, Envelope, FailureReason, MemberChange, Node, Options, RaftId, Request, RequestId,
-    Role,
+    Body, Envelope, FailureReason, MemberChange, Node, Options, RaftId, Request, RequestId, Role,
+    Success,
 };
 use plimsoll::storage::{Batch, HardState, StoredEntry};
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -86,7 +86,7 @@ fn write(cluster: &mut Cluster, at: RaftId) -> u64 {
 
 fn applied(cluster: &mut Cluster, at: RaftId, request: RequestId) -> Option<u64> {
     match cluster.response(at, request)?.result {
-        Ok(Answer::Applied { index, .. }) => Some(index),
+        Ok(Success::Applied { index, .. }) => Some(index),
         other => panic!("{other:?}"),
     }
 }
@@ -297,8 +297,8 @@ fn followers_apply_what_the_leader_has_committed() {
     let indices: Vec<_> = progress
         .iter()
         .map(|progress| match progress {
-            plimsoll::raft::Progress::Applied(applied) => applied.index,
-            plimsoll::raft::Progress::Installed { index } => panic!("installed {index}"),
+            plimsoll::raft::StateChange::Applied(applied) => applied.index,
+            plimsoll::raft::StateChange::Installed { index } => panic!("installed {index}"),
         })
         .collect();
     assert_eq!(indices, [3, 4, 5, 6, 7]);
@@ -571,7 +571,7 @@ fn repeated_command_gets_the_first_response() {
     let mut cluster = led(3);
     let opened = cluster.request(N[1], command(), 5_000);
     cluster.deliver();
-    let Ok(Answer::Applied { reply: Reply::SessionOpened(session), .. }) =
+    let Ok(Success::Applied { reply: CommandResult::SessionOpened(session), .. }) =
         cluster.response(N[1], opened).unwrap().result
     else {
         panic!("a session is opened")
@@ -585,7 +585,7 @@ fn repeated_command_gets_the_first_response() {
         cluster.deliver();
         cluster.tick(2, None);
         match cluster.response(at, request).unwrap().result {
-            Ok(Answer::Applied { reply, .. }) => replies.push(reply),
+            Ok(Success::Applied { reply, .. }) => replies.push(reply),
             other => panic!("{other:?}"),
         }
     }
@@ -644,7 +644,7 @@ fn follower_read_waits_until_its_state_machine_catches_up() {
 
 fn read_index(cluster: &mut Cluster, at: RaftId, read: RequestId) -> Option<u64> {
     match cluster.response(at, read)?.result {
-        Ok(Answer::Read { index }) => Some(index),
+        Ok(Success::Read { index }) => Some(index),
         other => panic!("{other:?}"),
     }
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
 use plimsoll::kv::{Action, Command, LogEntry, SessionId, SessionStamp};
 use plimsoll::raft::{
-    Body, ClusterId, Decline, Envelope, Identity, Member, MemberChange, Options, Origin, RaftId,
-    Request, RequestId, SnapshotName, first_snapshot,
+    Body, ClusterId, Envelope, ForwardRejection, Identity, Member, MemberChange, Options, RaftId,
+    Request, RequestId, RequestOrigin, SnapshotId, first_snapshot,
 };
 use raft::eraftpb::{Message, MessageType};
 
@@ -27,8 +27,8 @@ fn named_member() -> Member {
 }
 
 fn envelopes() -> BTreeMap<&'static str, Envelope> {
-    let origin = Origin { node: RaftId(0xa1), start: 2, request: RequestId(300) };
-    let snapshot = SnapshotName { index: 41, term: 2, bytes: 2_368, digest: 0x0102_0304_0506_0708 };
+    let origin = RequestOrigin { node: RaftId(0xa1), start: 2, request: RequestId(300) };
+    let snapshot = SnapshotId { index: 41, term: 2, bytes: 2_368, digest: 0x0102_0304_0506_0708 };
     let heartbeat = Message {
         msg_type: MessageType::MsgHeartbeat,
         to: 0xb2,
@@ -49,10 +49,10 @@ fn envelopes() -> BTreeMap<&'static str, Envelope> {
         ("raft", Body::Raft(Box::new(heartbeat))),
         ("forward", Body::Forward { origin, command: Bytes::from_static(b"\x00\x03") }),
         ("forward-change", Body::ForwardChange { origin, changes }),
-        ("decline: no leader", decline(Decline::NotLeader(None))),
-        ("decline: another leader", decline(Decline::NotLeader(Some(RaftId(0xe5))))),
-        ("decline: busy", decline(Decline::Busy)),
-        ("decline: refused", decline(Decline::Refused("no".into()))),
+        ("decline: no leader", decline(ForwardRejection::NotLeader(None))),
+        ("decline: another leader", decline(ForwardRejection::NotLeader(Some(RaftId(0xe5))))),
+        ("decline: busy", decline(ForwardRejection::Busy)),
+        ("decline: refused", decline(ForwardRejection::Refused("no".into()))),
         ("chunk", Body::Chunk { snapshot, offset: 400, bytes: Bytes::from_static(b"\xaa\xbb") }),
         ("chunk-received", Body::ChunkReceived { snapshot, offset: 402 }),
         ("not-member", Body::NotMember { index: 41 }),

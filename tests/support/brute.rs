@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::check::history::{Answer, Call, History, Observation, Outcome, Request};
-use plimsoll::check::spec::{Name, Refusal};
+use plimsoll::check::history::{Call, CallResult, History, Observation, Request, ReturnValue};
+use plimsoll::check::spec::{FullKey, Rejection};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{
     Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
@@ -21,7 +21,7 @@ pub fn is_linearizable(history: &History) -> bool {
         .calls
         .iter()
         .filter(|call| match call.outcome {
-            Outcome::Unknown => call.request.is_command(),
+            CallResult::Unknown => call.request.is_command(),
             _ => call.is_observation(),
         })
         .collect();
@@ -35,7 +35,7 @@ fn search(calls: &[&Call], left: u32, state: &State) -> bool {
     let remaining = || (0..calls.len()).filter(in_left);
     let first_end = remaining().filter_map(|number| calls[number].ended_at()).min();
     let Some(first_end) = first_end.or_else(|| {
-        let is_open = |number: usize| calls[number].outcome == Outcome::Unknown;
+        let is_open = |number: usize| calls[number].outcome == CallResult::Unknown;
         remaining().any(|number| !is_open(number)).then_some(u64::MAX)
     }) else {
         return true;
@@ -51,7 +51,7 @@ fn search(calls: &[&Call], left: u32, state: &State) -> bool {
 
 #[derive(Clone, Default)]
 struct State {
-    entries: BTreeMap<Name, Held>,
+    entries: BTreeMap<FullKey, Held>,
     /// All versions seen so far.
     given: Vec<Version>,
     /// Versions of writes with an unknown outcome, by the number of the call. A later call has
@@ -83,28 +83,34 @@ impl State {
     fn make(&mut self, call: &Call) -> Possible {
         let name = |key: &Key| (call.keyspace.clone(), key.clone());
         match (&call.request, &call.outcome) {
-            (Request::Get(key) | Request::Entry(key), Outcome::Ok(Answer::Entry(seen))) => {
+            (Request::Get(key) | Request::Entry(key), CallResult::Ok(ReturnValue::Entry(seen))) => {
                 self.see(&name(key), seen.version, Some(seen))
             }
-            (Request::Get(key) | Request::Entry(key), Outcome::Failed(refusal)) => {
+            (Request::Get(key) | Request::Entry(key), CallResult::Failed(refusal)) => {
                 only_if(refusal.kind == ErrorKind::NotFound)?;
                 self.see_absent(&name(key))
             }
-            (Request::Has(key), Outcome::Ok(Answer::Present(true))) => self.see_present(&name(key)),
-            (Request::Has(key), Outcome::Ok(Answer::Present(false))) => self.see_absent(&name(key)),
-            (Request::List(query), Outcome::Ok(Answer::Page(page))) => self.list(call, query, page),
+            (Request::Has(key), CallResult::Ok(ReturnValue::Present(true))) => {
+                self.see_present(&name(key))
+            }
+            (Request::Has(key), CallResult::Ok(ReturnValue::Present(false))) => {
+                self.see_absent(&name(key))
+            }
+            (Request::List(query), CallResult::Ok(ReturnValue::Page(page))) => {
+                self.list(call, query, page)
+            }
             (request, outcome) if request.is_command() => {
                 let operations = operations(request);
                 match outcome {
-                    Outcome::Failed(refusal) => self.refuse(call, &operations, refusal),
-                    Outcome::Unknown => {
+                    CallResult::Failed(refusal) => self.refuse(call, &operations, refusal),
+                    CallResult::Unknown => {
                         self.conditions_hold(call, &operations)?;
                         self.execute(call, &operations, None)
                     }
-                    Outcome::Ok(answer) => {
+                    CallResult::Ok(answer) => {
                         self.conditions_hold(call, &operations)?;
                         let results: Vec<OperationResult> = match (answer, request) {
-                            (Answer::Entry(seen), Request::Put(put)) => {
+                            (ReturnValue::Entry(seen), Request::Put(put)) => {
                                 vec![OperationResult::Put(Entry {
                                     key: put.key.clone(),
                                     value: seen.value.as_ref().clone(),
@@ -112,10 +118,12 @@ impl State {
                                     expires_at: seen.expires_at,
                                 })]
                             }
-                            (Answer::Present(found), Request::Delete(_)) => {
+                            (ReturnValue::Present(found), Request::Delete(_)) => {
                                 vec![OperationResult::Deleted(*found)]
                             }
-                            (Answer::Transacted(results), Request::Transact(_)) => results.to_vec(),
+                            (ReturnValue::Transacted(results), Request::Transact(_)) => {
+                                results.to_vec()
+                            }
                             _ => return None,
                         };
                         self.execute(call, &operations, Some(&results))
@@ -126,12 +134,12 @@ impl State {
         }
     }
 
-    fn see_present(&mut self, name: &Name) -> Possible {
+    fn see_present(&mut self, name: &FullKey) -> Possible {
         only_if(self.entries.contains_key(name))
     }
 
     /// Accepts that the key is absent. An entry with a time to live may just have expired.
-    fn see_absent(&mut self, name: &Name) -> Possible {
+    fn see_absent(&mut self, name: &FullKey) -> Possible {
         match self.entries.get(name) {
             Some(held) if !held.has_ttl => None,
             _ => {
@@ -141,7 +149,7 @@ impl State {
         }
     }
 
-    fn see(&mut self, name: &Name, version: Version, seen: Option<&Observation>) -> Possible {
+    fn see(&mut self, name: &FullKey, version: Version, seen: Option<&Observation>) -> Possible {
         let is_new = !self.given.contains(&version);
         let held = self.entries.get_mut(name)?;
         match held.version.or_else(|| self.found.get(&held.made_by).copied()) {
@@ -158,7 +166,7 @@ impl State {
         only_if(deadline == seen.expires_at)
     }
 
-    fn condition_holds(&mut self, name: &Name, condition: Condition) -> Possible {
+    fn condition_holds(&mut self, name: &FullKey, condition: Condition) -> Possible {
         match condition {
             Condition::None => Some(()),
             Condition::Absent => self.see_absent(name),
@@ -174,7 +182,7 @@ impl State {
         Some(())
     }
 
-    fn refuse(&mut self, call: &Call, operations: &[Operation], refusal: &Refusal) -> Possible {
+    fn refuse(&mut self, call: &Call, operations: &[Operation], refusal: &Rejection) -> Possible {
         let failed = refusal.index.unwrap_or(1) - 1;
         only_if(failed < operations.len())?;
         self.conditions_hold(call, &operations[..failed])?;
@@ -235,7 +243,7 @@ impl State {
     }
 
     fn list(&mut self, call: &Call, query: &ListQuery, page: &Page) -> Possible {
-        let in_range = |(keyspace, key): &&Name| {
+        let in_range = |(keyspace, key): &&FullKey| {
             let key = key.as_str().as_bytes();
             *keyspace == call.keyspace
                 && key.starts_with(&query.prefix)

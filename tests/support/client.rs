@@ -4,10 +4,10 @@
 
 use std::sync::Mutex;
 
-use plimsoll::client::{Client, ClientOptions, ClientSent};
+use plimsoll::client::{Client, ClientOptions, WriteResponse};
 use plimsoll::entry::{Condition, Key};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{Action, Command, QualifiedKey, Reply, SessionStamp, Write};
+use plimsoll::kv::{Action, Command, CommandResult, QualifiedKey, SessionStamp, Write};
 use plimsoll::node::NetworkOptions;
 use plimsoll::raft::ClientSession;
 use plimsoll::storage_fs::FsDisk;
@@ -76,7 +76,9 @@ pub struct Session {
 impl Session {
     pub async fn open(client: &Client) -> Self {
         let sent = client.write(Command::new(Action::OpenSession), PATIENCE).await;
-        let Reply::SessionOpened(id) = sent.answer.unwrap().reply else { panic!("a session") };
+        let CommandResult::SessionOpened(id) = sent.answer.unwrap().reply else {
+            panic!("a session")
+        };
         let mut numbers = ClientSession::new();
         numbers.opened(id);
         Self { client: client.clone(), numbers: Mutex::new(numbers) }
@@ -88,7 +90,7 @@ impl Session {
         Command { session: Some(stamp), action: Action::Write { write, make_room: false } }
     }
 
-    pub async fn send(&self, write: Write) -> ClientSent {
+    pub async fn send(&self, write: Write) -> WriteResponse {
         let command = self.stamped(write);
         let stamp: SessionStamp = command.session.unwrap();
         let sent = self.client.write(command, PATIENCE).await;
@@ -98,7 +100,7 @@ impl Session {
         sent
     }
 
-    pub async fn write(&self, write: Write) -> Reply {
+    pub async fn write(&self, write: Write) -> CommandResult {
         self.send(write).await.answer.unwrap().reply
     }
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use plimsoll::clock::ManualClock;
-use plimsoll::cluster::Access;
+use plimsoll::cluster::ClusterAccess;
 use plimsoll::keyspace::Keyspace;
-use plimsoll::node::{ClusterNode, Disks, Drawn, NodeOptions};
+use plimsoll::node::{ClusterNode, Disks, NodeOptions, RandomNumbers};
 use plimsoll::raft::{ClusterId, Options, RaftId};
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::store::CrdtStore;
@@ -42,10 +42,12 @@ impl CrdtKind {
             raft: Options { tick_ms: 2, ..Options::default() },
             ..NodeOptions::alone("solo", Arc::new(clock.clone()))
         };
-        let drawn = Drawn { id: RaftId(1), cluster: ClusterId(1), epoch: 1, seed: 1 };
+        let drawn = RandomNumbers { id: RaftId(1), cluster: ClusterId(1), epoch: 1, seed: 1 };
         let node = ClusterNode::open_on(disks, options, drawn).await.unwrap();
         let store = |access| CrdtStore::new(access, Keyspace::new("entries").unwrap(), durable);
-        store(Access::Node(node.handle().clone())).until_joined(Duration::from_secs(5)).await;
+        store(ClusterAccess::Node(node.handle().clone()))
+            .until_joined(Duration::from_secs(5))
+            .await;
         let store = Arc::new(store(Reach::access(&node, network)));
         Self { folder, node, store, durable, reach }
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use plimsoll::check::history::{Answer, Call, History, Observation, Outcome, Request};
-use plimsoll::check::spec::Refusal;
+use plimsoll::check::history::{Call, CallResult, History, Observation, Request, ReturnValue};
+use plimsoll::check::spec::Rejection;
 use plimsoll::entry::{Key, OperationResult};
 use plimsoll::error::ErrorKind;
 
@@ -75,7 +75,7 @@ fn see_something_else(
     let (Request::Get(key) | Request::Entry(key)) = &history.calls[position].request else {
         return None;
     };
-    let mut seen: Vec<Outcome> = vec![Outcome::failed(not_found())];
+    let mut seen: Vec<CallResult> = vec![CallResult::failed(not_found())];
     seen.extend(history.calls.iter().filter_map(|call| entry_seen(call, key)));
     seen.retain(|outcome| *outcome != history.calls[position].outcome);
     if seen.is_empty() || !history.calls[position].is_observation() {
@@ -85,17 +85,19 @@ fn see_something_else(
     Some("a read saw something else")
 }
 
-fn entry_seen(call: &Call, key: &Key) -> Option<Outcome> {
+fn entry_seen(call: &Call, key: &Key) -> Option<CallResult> {
     match (&call.request, &call.outcome) {
-        (Request::Get(of) | Request::Entry(of), Outcome::Ok(Answer::Entry(_))) if of == key => {
+        (Request::Get(of) | Request::Entry(of), CallResult::Ok(ReturnValue::Entry(_)))
+            if of == key =>
+        {
             Some(call.outcome.clone())
         }
-        (Request::Put(put), Outcome::Ok(Answer::Entry(_))) if put.key == *key => {
+        (Request::Put(put), CallResult::Ok(ReturnValue::Entry(_))) if put.key == *key => {
             Some(call.outcome.clone())
         }
-        (Request::List(_), Outcome::Ok(Answer::Page(page))) => {
+        (Request::List(_), CallResult::Ok(ReturnValue::Page(page))) => {
             let item = page.items.iter().find(|item| item.key == *key)?;
-            Some(Outcome::Ok(Answer::entry(Observation {
+            Some(CallResult::Ok(ReturnValue::entry(Observation {
                 value: Arc::new(item.value.clone()),
                 version: item.version,
                 expires_at: item.expires_at,
@@ -107,8 +109,8 @@ fn entry_seen(call: &Call, key: &Key) -> Option<Outcome> {
 
 fn flip_presence(history: &mut History, position: usize) -> Option<&'static str> {
     match &mut history.calls[position].outcome {
-        Outcome::Ok(Answer::Present(is_present)) => *is_present = !*is_present,
-        Outcome::Ok(Answer::Transacted(results)) => {
+        CallResult::Ok(ReturnValue::Present(is_present)) => *is_present = !*is_present,
+        CallResult::Ok(ReturnValue::Transacted(results)) => {
             let found = results.iter_mut().find_map(|result| match result {
                 OperationResult::Deleted(found) => Some(found),
                 _ => None,
@@ -121,7 +123,9 @@ fn flip_presence(history: &mut History, position: usize) -> Option<&'static str>
 }
 
 fn lose_an_item(history: &mut History, position: usize, dice: &mut Dice) -> Option<&'static str> {
-    let Outcome::Ok(Answer::Page(page)) = &mut history.calls[position].outcome else { return None };
+    let CallResult::Ok(ReturnValue::Page(page)) = &mut history.calls[position].outcome else {
+        return None;
+    };
     if page.items.is_empty() {
         return None;
     }
@@ -132,7 +136,7 @@ fn lose_an_item(history: &mut History, position: usize, dice: &mut Dice) -> Opti
 
 fn forget_a_write(history: &mut History, position: usize) -> Option<&'static str> {
     let call = &history.calls[position];
-    if !call.request.is_command() || !matches!(call.outcome, Outcome::Ok(_)) {
+    if !call.request.is_command() || !matches!(call.outcome, CallResult::Ok(_)) {
         return None;
     }
     history.calls.remove(position);
@@ -172,12 +176,14 @@ fn change_a_version(
     }
     let version = versions[dice.below(versions.len())];
     match &mut history.calls[position].outcome {
-        Outcome::Ok(Answer::Entry(seen)) if seen.version != version => {
+        CallResult::Ok(ReturnValue::Entry(seen)) if seen.version != version => {
             let seen = seen.as_ref().clone();
-            let changed = Answer::entry(Observation { version, ..seen });
-            history.calls[position].outcome = Outcome::Ok(changed);
+            let changed = ReturnValue::entry(Observation { version, ..seen });
+            history.calls[position].outcome = CallResult::Ok(changed);
         }
-        Outcome::Failed(refusal) if refusal.current.is_some_and(|current| current != version) => {
+        CallResult::Failed(refusal)
+            if refusal.current.is_some_and(|current| current != version) =>
+        {
             refusal.current = Some(version);
         }
         _ => return None,
@@ -185,6 +191,6 @@ fn change_a_version(
     Some("a version was changed")
 }
 
-const fn not_found() -> Refusal {
-    Refusal { kind: ErrorKind::NotFound, current: None, index: None }
+const fn not_found() -> Rejection {
+    Rejection { kind: ErrorKind::NotFound, current: None, index: None }
 }

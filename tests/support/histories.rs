@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use plimsoll::check::history::{
-    Answer, Call, CommandId, Delivery, History, Label, Observation, Outcome, Request, Upkeep, Work,
+    Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
+    Observation, Request, ReturnValue,
 };
-use plimsoll::check::spec::{Name, Profile, Refusal, Spec};
+use plimsoll::check::spec::{FullKey, Profile, Rejection, Spec};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{
     Change, Condition, Entry, Event, Key, ListQuery, Operation, OperationResult, PutOptions, Ttl,
@@ -201,7 +202,7 @@ impl Generator {
             request,
             called_at: self.clock,
             returned_at: None,
-            outcome: Outcome::Unknown,
+            outcome: CallResult::Unknown,
             label: None,
         });
         self.clients[client].running = Some((position, false));
@@ -303,11 +304,11 @@ impl Generator {
         let call = &mut self.history.calls[call];
         call.returned_at = Some(self.clock);
         if self.dice.percent(self.shape.unknown / 2) {
-            call.outcome = Outcome::Unknown;
+            call.outcome = CallResult::Unknown;
         }
         let seen = match &call.outcome {
-            Outcome::Ok(Answer::Entry(observation)) => Some(observation.version),
-            Outcome::Failed(refusal) => refusal.current,
+            CallResult::Ok(ReturnValue::Entry(observation)) => Some(observation.version),
+            CallResult::Failed(refusal) => refusal.current,
             _ => None,
         };
         self.clients[client].seen.extend(seen);
@@ -326,7 +327,7 @@ impl Generator {
         self.spec.pass(now);
         let outcome = ask(&mut self.spec, &call, now);
         self.tell_watches(before);
-        let label = Label { index: self.index, log_time: now, epoch: self.spec.epoch() };
+        let label = LogPosition { index: self.index, log_time: now, epoch: self.spec.epoch() };
         let call = &mut self.history.calls[position];
         call.label = Some(label);
         call.outcome = outcome;
@@ -341,7 +342,7 @@ impl Generator {
         let call = self.adrift.swap_remove(which);
         if self.dice.percent(70) {
             self.happen(call);
-            self.history.calls[call].outcome = Outcome::Unknown;
+            self.history.calls[call].outcome = CallResult::Unknown;
         }
     }
 
@@ -351,7 +352,7 @@ impl Generator {
             let before = self.spec.revision();
             self.spec.advance(UnixMillis(self.log_clock));
             self.tell_watches(before);
-            self.note(Work::Advance);
+            self.note(MaintenanceKind::Advance);
         }
         if self.shape.restores && self.dice.below(400) == 0 {
             self.index += 1;
@@ -359,14 +360,14 @@ impl Generator {
             self.spec.pass(UnixMillis(self.log_clock));
             // A watch ends with its epoch.
             self.watches.clear();
-            self.note(Work::Restore);
+            self.note(MaintenanceKind::Restore);
         }
     }
 
-    fn note(&mut self, work: Work) {
+    fn note(&mut self, work: MaintenanceKind) {
         let log_time = UnixMillis(self.log_clock);
-        let label = Label { index: self.index, log_time, epoch: self.spec.epoch() };
-        self.history.upkeep.push(Upkeep { label, work });
+        let label = LogPosition { index: self.index, log_time, epoch: self.spec.epoch() };
+        self.history.upkeep.push(Maintenance { label, work });
     }
 
     fn tell_watches(&mut self, before: u64) {
@@ -417,36 +418,40 @@ impl Generator {
 }
 
 /// Returns the outcome that the specification gives for a call at this time.
-pub fn ask(spec: &mut Spec, call: &Call, now: UnixMillis) -> Outcome {
-    let name = |key: &Key| -> Name { (call.keyspace.clone(), key.clone()) };
+pub fn ask(spec: &mut Spec, call: &Call, now: UnixMillis) -> CallResult {
+    let name = |key: &Key| -> FullKey { (call.keyspace.clone(), key.clone()) };
     let not_found =
-        || Outcome::failed(Refusal { kind: ErrorKind::NotFound, current: None, index: None });
+        || CallResult::failed(Rejection { kind: ErrorKind::NotFound, current: None, index: None });
     match &call.request {
-        Request::Get(key) | Request::Entry(key) => {
-            spec.entry(now, &name(key)).map_or_else(not_found, |entry| Outcome::Ok(observed(entry)))
+        Request::Get(key) | Request::Entry(key) => spec
+            .entry(now, &name(key))
+            .map_or_else(not_found, |entry| CallResult::Ok(observed(entry))),
+        Request::Has(key) => {
+            CallResult::Ok(ReturnValue::Present(spec.entry(now, &name(key)).is_some()))
         }
-        Request::Has(key) => Outcome::Ok(Answer::Present(spec.entry(now, &name(key)).is_some())),
-        Request::List(query) => Outcome::Ok(Answer::page(spec.list(now, &call.keyspace, query))),
+        Request::List(query) => {
+            CallResult::Ok(ReturnValue::page(spec.list(now, &call.keyspace, query)))
+        }
         Request::Put(put) => {
             let options = PutOptions { ttl: put.ttl, condition: put.condition };
             match spec.put(now, &name(&put.key), put.value.as_ref().clone(), options) {
-                Ok(entry) => Outcome::Ok(observed(entry)),
-                Err(refusal) => Outcome::failed(refusal),
+                Ok(entry) => CallResult::Ok(observed(entry)),
+                Err(refusal) => CallResult::failed(refusal),
             }
         }
         Request::Delete(delete) => match spec.delete(now, &name(&delete.key), delete.if_version) {
-            Ok(was_present) => Outcome::Ok(Answer::Present(was_present)),
-            Err(refusal) => Outcome::failed(refusal),
+            Ok(was_present) => CallResult::Ok(ReturnValue::Present(was_present)),
+            Err(refusal) => CallResult::failed(refusal),
         },
         Request::Transact(operations) => match spec.transact(now, &call.keyspace, operations) {
-            Ok(results) => Outcome::Ok(Answer::transacted(results)),
-            Err(refusal) => Outcome::failed(refusal),
+            Ok(results) => CallResult::Ok(ReturnValue::transacted(results)),
+            Err(refusal) => CallResult::failed(refusal),
         },
     }
 }
 
-fn observed(Entry { value, version, expires_at, .. }: Entry) -> Answer {
-    Answer::entry(Observation { value: Arc::new(value), version, expires_at })
+fn observed(Entry { value, version, expires_at, .. }: Entry) -> ReturnValue {
+    ReturnValue::entry(Observation { value: Arc::new(value), version, expires_at })
 }
 
 /// Returns all versions in the outcomes of a history.
@@ -454,17 +459,17 @@ pub fn versions(history: &History) -> Vec<Version> {
     let mut versions = Vec::new();
     for call in &history.calls {
         match &call.outcome {
-            Outcome::Ok(Answer::Entry(observation)) => versions.push(observation.version),
-            Outcome::Ok(Answer::Page(page)) => {
+            CallResult::Ok(ReturnValue::Entry(observation)) => versions.push(observation.version),
+            CallResult::Ok(ReturnValue::Page(page)) => {
                 versions.extend(page.items.iter().map(|item| item.version));
             }
-            Outcome::Ok(Answer::Transacted(results)) => {
+            CallResult::Ok(ReturnValue::Transacted(results)) => {
                 versions.extend(results.iter().filter_map(|result| match result {
                     OperationResult::Put(entry) => Some(entry.version),
                     _ => None,
                 }));
             }
-            Outcome::Failed(refusal) => versions.extend(refusal.current),
+            CallResult::Failed(refusal) => versions.extend(refusal.current),
             _ => {}
         }
     }

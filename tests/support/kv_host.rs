@@ -13,7 +13,7 @@ use plimsoll::sql::{
     Identifier, SqlClock, SqliteDatabase, SqliteFile, SqliteNamespaces, SqliteOptions, Synchronous,
 };
 use plimsoll::store::{
-    BoundStore, MemoryOptions, MemoryStore, SqlOptions, SqlStore, Store, StoreHandle,
+    MemoryOptions, MemoryStore, SqlOptions, SqlStore, Store, StoreBackend, StoreHandle,
 };
 use tempfile::TempDir;
 
@@ -86,7 +86,7 @@ impl KvFixture {
 
 fn bound(store: Arc<dyn Store>) -> (Arc<dyn Backend>, Option<StoreHandle>) {
     let handle = StoreHandle::new("app:store", store);
-    (BoundStore::new(handle.clone()), Some(handle))
+    (StoreBackend::new(handle.clone()), Some(handle))
 }
 
 async fn sql_store(folder: &std::path::Path, clock: Arc<dyn Clock>) -> Arc<SqlStore> {

@@ -10,9 +10,9 @@ use plimsoll::clock::{Clock, UnixMillis};
 use plimsoll::entry::{Condition, Key};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, Command, KeyRef, QualifiedKey, StateMachine, Write};
-use plimsoll::node::{ClusterNode, Drawn, NetworkOptions, NodeHandle, NodeOptions};
+use plimsoll::node::{ClusterNode, NetworkOptions, NodeHandle, NodeOptions, RandomNumbers};
 use plimsoll::protocol::{MemberStatus, NodeStatus, Phase};
-use plimsoll::raft::{Answer, Failure, Options, Request, Role};
+use plimsoll::raft::{Failure, Options, Request, Role, Success};
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::transport::Secret;
 use plimsoll::value::{Encoded, Value};
@@ -139,7 +139,7 @@ pub async fn member_status(handle: &NodeHandle) -> Option<MemberStatus> {
 
 pub async fn open(folder: &Path, options: NodeOptions) -> ClusterNode {
     let disk = FsDisk::open(folder).unwrap();
-    ClusterNode::open(disk, options, Drawn::from_system()).await.unwrap()
+    ClusterNode::open(disk, options, RandomNumbers::from_system()).await.unwrap()
 }
 
 /// Waits until `look` returns a value. Panics after [`PATIENCE`]; `what` describes the condition.
@@ -163,7 +163,7 @@ pub fn put(key: &str, value: &str) -> Request {
     }))
 }
 
-pub async fn write(handle: &NodeHandle, key: &str, value: &str) -> Result<Answer, Failure> {
+pub async fn write(handle: &NodeHandle, key: &str, value: &str) -> Result<Success, Failure> {
     handle.request(put(key, value), PATIENCE).await
 }
 

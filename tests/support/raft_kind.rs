@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use plimsoll::clock::{Clock as _, ManualClock};
-use plimsoll::cluster::Session;
+use plimsoll::cluster::ClusterSession;
 use plimsoll::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
 };
 use plimsoll::error::Result;
 use plimsoll::keyspace::Keyspace;
-use plimsoll::node::{ClusterNode, Drawn, NodeHandle, NodeOptions};
+use plimsoll::node::{ClusterNode, NodeHandle, NodeOptions, RandomNumbers};
 use plimsoll::policy::Rights;
 use plimsoll::raft::{ClusterId, Options, RaftId};
 use plimsoll::storage_fs::FsDisk;
-use plimsoll::store::{Info, RaftStore, Resolved, Store, Watch, WatchQuery};
+use plimsoll::store::{Info, RaftStore, ResolvedWrite, Store, Watch, WatchQuery};
 use plimsoll::value::Value;
 
 use super::reach::Reach;
@@ -57,10 +57,10 @@ impl RaftKind {
             raft: Options { tick_ms: 2, ..Options::default() },
             ..NodeOptions::alone("solo", Arc::new(clock.clone()))
         };
-        let drawn = Drawn { id: RaftId(1), cluster: ClusterId(1), epoch, seed: 1 };
+        let drawn = RandomNumbers { id: RaftId(1), cluster: ClusterId(1), epoch, seed: 1 };
         let node = ClusterNode::open(disk, options, drawn).await.unwrap();
         let handle = node.handle().clone();
-        let session = Arc::new(Session::new(Reach::access(&node, network)));
+        let session = Arc::new(ClusterSession::new(Reach::access(&node, network)));
         let store = RaftStore::new(session, Keyspace::new("entries").unwrap());
         let store = Arc::new(Settled { store, node: handle, clock: clock.clone() });
         Self { folder, node, store, reach }
@@ -117,7 +117,7 @@ impl Store for Settled {
         self.settled().await.watch(query, rights).await
     }
 
-    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<Resolved> {
+    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
         self.store.resolve(operation, rights).await
     }
 }

@@ -3,7 +3,7 @@
 
 use super::address;
 use plimsoll::client::{Client, ClientOptions};
-use plimsoll::cluster::Access;
+use plimsoll::cluster::ClusterAccess;
 use plimsoll::node::{ClusterNode, NetworkOptions};
 use plimsoll::transport::Secret;
 
@@ -29,14 +29,14 @@ impl Reach {
     }
 
     /// Returns access to a node that was started with these network options.
-    pub fn access(node: &ClusterNode, network: Option<NetworkOptions>) -> Access {
+    pub fn access(node: &ClusterNode, network: Option<NetworkOptions>) -> ClusterAccess {
         let address = network.and_then(|network| network.listen_clients);
         address.map_or_else(
-            || Access::Node(node.handle().clone()),
+            || ClusterAccess::Node(node.handle().clone()),
             |address| {
                 let name = "client".to_owned();
                 let options = ClientOptions { addresses: vec![address], secret: secret(), name };
-                Access::Client(Client::new(options))
+                ClusterAccess::Client(Client::new(options))
             },
         )
     }

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use plimsoll::entry::Key;
 use plimsoll::error::{ErrorKind, Outcome, Result};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
-use plimsoll::node::{ClusterNode, CrdtHandle, Disks, Drawn, NodeHandle, NodeOptions};
+use plimsoll::node::{ClusterNode, CrdtHandle, Disks, NodeHandle, NodeOptions, RandomNumbers};
 use plimsoll::value::{Encoded, Value};
 
 use crate::support::lent::Lent;
 use crate::support::nodes::{PATIENCE, Wall, eventually};
 
-pub const SPACES: [Space; 2] = [Space::Volatile, Space::Durable];
+pub const SPACES: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 
 pub fn key(text: &str) -> QualifiedKey {
     QualifiedKey::new(&Keyspace::new("app").unwrap(), &Key::new(text).unwrap())
@@ -25,12 +25,12 @@ pub fn value(text: &str) -> Encoded {
     Encoded::new(&Value::from(text)).unwrap()
 }
 
-pub async fn put(crdt: &CrdtHandle, space: Space, text: &str, is: &str) -> Result<()> {
+pub async fn put(crdt: &CrdtHandle, space: ReplicaKind, text: &str, is: &str) -> Result<()> {
     crdt.put(space, key(text), value(is), None, PATIENCE).await.map(|_| ())
 }
 
 /// Reads a value from a replica. Returns None if the key is absent or the replica does not serve.
-pub async fn read(crdt: &CrdtHandle, space: Space, text: &str) -> Option<Value> {
+pub async fn read(crdt: &CrdtHandle, space: ReplicaKind, text: &str) -> Option<Value> {
     let replica = crdt.replica(space).await.ok()?;
     let entry = replica.get(&key(text), crdt.wall()).unwrap();
     entry.and_then(|entry| entry.value()).map(|value| value.decode())
@@ -60,7 +60,7 @@ pub async fn open_on(raft: &Lent, crdt: &Lent, clock_ms: i64) -> Result<ClusterN
         crdt_snapshot_bytes_min: LARGE_RECORD as u64,
         ..alone()
     };
-    ClusterNode::open_on(disks, options, Drawn::from_system()).await
+    ClusterNode::open_on(disks, options, RandomNumbers::from_system()).await
 }
 
 /// Waits until the tasks of a stopped node have released its disks.
@@ -75,7 +75,7 @@ pub async fn fail_disk(fault: &str) {
     let (raft, crdt) = (Lent::default(), Lent::default());
     let mut node = open_on(&raft, &crdt, 0).await.unwrap();
     joined(node.handle()).await;
-    put(node.handle().crdt(), Space::Durable, "kept", "v").await.unwrap();
+    put(node.handle().crdt(), ReplicaKind::Durable, "kept", "v").await.unwrap();
     {
         let mut disk = crdt.0.lock().unwrap();
         if fault == "sync" {
@@ -91,7 +91,7 @@ pub async fn fail_disk(fault: &str) {
     let error = loop {
         tries += 1;
         let key = format!("k{tries}");
-        match put(node.handle().crdt(), Space::Durable, &key, &large).await {
+        match put(node.handle().crdt(), ReplicaKind::Durable, &key, &large).await {
             Ok(()) => assert!(tries < 100, "it is full"),
             Err(error) => break error,
         }
@@ -99,22 +99,23 @@ pub async fn fail_disk(fault: &str) {
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}");
     assert_eq!(error.outcome(), Some(Outcome::Unknown), "{fault}");
     node.ended().await.unwrap_err();
-    assert!(node.handle().crdt().replica(Space::Volatile).await.is_err());
+    assert!(node.handle().crdt().replica(ReplicaKind::Volatile).await.is_err());
     drop(node);
     released([&raft, &crdt]).await;
     crdt.0.lock().unwrap().lose_unsynced();
 
     let node = open_on(&raft, &crdt, 0).await.unwrap();
     joined(node.handle()).await;
-    assert_eq!(read(node.handle().crdt(), Space::Durable, "kept").await, Some("v".into()));
+    assert_eq!(read(node.handle().crdt(), ReplicaKind::Durable, "kept").await, Some("v".into()));
     for earlier in 1..tries {
-        let earlier = read(node.handle().crdt(), Space::Durable, &format!("k{earlier}")).await;
+        let earlier =
+            read(node.handle().crdt(), ReplicaKind::Durable, &format!("k{earlier}")).await;
         assert!(earlier.is_some(), "{fault}: it was acknowledged");
     }
     // After a failed sync the node could still record the failure, so the replica restarts with a
     // new incarnation.
     let figures = node.handle().crdt().figures().await.unwrap();
-    let incarnation = figures.spaces[&Space::Durable].status.author.incarnation.0;
+    let incarnation = figures.spaces[&ReplicaKind::Durable].status.author.incarnation.0;
     assert_eq!(incarnation, if fault == "sync" { 2 } else { 1 }, "{fault}");
 }
 
@@ -130,7 +131,7 @@ pub async fn crash_everywhere(bytes: usize) {
         if let Ok(node) = open_on(&raft, &crdt, 0).await {
             while acknowledged < 6 {
                 let key = format!("k{acknowledged}");
-                match put(node.handle().crdt(), Space::Durable, &key, &text).await {
+                match put(node.handle().crdt(), ReplicaKind::Durable, &key, &text).await {
                     Ok(()) => acknowledged += 1,
                     Err(error)
                         if error.outcome() == Some(Outcome::None)
@@ -147,7 +148,8 @@ pub async fn crash_everywhere(bytes: usize) {
         let node = open_on(&raft, &crdt, 0).await.unwrap();
         joined(node.handle()).await;
         for number in 0..acknowledged {
-            let kept = read(node.handle().crdt(), Space::Durable, &format!("k{number}")).await;
+            let kept =
+                read(node.handle().crdt(), ReplicaKind::Durable, &format!("k{number}")).await;
             assert_eq!(
                 kept,
                 Some(text.as_str().into()),
@@ -173,7 +175,8 @@ pub async fn crash_and_set_back() {
         if let Ok(node) = open_on(&raft, &crdt, 0).await {
             let crdt = node.handle().crdt();
             for _ in 0..20 {
-                let put = crdt.put(Space::Volatile, key("k"), value("v"), None, PATIENCE).await;
+                let put =
+                    crdt.put(ReplicaKind::Volatile, key("k"), value("v"), None, PATIENCE).await;
                 match put {
                     Ok(written) => {
                         before = Some(written.stamp);
@@ -191,7 +194,7 @@ pub async fn crash_and_set_back() {
         joined(node.handle()).await;
         let crdt = node.handle().crdt();
         let written =
-            crdt.put(Space::Volatile, key("k"), value("v"), None, PATIENCE).await.unwrap();
+            crdt.put(ReplicaKind::Volatile, key("k"), value("v"), None, PATIENCE).await.unwrap();
         assert!(written.stamp > before, "{operations}: {written:?} is not after {before:?}");
         stamped += 1;
         if stamped == STAMPED {

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use plimsoll::storage::{
     Batch, Disk, HardState, MemDisk, Recovered, SECTOR_BYTES, SnapshotMeta, Storage, StorageError,
-    StorageOptions, StoredEntry, Unsynced,
+    StorageOptions, StoredEntry, UnsyncedChange,
 };
 
 /// Storage options with small segments, so that a run has several.
@@ -234,7 +234,7 @@ pub fn crash_images(disk: &MemDisk, draw: &mut Draw) -> Vec<(String, MemDisk)> {
     let mut add = |what: String, survives: &mut dyn FnMut(usize) -> bool| {
         let mut image = disk.clone();
         let mut piece = 0;
-        image.crash(|_: Unsynced<'_>| {
+        image.crash(|_: UnsyncedChange<'_>| {
             piece += 1;
             survives(piece - 1)
         });

@@ -5,7 +5,7 @@
 
 use plimsoll::check::certificate::{Certificate, verify};
 use plimsoll::check::history::History;
-use plimsoll::check::witness::{self, Fault};
+use plimsoll::check::witness::{self, WitnessError};
 use plimsoll::check::zones;
 
 use crate::support::brute::is_linearizable;
@@ -114,7 +114,9 @@ pub fn compare_replays(seed: u64) -> Result<bool, String> {
         (Ok(_), Err(wrong)) => explain(&format!("the specification refuses it: {wrong}")),
         (Err(fault), Ok(())) => explain(&format!("the specification accepts it: {fault:?}")),
         (Err(fault), _) if damage.is_none() => explain(&format!("it is right: {fault:?}")),
-        (Err(Fault::Unlabelled(why)), _) if seed.is_multiple_of(3) => explain(&why.explanation),
+        (Err(WitnessError::Unlabelled(why)), _) if seed.is_multiple_of(3) => {
+            explain(&why.explanation)
+        }
         _ => Ok(replayed.is_err()),
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use plimsoll::check::history::History;
 use plimsoll::check::verdict::{Verdict, judge};
-use plimsoll::check::witness::{self, Fault};
+use plimsoll::check::witness::{self, WitnessError};
 use plimsoll::check::zones;
 use plimsoll::history::file as history_file;
 
@@ -38,8 +38,8 @@ pub fn said(history: &History) -> String {
     };
     let witness = match witness::check(history) {
         Ok(_) => "a certificate".to_owned(),
-        Err(Fault::Violation(violation)) => violation.explanation,
-        Err(Fault::Unlabelled(why)) => format!("no label: {}", why.explanation),
+        Err(WitnessError::Violation(violation)) => violation.explanation,
+        Err(WitnessError::Unlabelled(why)) => format!("no label: {}", why.explanation),
     };
     let zones = match zones::check(history) {
         Ok(()) => "nothing".to_owned(),

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use plimsoll::check::spec::{Name, Spec};
+use plimsoll::check::spec::{FullKey, Spec};
 use plimsoll::entry::{Condition, Key, Operation, PutOptions, Ttl, Version};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::value::{Table, Value};
@@ -59,12 +59,12 @@ pub struct Versions {
     /// All versions, oldest first.
     given: Vec<Version>,
     /// Last version of each key, even if its entry is gone.
-    newest: BTreeMap<Name, Version>,
+    newest: BTreeMap<FullKey, Version>,
 }
 
 impl Versions {
     /// Records the version of a write.
-    pub fn learn(&mut self, name: Name, version: Version) {
+    pub fn learn(&mut self, name: FullKey, version: Version) {
         self.given.push(version);
         self.newest.insert(name, version);
     }
@@ -93,7 +93,7 @@ impl Versions {
     }
 
     /// Returns the version for a choice in the current state.
-    pub fn version(&self, spec: &Spec, name: &Name, pick: VersionPick) -> Version {
+    pub fn version(&self, spec: &Spec, name: &FullKey, pick: VersionPick) -> Version {
         let newest = self.newest.get(name).copied();
         let (epoch, revision) = (spec.epoch(), spec.revision());
         let first = Version::Numbered { epoch, revision: 1 };

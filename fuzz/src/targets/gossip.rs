@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{Incarnation, MemberId, MemberList, Options, Replica, Start};
+use plimsoll::crdt::{Incarnation, MemberId, MemberList, Options, Replica, StartOptions};
 use plimsoll::entry::{Key, Ttl};
-use plimsoll::gossip::{Node, Peer, Space};
+use plimsoll::gossip::{Node, Peer, ReplicaKind};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::value::Encoded;
@@ -50,7 +50,8 @@ impl Nodes {
 
     fn step(&mut self, input: &mut Input<'_>) {
         let at = input.below(self.nodes.len());
-        let space = input.one_of(&[Space::Volatile, Space::Volatile, Space::Durable]);
+        let space =
+            input.one_of(&[ReplicaKind::Volatile, ReplicaKind::Volatile, ReplicaKind::Durable]);
         let now = self.now();
         match input.below(10) {
             0 | 1 => {
@@ -123,7 +124,7 @@ impl Nodes {
 
     fn settle(&mut self) {
         self.rounds(300);
-        for space in [Space::Volatile, Space::Durable] {
+        for space in [ReplicaKind::Volatile, ReplicaKind::Durable] {
             let replicas: Vec<_> =
                 self.nodes.iter().map(|node| node.replica(space).expect("it has both")).collect();
             for replica in &replicas {
@@ -162,13 +163,13 @@ fn start(id: u64, number: u64, now: Now) -> Node {
     let mut node = Node::new(Peer::new(MemberId(id), number, "", Bytes::new()), id);
     let members: BTreeSet<_> = (1..=NODES).map(MemberId).collect();
     let list = MemberList { epoch: 1, members };
-    for space in [Space::Volatile, Space::Durable] {
-        let start = Start {
+    for space in [ReplicaKind::Volatile, ReplicaKind::Durable] {
+        let start = StartOptions {
             member: MemberId(id),
             number,
             members: list.clone(),
             reserved: UnixMillis(now.wall.0 + 1_000),
-            is_durable: space == Space::Durable,
+            is_durable: space == ReplicaKind::Durable,
             options: Options { tombstones_max: 5, ..Options::default() },
         };
         node.start(space, Replica::begin(start, None, Incarnation(0)), now);

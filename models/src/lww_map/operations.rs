@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
 use plimsoll::codec::{Reader, Writer};
-use plimsoll::crdt::{Coverage, Entry, KeyState, LwwMap};
+use plimsoll::crdt::{Entry, KeyState, LwwMap, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
 use super::mutants::Mutant;
@@ -113,7 +113,7 @@ impl Operations {
     ///
     /// `coverage` contains the writes that the replica had received. `now` is the time of its clock.
     #[must_use]
-    pub fn restore(self, saved: &Bytes, coverage: &Coverage, now: UnixMillis) -> LwwMap {
+    pub fn restore(self, saved: &Bytes, coverage: &WriteIdSet, now: UnixMillis) -> LwwMap {
         let mut map = self.new_map(UnixMillis(0));
         let mut reader = Reader::new(saved.clone());
         map.decode_entries(&mut reader, coverage).expect("the snapshot has valid entries");

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Coverage, LwwMap};
+use plimsoll::crdt::{LwwMap, WriteIdSet};
 
 use super::bounds::Bounds;
 use super::history::{History, Writes};
@@ -81,7 +81,7 @@ impl State {
 
     /// Converts a set of writes into the type that the engine uses for such sets.
     #[must_use]
-    pub fn coverage(&self, writes: Writes) -> Coverage {
+    pub fn coverage(&self, writes: Writes) -> WriteIdSet {
         self.history.writes_in(writes).map(|write| write.entry.write_id()).collect()
     }
 }

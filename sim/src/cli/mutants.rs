@@ -226,8 +226,8 @@ const GOSSIP_TEST: &str =
 /// Returns the names of all deliberate bugs.
 #[cfg(feature = "mutants")]
 fn names() -> impl Iterator<Item = &'static str> {
-    use plimsoll::mutant::{CLUSTER, CRDT, FOUNDING, GOSSIP, MACHINE, RAFT, STORAGE};
-    let raft = RAFT.iter().chain(FOUNDING).chain(STORAGE).chain(MACHINE).chain(CLUSTER);
+    use plimsoll::mutant::{BOOTSTRAP, CLUSTER, CRDT, GOSSIP, MACHINE, RAFT, STORAGE};
+    let raft = RAFT.iter().chain(BOOTSTRAP).chain(STORAGE).chain(MACHINE).chain(CLUSTER);
     raft.chain(CRDT).chain(GOSSIP).copied()
 }
 

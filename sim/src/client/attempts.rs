@@ -1,6 +1,6 @@
 //! Sends the operations of simulated clients, and repeats those with an unknown outcome.
 
-use plimsoll::check::history::{self, Answer, Outcome};
+use plimsoll::check::history::{self, CallResult, ReturnValue};
 use plimsoll::entry::{Key, Version};
 use plimsoll::error::ErrorKind;
 use plimsoll::history::recorder::answers;
@@ -251,7 +251,7 @@ impl Clients {
         self.clients[usize::from(write.client)].session.keep_for_retry(stamp);
         if !write.has_unknown_outcome {
             write.has_unknown_outcome = true;
-            self.recording.end_call(write.call, Outcome::Unknown, None);
+            self.recording.end_call(write.call, CallResult::Unknown, None);
             count_operation(context.coverage, write.method, write.variant, Ending::Unknown);
         }
 
@@ -305,7 +305,7 @@ impl Clients {
     pub(super) fn finish_operation(
         &mut self,
         operation: &OpenOperation,
-        outcome: Outcome,
+        outcome: CallResult,
         context: &mut Context<'_>,
     ) {
         // The simulator counts how each operation ended, to show what the runs have tested. If the
@@ -334,7 +334,7 @@ impl Clients {
 
     /// Ends a write whose outcome stays unknown.
     pub(super) fn finish_unknown(&mut self, write: &OpenOperation, context: &mut Context<'_>) {
-        self.recording.end_call(write.call, Outcome::Unknown, None);
+        self.recording.end_call(write.call, CallResult::Unknown, None);
         if !write.has_unknown_outcome {
             count_operation(context.coverage, write.method, write.variant, Ending::Unknown);
         }
@@ -350,7 +350,7 @@ impl Clients {
 
     /// Remembers the versions in a result, for conditions of later writes, and the position at
     /// which a listing ended.
-    pub(super) fn learn_from_result(&mut self, operation: &OpenOperation, outcome: &Outcome) {
+    pub(super) fn learn_from_result(&mut self, operation: &OpenOperation, outcome: &CallResult) {
         use history::Request;
 
         // Some writes of the simulated clients have a condition: they succeed only if the key still
@@ -364,13 +364,16 @@ impl Clients {
         };
 
         match (outcome, &self.recording.call_at(operation.call).request) {
-            (Outcome::Ok(Answer::Entry(entry)), Request::Get(key) | Request::Entry(key)) => {
+            (
+                CallResult::Ok(ReturnValue::Entry(entry)),
+                Request::Get(key) | Request::Entry(key),
+            ) => {
                 remember(key, entry.version);
             }
-            (Outcome::Ok(Answer::Entry(entry)), Request::Put(put)) => {
+            (CallResult::Ok(ReturnValue::Entry(entry)), Request::Put(put)) => {
                 remember(&put.key, entry.version);
             }
-            (Outcome::Ok(Answer::Page(page)), _) => {
+            (CallResult::Ok(ReturnValue::Page(page)), _) => {
                 for item in &page.items {
                     remember(&item.key, item.version);
                 }
@@ -378,7 +381,7 @@ impl Clients {
                 client.cursor = if page.has_more { page.cursor.clone() } else { String::new() };
             }
             // The error of a put contains the version that the key has.
-            (Outcome::Failed(refusal), Request::Put(put)) => {
+            (CallResult::Failed(refusal), Request::Put(put)) => {
                 if let Some(version) = refusal.current {
                     remember(&put.key, version);
                 }

@@ -25,12 +25,14 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use plimsoll::check::history::Label;
+use plimsoll::check::history::LogPosition;
 use plimsoll::entry::EventKind;
 use plimsoll::error::ErrorKind;
 use plimsoll::history::recorder::Execution;
 use plimsoll::kv::{Action, RevisionChange, SessionStamp, StateMachine};
-use plimsoll::raft::{self, Applied, ClientSession, Failure, Progress, RequestId, Response};
+use plimsoll::raft::{
+    self, AppliedCommand, ClientSession, Failure, RequestId, Response, StateChange,
+};
 
 use crate::choices::Subject;
 use crate::coverage::Mark;
@@ -216,7 +218,7 @@ impl Clients {
     }
 
     /// Records a command that no node has applied before, and counts special situations.
-    fn record_command(&mut self, applied: &Applied, epoch: u64, context: &mut Context<'_>) {
+    fn record_command(&mut self, applied: &AppliedCommand, epoch: u64, context: &mut Context<'_>) {
         // A client that has received no result sends its command again. The nodes then return the
         // first result, and do not execute the command twice.
         if self.recording.record_command(applied, epoch) == Execution::Repeat {
@@ -313,12 +315,18 @@ impl Workload for Clients {
         }
     }
 
-    fn progress(&mut self, node: u8, progress: &Progress, is_new: bool, context: &mut Context<'_>) {
+    fn progress(
+        &mut self,
+        node: u8,
+        progress: &StateChange,
+        is_new: bool,
+        context: &mut Context<'_>,
+    ) {
         // A simulated node has applied a command of its log, or has installed a snapshot instead. A
         // snapshot contains the new state, but not the single changes that led to it. A watch must
         // receive every change, so the watches at this node end and resume later.
         self.recording.now = context.time();
-        let Progress::Applied(applied) = progress else {
+        let StateChange::Applied(applied) = progress else {
             self.end_watches(node);
             return;
         };
@@ -363,7 +371,12 @@ impl Workload for Clients {
         self.pending.len() + self.retries.len() + waiting + self.remote_pending
     }
 
-    fn recover(&mut self, applied: &[Applied], label: Label, context: &mut Context<'_>) {
+    fn recover(
+        &mut self,
+        applied: &[AppliedCommand],
+        label: LogPosition,
+        context: &mut Context<'_>,
+    ) {
         // A majority of the nodes has lost its disks, and an operator has started a new cluster
         // from the data of one node. This recovery has applied the last commands of the old
         // cluster's log, in the epoch of the old cluster.

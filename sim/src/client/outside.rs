@@ -8,7 +8,7 @@
 //! execution. The *session stamp* identifies the write: it consists of the client session and a
 //! number.
 
-use plimsoll::check::history::{Delivery, Label, Outcome, Request};
+use plimsoll::check::history::{CallResult, Delivery, LogPosition, Request};
 use plimsoll::entry::{Change, Version};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, KeyEvent, RevisionChange, SessionStamp};
@@ -72,7 +72,11 @@ impl Clients {
     }
 
     /// Describes the outcome of an operation.
-    pub(crate) fn describe_result(&self, operation: &RemoteOperation, outcome: &Outcome) -> String {
+    pub(crate) fn describe_result(
+        &self,
+        operation: &RemoteOperation,
+        outcome: &CallResult,
+    ) -> String {
         self.recording.result_text(&operation.request, outcome)
     }
 
@@ -124,7 +128,7 @@ impl Clients {
     /// [`Clients::finish_remote_operation`] replaces this record once the client has learned the
     /// outcome.
     pub(crate) fn record_unknown_outcome(&mut self, operation: &RemoteOperation) {
-        self.recording.end_call(operation.call(), Outcome::Unknown, None);
+        self.recording.end_call(operation.call(), CallResult::Unknown, None);
     }
 
     /// Records the final outcome of an operation. For a read, `log_position` is that of the state
@@ -132,14 +136,14 @@ impl Clients {
     pub(crate) fn finish_remote_operation(
         &mut self,
         operation: &RemoteOperation,
-        outcome: Outcome,
-        log_position: Option<Label>,
+        outcome: CallResult,
+        log_position: Option<LogPosition>,
     ) {
         // A remote client runs in a simulated process of its own. At the end of the run, the
         // simulator waits until no operation is pending. If most outcomes are unknown, the run has
         // tested little.
         self.remote_pending -= 1;
-        let has_known_outcome = outcome != Outcome::Unknown;
+        let has_known_outcome = outcome != CallResult::Unknown;
         self.known_outcomes += u64::from(has_known_outcome);
 
         // Later operations of the client use what this one has returned. The final check of the run
@@ -155,7 +159,7 @@ impl Clients {
     pub(crate) fn check_log_position(
         &self,
         operation: &RemoteOperation,
-        reported: Label,
+        reported: LogPosition,
     ) -> Result<(), Violation> {
         // The state machines have reported where in the log they executed the write.
         let executed = self.recording.call_at(operation.call()).label;

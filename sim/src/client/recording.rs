@@ -6,14 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::check::history::{Answer, Call, Delivery, History, Label, Outcome, Request};
+use plimsoll::check::history::{
+    Call, CallResult, Delivery, History, LogPosition, Request, ReturnValue,
+};
 use plimsoll::check::verdict::{self, Verdict};
 use plimsoll::check::violation::Violation;
 use plimsoll::check::zones;
 use plimsoll::history::recorder::{Execution, Recorder};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::SessionStamp;
-use plimsoll::raft::{Applied, RequestId};
+use plimsoll::raft::{AppliedCommand, RequestId};
 
 use crate::names::NodeName;
 use crate::report::text::{replace_words, shorten};
@@ -86,7 +88,7 @@ impl Recording {
     }
 
     /// Records the end of a call. For a read, `label` is the log position of the state that it saw.
-    pub fn end_call(&mut self, call: u32, outcome: Outcome, label: Option<Label>) {
+    pub fn end_call(&mut self, call: u32, outcome: CallResult, label: Option<LogPosition>) {
         self.times.push(self.now);
         self.recorder.end(call, outcome, label);
     }
@@ -99,12 +101,12 @@ impl Recording {
 
     /// Records a command that no node has applied before. Returns whether it executes a recorded
     /// call for the first time.
-    pub fn record_command(&mut self, applied: &Applied, epoch: u64) -> Execution {
+    pub fn record_command(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
         self.recorder.applied(applied, epoch)
     }
 
     /// Records that the cluster was recovered from one node, and continues after this log position.
-    pub fn record_recovery(&mut self, label: Label) {
+    pub fn record_recovery(&mut self, label: LogPosition) {
         self.recorder.restored(label);
     }
 
@@ -291,7 +293,7 @@ impl Recording {
 
         let ended = match (call.returned_at, outcome) {
             (None, _) => "never answered".to_owned(),
-            (Some(at), Outcome::Unknown) => format!("given up at {}", time_text(at)),
+            (Some(at), CallResult::Unknown) => format!("given up at {}", time_text(at)),
             (Some(at), _) => format!("answered at {}", time_text(at)),
         };
         let sent = time_text(call.called_at);
@@ -302,10 +304,12 @@ impl Recording {
     }
 
     /// Describes the outcome of a call, for example `v1425` for a put.
-    pub fn result_text(&self, request: &Request, outcome: &Outcome) -> String {
+    pub fn result_text(&self, request: &Request, outcome: &CallResult) -> String {
         let text = match (request, outcome) {
             // The result of a put repeats the written value.
-            (Request::Put(_), Outcome::Ok(Answer::Entry(entry))) => entry.version.to_string(),
+            (Request::Put(_), CallResult::Ok(ReturnValue::Entry(entry))) => {
+                entry.version.to_string()
+            }
             _ => outcome.to_string(),
         };
         shorten(&self.without_epochs(&text))

@@ -2,7 +2,7 @@
 
 use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::history::recorder::answers;
-use plimsoll::kv::Reply;
+use plimsoll::kv::CommandResult;
 use plimsoll::raft::{self, Failure};
 
 use super::table::{Ending, Method, Variant, count_operation};
@@ -16,15 +16,15 @@ impl Clients {
         &mut self,
         operation: OpenOperation,
         node: u8,
-        answer: &raft::Answer,
+        answer: &raft::Success,
         context: &mut Context<'_>,
     ) {
         // A node has answered the request of a simulated client. For a read, it returns only the
         // log index at which its state is current. The client then reads the data from this state.
         match answer {
-            raft::Answer::Read { index } => self.finish_read(&operation, node, *index, context),
-            raft::Answer::Applied { reply, .. } => self.handle_reply(operation, reply, context),
-            raft::Answer::Changed { .. } | raft::Answer::TransferStarted => {
+            raft::Success::Read { index } => self.finish_read(&operation, node, *index, context),
+            raft::Success::Applied { reply, .. } => self.handle_reply(operation, reply, context),
+            raft::Success::Changed { .. } | raft::Success::TransferStarted => {
                 unreachable!("clients change no membership")
             }
         }
@@ -56,7 +56,12 @@ impl Clients {
     }
 
     /// Handles the reply of the state machine to a write.
-    fn handle_reply(&mut self, write: OpenOperation, reply: &Reply, context: &mut Context<'_>) {
+    fn handle_reply(
+        &mut self,
+        write: OpenOperation,
+        reply: &CommandResult,
+        context: &mut Context<'_>,
+    ) {
         // A write belongs to a client session. If that session has expired, the state machine does
         // not execute the write, and its reply contains no outcome.
         let request = &self.recording.call_at(write.call).request;
@@ -129,12 +134,12 @@ impl Clients {
         &mut self,
         index: u8,
         node: u8,
-        answer: &raft::Answer,
+        answer: &raft::Success,
         context: &mut Context<'_>,
     ) {
         // A simulated client sends its writes within a session, and has requested one before its
         // first write.
-        let raft::Answer::Applied { reply: Reply::SessionOpened(id), .. } = answer else {
+        let raft::Success::Applied { reply: CommandResult::SessionOpened(id), .. } = answer else {
             unreachable!("{answer:?} is no answer to the opening of a session")
         };
         count_operation(context.coverage, Method::OpenSession, Variant::Plain, Ending::Done);

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use plimsoll::check::history::Outcome;
+use plimsoll::check::history::CallResult;
 use plimsoll::error::ErrorKind;
 
 use crate::coverage::Coverage;
@@ -122,11 +122,11 @@ pub(super) fn count_operation(
 
 impl Ending {
     /// Returns how a call with this outcome has ended, without the returned data.
-    pub(super) fn of(outcome: &Outcome) -> Self {
+    pub(super) fn of(outcome: &CallResult) -> Self {
         match outcome {
-            Outcome::Ok(_) => Self::Done,
-            Outcome::Failed(refusal) => Self::Failed(refusal.kind),
-            Outcome::Unknown => Self::Unknown,
+            CallResult::Ok(_) => Self::Done,
+            CallResult::Failed(refusal) => Self::Failed(refusal.kind),
+            CallResult::Unknown => Self::Unknown,
         }
     }
 }

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{Incarnation, MemberId, MemberList, Options, Replica, Stamp, Start};
+use plimsoll::crdt::{Incarnation, MemberId, MemberList, Options, Replica, Stamp, StartOptions};
 use plimsoll::entry::Key;
-use plimsoll::gossip::{Lag, Node, Peer, Space};
+use plimsoll::gossip::{Lag, Node, Peer, ReplicaKind};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::value::{Encoded, Value};
@@ -124,7 +124,7 @@ impl Swarm {
         let replica = replica.unwrap_or_else(|| {
             Replica::begin(self.start_parameters(id, number), None, Incarnation(0))
         });
-        node.start(Space::Volatile, replica, now);
+        node.start(ReplicaKind::Volatile, replica, now);
         node.set_list(&self.list, now);
         self.nodes.insert(id, node);
 
@@ -135,9 +135,9 @@ impl Swarm {
 
     /// Returns the parameters for the start of a node's replica.
     #[must_use]
-    pub fn start_parameters(&self, id: u64, number: u64) -> Start {
+    pub fn start_parameters(&self, id: u64, number: u64) -> StartOptions {
         // The simulated nodes have no disks, so no timestamps are reserved there, and nothing is durable.
-        Start {
+        StartOptions {
             member: MemberId(id),
             number,
             members: self.list.clone(),
@@ -149,7 +149,7 @@ impl Swarm {
 
     /// Stops a node and returns its replica. Messages in transit to the node are lost.
     pub fn stop(&mut self, id: u64) -> Option<Replica> {
-        self.nodes.remove(&id)?.stop(Space::Volatile)
+        self.nodes.remove(&id)?.stop(ReplicaKind::Volatile)
     }
 
     /// Writes a value on a node.
@@ -160,7 +160,7 @@ impl Swarm {
         let now = self.now();
         let node = self.nodes.get_mut(&id).expect("the node runs");
         reserve(node, now);
-        let written = node.put(Space::Volatile, key, value.clone(), None, now);
+        let written = node.put(ReplicaKind::Volatile, key, value.clone(), None, now);
         let stamp = written.expect("the replica accepts writes").stamp;
         self.send(id);
         stamp
@@ -174,7 +174,7 @@ impl Swarm {
         let now = self.now();
         let node = self.nodes.get_mut(&id).expect("the node runs");
         reserve(node, now);
-        let written = node.delete(Space::Volatile, key, now);
+        let written = node.delete(ReplicaKind::Volatile, key, now);
         let stamp = written.expect("the replica accepts deletes").stamp;
         self.send(id);
         stamp
@@ -243,14 +243,14 @@ impl Swarm {
     /// Panics if the node is not running.
     #[must_use]
     pub fn replica(&self, id: u64) -> &Replica {
-        self.nodes[&id].replica(Space::Volatile).expect("each node has a replica")
+        self.nodes[&id].replica(ReplicaKind::Volatile).expect("each node has a replica")
     }
 
     /// Returns how far a node's replica and that of another member differ, or None if that member has not
     /// reported its writes yet.
     #[must_use]
     pub fn lag(&self, id: u64, member: u64) -> Option<Lag> {
-        let mut lags = self.nodes[&id].lags(Space::Volatile, self.now());
+        let mut lags = self.nodes[&id].lags(ReplicaKind::Volatile, self.now());
         lags.find(|(other, _)| other.0 == member).map(|(_, lag)| lag)
     }
 

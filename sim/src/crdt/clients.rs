@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::crdt::{Author, Refusal, Stamp, WriteId};
+use plimsoll::crdt::{Author, ReplicaRejection, Stamp, WriteId};
 use plimsoll::entry::Ttl;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::value::Encoded;
 
@@ -31,7 +31,7 @@ pub(super) struct Call {
     pub number: u64,
     pub client: u8,
     /// Kind of replica that the operation uses.
-    pub space: Space,
+    pub space: ReplicaKind,
 }
 
 /// Operation that a client has sent to a node.
@@ -323,7 +323,7 @@ impl CrdtWorld {
         key: &QualifiedKey,
         value: Option<Encoded>,
         ttl: Option<Ttl>,
-    ) -> Result<Option<Refusal>, Violation> {
+    ) -> Result<Option<ReplicaRejection>, Violation> {
         // The node under test performs the write of a simulated client. `call.space` selects its
         // volatile or its durable replica.
         let now = self.read_clock(index);
@@ -343,7 +343,7 @@ impl CrdtWorld {
 
         // The simulator records each write, to check later that the replicas contain it.
         let (wall, counter) = (written.stamp.time.wall.0, written.dot.counter);
-        let is_durable = call.space == Space::Durable;
+        let is_durable = call.space == ReplicaKind::Durable;
         let event = EventKind::Put { is_durable, wall, counter };
         self.run.record_and_hash(Some(index), event, wall ^ counter);
         let (is_put, time) = (value.is_some(), self.run.time());
@@ -408,7 +408,7 @@ impl CrdtWorld {
         &mut self,
         index: u8,
         call: Call,
-        refusal: Refusal,
+        refusal: ReplicaRejection,
     ) -> Result<(), Violation> {
         // A replica has rejected the read or write of a simulated client. The hash of the run tells
         // a rejection from a success by the inverted number of the operation.
@@ -421,13 +421,13 @@ impl CrdtWorld {
         // is a situation that the simulator counts, to report those that it has never tested.
         let situation = match refusal {
             // The node is no longer a member of the cluster.
-            Refusal::Removed => Mark::RefusedRemoved,
+            ReplicaRejection::Removed => Mark::RefusedRemoved,
             // The replica has just started, and is still fetching the data of the other members.
-            Refusal::NotJoined => Mark::RefusedNotJoined,
+            ReplicaRejection::NotJoined => Mark::RefusedNotJoined,
             // The replica contains too many tombstones, which mark deleted keys.
-            Refusal::Tombstones => Mark::RefusedByTombstones,
+            ReplicaRejection::Tombstones => Mark::RefusedByTombstones,
             // The same member runs elsewhere too. The simulator never does that.
-            Refusal::Superseded(by) => {
+            ReplicaRejection::Superseded(by) => {
                 return Err(CLOCKS_REFUSE.broken(format!(
                     "{} rejects a write because start {} of the same member runs elsewhere, but there is none",
                     NodeName(index),
@@ -435,7 +435,7 @@ impl CrdtWorld {
                 )));
             }
             // A clock seems wrong, or the node has used up the timestamps that it may use.
-            Refusal::Clock(why) => {
+            ReplicaRejection::Clock(why) => {
                 self.check_clock_refusal(index, call.space, why)?;
                 Mark::RefusedByClock
             }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::crdt::MemberId;
-use plimsoll::gossip::Space;
-use plimsoll::hlc::ClockRefusal;
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::hlc::ClockRejection;
 use plimsoll::limits::CLOCK_REPORT_MS_MAX;
 
 use super::packet::Packet;
@@ -89,7 +89,7 @@ impl CrdtWorld {
     /// replica has finished all writes.
     ///
     /// The simulator needs this time to check that the replica rejects writes from the future.
-    pub(super) fn reset_write_arrival(&mut self, index: u8, space: Space) {
+    pub(super) fn reset_write_arrival(&mut self, index: u8, space: ReplicaKind) {
         // A replica rejects a write whose timestamp is too far ahead of the clock. To check that,
         // the simulator tracks the latest clock time since the oldest unfinished write arrived. If
         // all writes are finished, the next one starts a new measurement.
@@ -143,8 +143,8 @@ impl CrdtWorld {
     pub(super) fn check_clock_refusal(
         &mut self,
         index: u8,
-        space: Space,
-        refusal: ClockRefusal,
+        space: ReplicaKind,
+        refusal: ClockRejection,
     ) -> Result<(), Violation> {
         // A simulated node has rejected a write because of its clock. It needs a reason: a fault
         // has changed a clock, or a delayed message with an old time makes a correct clock seem
@@ -158,10 +158,10 @@ impl CrdtWorld {
         let has_reason = match refusal {
             // The timestamp of the write would be too far ahead of the node's own clock, or of the
             // other nodes' clocks.
-            ClockRefusal::Ahead { .. } => self.has_changed_clocks || has_outdated_report(space),
+            ClockRejection::Ahead { .. } => self.has_changed_clocks || has_outdated_report(space),
             // A node saves a time limit on its disk and uses only timestamps below it, so that it
             // never uses one again after a restart. The write needs a timestamp above this limit.
-            ClockRefusal::Unreserved => {
+            ClockRejection::Unreserved => {
                 // Normally, the node is just about to save a later limit.
                 let queue = &host.disk_queue;
                 let is_saving_limit = queue.metadata.is_some() || queue.has_failed;
@@ -196,14 +196,14 @@ impl CrdtWorld {
         // A replica deletes each value whose deadline is before this time. The time follows the
         // node's clock, which a simulated fault may have changed.
         let host = &self.hosts[usize::from(index)];
-        let Some(replica) = host.replica(Space::Volatile) else { return Ok(()) };
+        let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
         let expired_until = replica.map().now();
 
         // A node with a fast clock would delete values too early. It therefore compares its clock
         // with those of other members, which it knows from their messages. It must not be ahead of
         // the fastest one by more than the clock bound, the difference that the cluster tolerates.
         // Since the last message, the clocks may have drifted apart a little more.
-        let reports = &host.clock_reports[space_index(Space::Volatile)];
+        let reports = &host.clock_reports[space_index(ReplicaKind::Volatile)];
         let correct_time = UnixMillis(WALL_START_MS + self.run.now_us / 1_000);
         let fastest_other_clock = correct_time.after(reports.greatest_lead_ms);
         let latest_allowed = fastest_other_clock.after(self.run.plan.clock_bound_ms + DRIFT_MS);

@@ -1,6 +1,6 @@
 //! Ends the processes of simulated CRDT nodes.
 
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::Storage;
 
 use super::host::DiskQueue;
@@ -45,7 +45,7 @@ impl CrdtWorld {
         }
 
         // The volatile replica was only in memory. The checks must not expect its writes any more.
-        self.record_lost_state(Space::Volatile, index);
+        self.record_lost_state(ReplicaKind::Volatile, index);
         self.run.add_to_hash(crash_seed);
         self.record_crash(index, is_power_lost, &disk_queue);
     }
@@ -79,7 +79,7 @@ impl CrdtWorld {
     }
 
     /// Records that a replica of a node has lost its state.
-    pub(super) fn record_lost_state(&mut self, space: Space, index: u8) {
+    pub(super) fn record_lost_state(&mut self, space: ReplicaKind, index: u8) {
         self.write_logs[space_index(space)].record_lost_state(index, &self.listed_nodes);
     }
 }

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use plimsoll::crdt::Replica;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::{Batch, SnapshotMeta, Storage, StorageError, StoredEntry};
 
 use super::host::{DiskQueue, ReplicaMetadata, UnsyncedRecords};
@@ -137,7 +137,7 @@ impl CrdtWorld {
         // index. A replica that has lost data starts again as a new *incarnation*, with a greater
         // number, and counts its records from the beginning. The incarnation therefore serves as
         // the term, and the index at which it began is added to the number of each record.
-        let replica = host.replica(Space::Durable);
+        let replica = host.replica(ReplicaKind::Durable);
         let term = replica.map_or(0, |replica| replica.author().incarnation.0);
         let base_index = host.base_index;
         let mut entries = Vec::with_capacity(records.len());
@@ -227,7 +227,7 @@ impl CrdtWorld {
         // A node whose disk has failed has neither a storage nor a durable replica any more.
         let Some(storage) = host.storage.as_mut() else { return Ok(()) };
         let node = host.node.as_ref().expect("the process runs");
-        let Some(replica) = node.replica(Space::Durable) else { return Ok(()) };
+        let Some(replica) = node.replica(ReplicaKind::Durable) else { return Ok(()) };
         if let Some(fault) = fault {
             set_fault(storage.disk_mut(), fault);
         }
@@ -314,7 +314,7 @@ impl CrdtWorld {
         self.run.coverage.mark(Mark::DurableReplicaStopped);
         let host = &mut self.hosts[usize::from(index)];
         let node = host.node.as_mut().expect("the process runs");
-        node.stop(Space::Durable);
+        node.stop(ReplicaKind::Durable);
         // The clients of unsynced writes never learn whether the writes have survived.
         for write in std::mem::take(&mut host.pending_writes).into_values() {
             self.clients.finish_unknown(write.call.number);

@@ -9,8 +9,8 @@
 use std::collections::VecDeque;
 
 use plimsoll::clock::Now;
-use plimsoll::crdt::Coverage;
-use plimsoll::gossip::{Node, Space, Transmit};
+use plimsoll::crdt::WriteIdSet;
+use plimsoll::gossip::{Node, ReplicaKind, Transmit};
 
 use super::inject::{draw_message_fault, sender_crash};
 use super::packet::{ANSWER, DIGEST, PUSH, Packet, SUMMARY};
@@ -126,7 +126,7 @@ impl CrdtWorld {
         let message = packet.message;
         let space = packet.space();
         let state_before = self.hosts[usize::from(index)].last_states[space_index(space)];
-        let is_volatile_push = message.kind == PUSH && space == Space::Volatile;
+        let is_volatile_push = message.kind == PUSH && space == ReplicaKind::Volatile;
         let coverage_before =
             if is_volatile_push { self.coverage_if_unjoined(index, space) } else { None };
 
@@ -158,13 +158,17 @@ impl CrdtWorld {
 
     /// Returns the set of writes that a replica has received, if the replica is still fetching the
     /// data of the other members. Returns None once that is complete.
-    fn coverage_if_unjoined(&self, index: u8, space: Space) -> Option<Coverage> {
+    fn coverage_if_unjoined(&self, index: u8, space: ReplicaKind) -> Option<WriteIdSet> {
         let replica = self.hosts[usize::from(index)].replica(space)?;
         if replica.has_joined() { None } else { Some(replica.coverage().clone()) }
     }
 
     /// Checks that all other replicas have received the writes that this one assumes they have.
-    pub(super) fn check_known_to_all(&self, index: u8, space: Space) -> Result<(), Violation> {
+    pub(super) fn check_known_to_all(
+        &self,
+        index: u8,
+        space: ReplicaKind,
+    ) -> Result<(), Violation> {
         let Some(replica) = self.hosts[usize::from(index)].replica(space) else { return Ok(()) };
         let write_log = &self.write_logs[space_index(space)];
         write_log.check_known_to_all(index, replica, &self.listed_nodes)
@@ -256,7 +260,11 @@ impl CrdtWorld {
     }
 
     /// Checks one replica of a node after a step. Returns what has changed since the last check.
-    fn check_replica(&mut self, index: u8, space: Space) -> Result<ReplicaChanges, Violation> {
+    fn check_replica(
+        &mut self,
+        index: u8,
+        space: ReplicaKind,
+    ) -> Result<ReplicaChanges, Violation> {
         // The simulator checks each replica after every event. There is nothing to check if the
         // node is down, or has stopped this replica after a disk failure.
         let replica_index = space_index(space);

@@ -5,8 +5,8 @@
 //! clock bound. Waiting for that could take hours of virtual time in which nothing else happens.
 //! The simulator therefore sets all clocks to a time after every timestamp and every deadline.
 
-use plimsoll::crdt::{Refusal, Replica};
-use plimsoll::gossip::{Node, Space};
+use plimsoll::crdt::{Replica, ReplicaRejection};
+use plimsoll::gossip::{Node, ReplicaKind};
 
 use super::clients::Call;
 use super::requests::value;
@@ -144,7 +144,7 @@ impl CrdtWorld {
                 let may_be_full = self.run.plan.tombstones_max == 1;
                 match refusal {
                     None => {}
-                    Some(Refusal::Tombstones) if may_be_full => {}
+                    Some(ReplicaRejection::Tombstones) if may_be_full => {}
                     Some(refusal) => {
                         return Err(SERVES_AFTER_HEALING.broken(format!(
                             "the {} replica of {} rejects a write: {refusal:?}",
@@ -187,7 +187,7 @@ impl CrdtWorld {
         // The hash of the run shows whether a repetition has the same result. All durable replicas
         // are equal, so the hash of one of them is enough.
         let first_member = self.listed_nodes.first();
-        let replica = first_member.and_then(|index| self.replica(*index, Space::Durable));
+        let replica = first_member.and_then(|index| self.replica(*index, ReplicaKind::Durable));
         let digest = replica.map_or(0, |replica| (replica.map().trie().root() >> 64) as u64);
         self.run.record_and_hash(None, EventKind::Word("end of the run"), digest);
         self.check_malformed()

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::codec::{DecodeError, Reader, Writer};
 use plimsoll::crdt::{MemberId, MemberList, Replica};
-use plimsoll::gossip::{Node, Space};
+use plimsoll::gossip::{Node, ReplicaKind};
 use plimsoll::storage::{MemDisk, Storage};
 
 use super::clients::AcceptedWrite;
@@ -244,12 +244,12 @@ impl Host {
     }
 
     /// Returns one replica of the node, or None if the node or the replica does not run.
-    pub fn replica(&self, space: Space) -> Option<&Replica> {
+    pub fn replica(&self, space: ReplicaKind) -> Option<&Replica> {
         self.node.as_ref()?.replica(space)
     }
 
     /// Returns true if a replica may still accept writes that arrived earlier.
-    pub fn has_writes_in_progress(&self, space: Space) -> bool {
+    pub fn has_writes_in_progress(&self, space: ReplicaKind) -> bool {
         // A replica compares the timestamp of a write with the clock when the write arrives. The
         // simulator checks that later, so it remembers the clock times since the arrival until no
         // write is in progress. It also keeps them while the replica does not run.
@@ -261,7 +261,7 @@ impl Host {
         let queue = &self.disk_queue;
         let has_unsynced_records =
             queue.is_busy || !queue.records.is_empty() || queue.unsynced.is_some();
-        has_exchange || space == Space::Durable && has_unsynced_records
+        has_exchange || space == ReplicaKind::Durable && has_unsynced_records
     }
 
     /// Replaces the disk with an empty one. The node remains the same member of the cluster.

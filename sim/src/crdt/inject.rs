@@ -4,7 +4,7 @@
 //! clocks may be wrong, and partitions may last long. The invariants take into account which writes
 //! can survive.
 
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 
 use super::members::ListDelays;
 use super::shifting_partitions::PartitionFaults;
@@ -193,12 +193,12 @@ impl CrdtWorld {
         let is_replacement_drawn = seed & 1 == 1;
         let has_backup = seed & 2 == 2;
         let host = &mut self.hosts[usize::from(index)];
-        if has_backup && let Some(replica) = host.replica(Space::Durable) {
+        if has_backup && let Some(replica) = host.replica(ReplicaKind::Durable) {
             let (_, snapshot) = replica.snapshot();
             host.old_snapshot = Some(snapshot);
         }
         self.crash(index, seed, None);
-        self.record_lost_state(Space::Durable, index);
+        self.record_lost_state(ReplicaKind::Durable, index);
 
         // The checks require that the timestamps of a member's writes always grow. Without its
         // disk, the member may use earlier ones again.

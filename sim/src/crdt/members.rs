@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use plimsoll::crdt::{MemberId, MemberList};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::raft::RaftId;
 
 use super::{CrdtWorld, Event};
@@ -158,7 +158,7 @@ impl CrdtWorld {
 
     /// Gives a node an empty disk and a new member id. The data of the previous member is lost.
     fn replace_member(&mut self, index: u8) {
-        self.record_lost_state(Space::Durable, index);
+        self.record_lost_state(ReplicaKind::Durable, index);
         let host = &mut self.hosts[usize::from(index)];
         host.replace_member();
         // This cancels a scheduled start of the previous member.

@@ -47,7 +47,7 @@ use std::collections::BTreeSet;
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::MemberList;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 
 use crate::faults::Fault;
 use crate::invariants::{Violation, WriteLog};
@@ -286,7 +286,7 @@ impl CrdtWorld {
     }
 
     /// Returns the recorded writes of the volatile or of the durable replicas.
-    fn write_log(&mut self, space: Space) -> &mut WriteLog {
+    fn write_log(&mut self, space: ReplicaKind) -> &mut WriteLog {
         &mut self.write_logs[space_index(space)]
     }
 }
@@ -320,13 +320,13 @@ impl Simulated for CrdtWorld {
 }
 
 /// Kinds of replicas. Each node has one of each.
-pub(crate) const SPACES: [Space; 2] = [Space::Volatile, Space::Durable];
+pub(crate) const SPACES: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 
 /// Returns the index of a kind of replica in [`SPACES`], and in arrays with one element for each.
-pub(crate) const fn space_index(space: Space) -> usize {
+pub(crate) const fn space_index(space: ReplicaKind) -> usize {
     match space {
-        Space::Volatile => 0,
-        Space::Durable => 1,
+        ReplicaKind::Volatile => 0,
+        ReplicaKind::Durable => 1,
     }
 }
 

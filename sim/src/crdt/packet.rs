@@ -1,8 +1,8 @@
 //! Messages between CRDT nodes, with the details that the simulator needs.
 
 use bytes::Bytes;
-use plimsoll::crdt::{Author, Body, Envelope, Question, Reply};
-use plimsoll::gossip::{Space, Transmit};
+use plimsoll::crdt::{Author, Body, Envelope, ExchangeData, ExchangeQuery};
+use plimsoll::gossip::{ReplicaKind, Transmit};
 use plimsoll::limits::GOSSIP_PUSHED_BYTES_MAX;
 use plimsoll::raft::RaftId;
 
@@ -86,8 +86,8 @@ impl Packet {
     }
 
     /// Returns the kind of replica that the message concerns.
-    pub const fn space(&self) -> Space {
-        if self.message.is_durable { Space::Durable } else { Space::Volatile }
+    pub const fn space(&self) -> ReplicaKind {
+        if self.message.is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile }
     }
 
     /// Reads the details of a message between two replicas.
@@ -114,14 +114,14 @@ impl Packet {
             Body::Ask(ask) => {
                 (exchange, step) = (ask.exchange.number, ask.step);
                 // A request for nodes of the hash trie serves to find the keys that differ.
-                self.requests_trie_nodes = matches!(ask.question, Question::Nodes(_));
+                self.requests_trie_nodes = matches!(ask.question, ExchangeQuery::Nodes(_));
             }
             Body::Answer(answer) => {
                 (exchange, step) = (answer.exchange.number, answer.step);
                 // An answer also describes the state of its sender.
                 let sender_state = &answer.image;
                 self.is_answer_of_joined = sender_state.has_joined;
-                if let Reply::Entries { entries, .. } = &answer.reply {
+                if let ExchangeData::Entries { entries, .. } = &answer.reply {
                     self.has_large_entry =
                         entries.iter().any(|entry| entry.size() > GOSSIP_PUSHED_BYTES_MAX);
                 }

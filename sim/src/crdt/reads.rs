@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Entry, Replica, Shown};
-use plimsoll::gossip::Space;
+use plimsoll::crdt::{Entry, Replica, VisibleValue};
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 
 use super::clients::Call;
@@ -72,7 +72,7 @@ impl CrdtWorld {
     }
 
     /// Returns one replica of a node, or None if the node or the replica does not run.
-    pub(super) fn replica(&self, index: u8, space: Space) -> Option<&Replica> {
+    pub(super) fn replica(&self, index: u8, space: ReplicaKind) -> Option<&Replica> {
         self.hosts[usize::from(index)].replica(space)
     }
 
@@ -102,7 +102,7 @@ impl CrdtWorld {
         }
 
         // The result must be the newest write that this replica has received.
-        let result = entry.map(|entry| Shown {
+        let result = entry.map(|entry| VisibleValue {
             value: entry.value().expect("a read returns no deletes"),
             stamp: entry.stamp(),
             deadline: entry.deadline(),
@@ -123,7 +123,7 @@ impl CrdtWorld {
     fn clock_readings(
         &self,
         index: u8,
-        space: Space,
+        space: ReplicaKind,
         replica: &Replica,
         now: UnixMillis,
     ) -> ClockReadings {
@@ -131,9 +131,9 @@ impl CrdtWorld {
         // if a fault sets the clock back, so the latest time of this clock counts too.
         let latest_on_node = match space {
             // The volatile replica knows the latest time by which it has expired values.
-            Space::Volatile => now.max(replica.map().now()),
+            ReplicaKind::Volatile => now.max(replica.map().now()),
             // The durable replica updates that time only after a sync.
-            Space::Durable => self.hosts[usize::from(index)].latest_wall,
+            ReplicaKind::Durable => self.hosts[usize::from(index)].latest_wall,
         };
 
         // A node with a faster clock may have removed the value from all replicas even before.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use plimsoll::crdt::Stamp;
 use plimsoll::entry::{Key, Ttl};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::limits::{GOSSIP_PUSHED_BYTES_MAX, LINK_BYTES_MAX, VALUE_BYTES_MAX};
@@ -27,7 +27,7 @@ pub(crate) enum ReplicaRequest {
 impl ReplicaRequest {
     /// Returns the operation as text, for example `put volatile/k3`. `space` is the kind of replica
     /// that it uses.
-    pub fn text(&self, space: Space) -> String {
+    pub fn text(&self, space: ReplicaKind) -> String {
         match self {
             Self::Put { key, .. } => format!("put {key:?}"),
             Self::Delete { key } => format!("delete {key:?}"),

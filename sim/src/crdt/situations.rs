@@ -4,7 +4,7 @@
 //! counts them in all runs, and reports those that never occurred.
 
 use plimsoll::crdt::Status;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::raft::RaftId;
 
 use super::host::LastState;
@@ -90,7 +90,7 @@ impl CrdtWorld {
     pub(super) fn count_replica_situations(
         &mut self,
         index: u8,
-        space: Space,
+        space: ReplicaKind,
         changes: ReplicaChanges,
         status: &Status,
     ) {

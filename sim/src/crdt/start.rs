@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
 use plimsoll::codec::DecodeError;
-use plimsoll::crdt::{Incarnation, Options, Replica, SavedState, Start};
-use plimsoll::gossip::{Node, Peer, Space};
+use plimsoll::crdt::{Incarnation, Options, Replica, SavedState, StartOptions};
+use plimsoll::gossip::{Node, Peer, ReplicaKind};
 use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError};
 
 use super::disk::encode_snapshot;
@@ -269,13 +269,18 @@ impl CrdtWorld {
     }
 
     /// Returns the parameters with which a replica of a node starts.
-    fn replica_start(&self, index: u8, metadata: &ReplicaMetadata, is_durable: bool) -> Start {
+    fn replica_start(
+        &self,
+        index: u8,
+        metadata: &ReplicaMetadata,
+        is_durable: bool,
+    ) -> StartOptions {
         // A simulated node saves a time limit on its disk, and gives its writes only timestamps
         // below it. After a restart, it continues above this reserved range, and so never uses a
         // timestamp twice.
         let host = &self.hosts[usize::from(index)];
         let size = |value: u64| usize::try_from(value).expect("a small number");
-        Start {
+        StartOptions {
             member: host.member(),
             number: host.starts,
             members: metadata.member_list.clone(),
@@ -298,7 +303,7 @@ impl CrdtWorld {
             // The snapshot lacks newer writes, which the replica may have acknowledged.
             StartData::OldSnapshot => {
                 self.run.coverage.mark(Mark::StartedFromOldSnapshot);
-                self.record_lost_state(Space::Durable, index);
+                self.record_lost_state(ReplicaKind::Durable, index);
             }
             StartData::FailedDisk => self.run.coverage.mark(Mark::StartedFromFailedDisk),
             StartData::Empty => {}
@@ -335,8 +340,8 @@ impl CrdtWorld {
         let first_contacts = self.node_addresses();
         node.set_seeds(first_contacts);
         let now = self.read_clock(index);
-        node.start(Space::Volatile, volatile, now);
-        node.start(Space::Durable, durable, now);
+        node.start(ReplicaKind::Volatile, volatile, now);
+        node.start(ReplicaKind::Durable, durable, now);
         node.set_list(&member_list, now);
         self.hosts[usize::from(index)].node = Some(node);
         let event = EventKind::Start { start, last: last_index };

@@ -30,7 +30,7 @@ mod text;
 use std::collections::{BTreeMap, BTreeSet};
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Coverage, Entry, MemberId, Replica, Stamp, WriteId, Written};
+use plimsoll::crdt::{Entry, MemberId, Replica, Stamp, WriteId, WriteIdSet, WriteResult};
 use plimsoll::kv::QualifiedKey;
 use plimsoll::value::Encoded;
 
@@ -156,13 +156,13 @@ impl WriteLog {
         node: u8,
         key: &QualifiedKey,
         value: Option<Encoded>,
-        written: &Written,
+        written: &WriteResult,
         time: SimTime,
     ) -> Result<(), Violation> {
         // A replica has accepted a new write, and has given it a timestamp (*stamp*). The write
         // with the greatest stamp wins. The new stamp must therefore exceed those of all writes
         // that the replica has received, and of all earlier writes of its member.
-        let Written { stamp, dot: id, deadline, record, .. } = *written;
+        let WriteResult { stamp, dot: id, deadline, record, .. } = *written;
         let greatest_received = self.observed[usize::from(node)].greatest_stamp;
         let last_of_member = self.last_stamps.get(&stamp.author.member).copied();
         let greatest_before = last_of_member.max(greatest_received);
@@ -342,7 +342,7 @@ impl WriteLog {
     fn record_coverage(
         &mut self,
         node: u8,
-        coverage: &Coverage,
+        coverage: &WriteIdSet,
     ) -> Result<Vec<WriteId>, Violation> {
         // The coverage of a replica is the set of all writes that it has received, including those
         // that newer ones have replaced. A replica must not forget any of them.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{EventKind, Ttl};
 use plimsoll::kv::{Action, KeyEvent, QualifiedKey, Write};
-use plimsoll::raft::Applied;
+use plimsoll::raft::AppliedCommand;
 
 use super::{Promise, Violation, check_deadline};
 use crate::trace::Seconds;
@@ -97,7 +97,7 @@ impl Expiry {
     /// Returns true if an entry expired under a later leader than the one that wrote it.
     pub fn check_applied(
         &mut self,
-        applied: &Applied,
+        applied: &AppliedCommand,
         conditions: ExpiryConditions,
     ) -> Result<bool, Violation> {
         // A command may remove entries whose time to live has ended. They expire by the clock of
@@ -150,7 +150,7 @@ impl Expiry {
     fn check_expired(
         &self,
         key: &QualifiedKey,
-        applied: &Applied,
+        applied: &AppliedCommand,
         conditions: ExpiryConditions,
     ) -> Result<ExpiringEntry, Violation> {
         // A command has removed this entry because its time to live has ended. It must have had a
@@ -229,7 +229,12 @@ impl Expiry {
     }
 
     /// Records the deadline of a changed key, or removes the key if it has no deadline any more.
-    fn record_change(&mut self, event: &KeyEvent, applied: &Applied, conditions: ExpiryConditions) {
+    fn record_change(
+        &mut self,
+        event: &KeyEvent,
+        applied: &AppliedCommand,
+        conditions: ExpiryConditions,
+    ) {
         // The simulator observes all entries that will expire. A key without a deadline is not one
         // of them.
         let deadline = event.record.as_ref().and_then(|record| record.deadline);
@@ -255,7 +260,7 @@ impl Expiry {
 }
 
 /// Returns the time to live that a command gives to a key, or None.
-fn ttl_of(applied: &Applied, key: &QualifiedKey) -> Option<Ttl> {
+fn ttl_of(applied: &AppliedCommand, key: &QualifiedKey) -> Option<Ttl> {
     applied.command.action.writes().iter().find_map(|write| match write {
         Write::Put { key: written, ttl, .. } if written == key => *ttl,
         _ => None,

@@ -3,7 +3,7 @@
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::kv::Digest;
-use plimsoll::raft::{Applied, Node, RaftId};
+use plimsoll::raft::{AppliedCommand, Node, RaftId};
 
 use super::raft::element_at;
 use super::{LastCheck, Promise, Violation};
@@ -86,14 +86,14 @@ impl Machines {
     }
 
     /// Returns true if no node has applied this command before.
-    pub const fn is_new(&self, applied: &Applied) -> bool {
+    pub const fn is_new(&self, applied: &AppliedCommand) -> bool {
         applied.index > self.last.index
     }
 
     /// Checks a command that a node is the first to apply.
     ///
     /// `epoch` is the current epoch of the state machine. A recovered cluster begins a new one.
-    pub fn check_applied(&mut self, applied: &Applied, epoch: u64) -> Result<(), Violation> {
+    pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
         // The simulator checks the effects of each command once, when the first node applies it.
         // Log time, the clock of the state machine, must not go back.
         let last = self.last;
@@ -151,7 +151,7 @@ impl Machines {
 }
 
 /// Checks that each entry written by a command has the command's epoch and revision as its version.
-fn check_versions(applied: &Applied, epoch: u64) -> Result<(), Violation> {
+fn check_versions(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
     // A version identifies one write of an entry. It consists of the epoch of the cluster and the
     // revision, a counter of changes.
     let Some(change) = &applied.outcome.change else { return Ok(()) };

@@ -15,11 +15,11 @@
 //!
 //! Programs that use the simulator as a library can add invariants; see [`Invariant`].
 
+mod bootstrap;
 mod crdt;
 mod durability;
 mod elections;
 mod expiry;
-mod founding;
 mod machine;
 mod membership;
 mod raft;
@@ -34,6 +34,7 @@ use plimsoll::raft::Node;
 
 use crate::world::World;
 
+pub(crate) use bootstrap::{Bootstraps, FOUNDED_AFTER_HEALING};
 pub(crate) use crdt::{
     CLOCKS_REFUSE, ClockReadings, Conditions, JOINS_FIRST, NO_ALARM, ONE_CLOCK,
     READS_WHAT_WAS_WRITTEN, ReplicaChanges, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, WriteLog,
@@ -46,7 +47,6 @@ pub(crate) use elections::CampaignMonitor;
 #[cfg(madsim)]
 pub(crate) use elections::ELECTIONS_HAVE_A_CAUSE;
 pub(crate) use expiry::{Expiry, ExpiryConditions};
-pub(crate) use founding::{Bootstraps, FOUNDED_AFTER_HEALING};
 pub(crate) use machine::{EQUAL_DIGESTS, Machines, check_recomputed};
 pub(crate) use membership::Membership;
 pub(crate) use raft::{EntryFingerprint, RaftLogs};
@@ -146,9 +146,9 @@ pub const PROMISES: &[Promise] = &[
     membership::QUORUM_OVERLAP,
     membership::EQUAL_CONFIGURATIONS,
     machine::SESSION_OF_EPOCH,
-    founding::PLEDGE_DURABLE_BEFORE_SENT,
-    founding::PLEDGED_ONCE,
-    founding::FOUNDED_ONCE,
+    bootstrap::PLEDGE_DURABLE_BEFORE_SENT,
+    bootstrap::PLEDGED_ONCE,
+    bootstrap::FOUNDED_ONCE,
     FOUNDED_AFTER_HEALING,
     READS_SERVED,
     REMOVED_KNOWS,

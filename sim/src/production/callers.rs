@@ -1,7 +1,7 @@
 //! Clients that use the [`Client`] of the library, each in a simulated process of its own.
 //!
 //! The code for clients that `cargo sim` also uses generates the operations and records the
-//! results. A [`RemoteClient`] sends each operation through its [`Client`] or [`Session`] over the
+//! results. A [`RemoteClient`] sends each operation through its [`Client`] or [`ClusterSession`] over the
 //! network, to the host to which it is connected. Several operations may run at once. If the
 //! outcome of a write is unknown, the client asks for it until it is known.
 //!
@@ -12,12 +12,14 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 use madsim::time::sleep;
-use plimsoll::check::history::{Answer, Label, Outcome, Request};
-use plimsoll::client::{Client, ClientOptions, ClientProbe, LatestPlace, Place};
-use plimsoll::cluster::{Access, Session};
+use plimsoll::check::history::{CallResult, LogPosition, Request, ReturnValue};
+use plimsoll::client::{
+    Client, ClientObserver, ClientOptions, OperationPosition, PositionRecorder,
+};
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::error::{Error, ErrorKind, Outcome as ErrorOutcome};
 use plimsoll::history::recorder::answers;
-use plimsoll::kv::{Action, QualifiedKey, Reply, SessionId, SessionStamp};
+use plimsoll::kv::{Action, CommandResult, QualifiedKey, SessionId, SessionStamp};
 
 use super::hosts::secret;
 use super::proxy::{FIRST_REMOTE_CLIENT, client_proxy_address, ip_of};
@@ -33,12 +35,12 @@ pub(super) struct RemoteClient {
     pub shared: SharedState,
     pub index: u8,
     pub client: Client,
-    session: Session,
+    session: ClusterSession,
     /// Position in the log that the last response names.
     ///
     /// An operation takes it as soon as its response has arrived, without an `await` in between.
     /// The position therefore belongs to this response.
-    last_position: Arc<LatestPlace>,
+    last_position: Arc<PositionRecorder>,
     /// Largest number of operations that start at once.
     burst_max: u64,
     /// Average time between two bursts of operations, in milliseconds.
@@ -54,7 +56,7 @@ pub(super) struct RemoteClient {
 pub(super) fn new_client(
     endpoint: u8,
     host_count: u8,
-    probe: Option<Arc<dyn ClientProbe>>,
+    probe: Option<Arc<dyn ClientObserver>>,
 ) -> Client {
     // A simulated client knows the addresses of all hosts, and tries them in this order. Every
     // connection goes through a proxy, which can disturb it.
@@ -86,8 +88,8 @@ impl SharedState {
 
             // The client reports to this probe at which position in the log each operation was
             // executed. The checks of the run compare the positions with the results.
-            let last_position = Arc::<LatestPlace>::default();
-            let probe: Arc<dyn ClientProbe> = last_position.clone();
+            let last_position = Arc::<PositionRecorder>::default();
+            let probe: Arc<dyn ClientObserver> = last_position.clone();
             let client = new_client(endpoint, host_count, Some(probe));
 
             // The random choices differ for each client, but depend only on the seed of the run.
@@ -95,7 +97,7 @@ impl SharedState {
             let remote_client = Arc::new(RemoteClient {
                 shared: self.clone(),
                 index: *index,
-                session: Session::new(Access::Client(client.clone())),
+                session: ClusterSession::new(ClusterAccess::Client(client.clone())),
                 client,
                 last_position,
                 burst_max: state.plan.burst_max,
@@ -172,7 +174,7 @@ impl RemoteClient {
     }
 
     /// Sends a read to the cluster, and returns the result in the form of the history.
-    async fn send_read(&self, operation: &RemoteOperation) -> Result<Outcome, Error> {
+    async fn send_read(&self, operation: &RemoteOperation) -> Result<CallResult, Error> {
         // This simulated client uses the client of the library, over the simulated network.
         let (keyspace, timeout) = (&operation.keyspace, self.timeout_of(operation));
         match &operation.request {
@@ -184,7 +186,7 @@ impl RemoteClient {
             Request::Has(key) => {
                 let key = QualifiedKey::new(keyspace, key);
                 let is_present = self.client.has(key, timeout).await?;
-                Ok(Outcome::Ok(Answer::Present(is_present)))
+                Ok(CallResult::Ok(ReturnValue::Present(is_present)))
             }
             Request::List(query) => {
                 let page = self.client.page(keyspace, query, timeout).await?;
@@ -244,7 +246,7 @@ impl RemoteClient {
                 Ok((_, reply)) => return self.handle_reply(&mut operation, &reply, position),
                 // The session no longer knows the write, so the outcome stays unknown for ever.
                 Err(error) if has_reason(&error, "forgotten") => {
-                    return self.finish(&operation, Outcome::Unknown, None);
+                    return self.finish(&operation, CallResult::Unknown, None);
                 }
                 Err(error) if is_temporary(&error) => {
                     self.check_still_unknown(&operation, write_name, &error);
@@ -279,14 +281,16 @@ impl RemoteClient {
     fn handle_reply(
         &self,
         operation: &mut RemoteOperation,
-        reply: &Reply,
-        position: Option<Place>,
+        reply: &CommandResult,
+        position: Option<OperationPosition>,
     ) {
         // The cluster has executed the write of a simulated client. The response names the position
         // in the log at which this happened (`label`), and the client session with the number of
         // the write (`stamp`).
         let outcome = answers::written(&operation.request, reply);
-        let (Some(outcome), Some(Place { label, stamp: Some(stamp) })) = (outcome, position) else {
+        let (Some(outcome), Some(OperationPosition { label, stamp: Some(stamp) })) =
+            (outcome, position)
+        else {
             return self.record_invalid_response(operation, &format!("{reply:?}"));
         };
 
@@ -353,7 +357,7 @@ impl RemoteClient {
 
     /// Records the final outcome of an operation. For a read, `label` is the position in the log of
     /// the state that it saw.
-    fn finish(&self, operation: &RemoteOperation, outcome: Outcome, label: Option<Label>) {
+    fn finish(&self, operation: &RemoteOperation, outcome: CallResult, label: Option<LogPosition>) {
         // The trace of the run shows the result, and the recorded history keeps it for the final
         // check.
         let mut state = self.shared.lock();
@@ -381,7 +385,7 @@ impl RemoteClient {
         self.begin_call(description, self.timeout_of(operation))
     }
 
-    /// Registers a call of a function of [`Client`] or [`Session`], and returns the number of the
+    /// Registers a call of a function of [`Client`] or [`ClusterSession`], and returns the number of the
     /// call. The run fails if the call lasts much longer than its timeout.
     pub fn begin_call(&self, description: String, timeout: Duration) -> u64 {
         let description = format!("{description} of client {}", self.index);

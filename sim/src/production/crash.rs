@@ -1,7 +1,7 @@
 //! Ends the processes of simulated hosts, with or without a power failure.
 
 use madsim::runtime::Handle;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::StateMachine;
 use plimsoll::storage::StorageOptions;
 
@@ -60,7 +60,7 @@ impl SharedState {
             host.close_sender = None;
 
             state.deadlines.remove_requests(index);
-            state.lose_replica(index, Space::Volatile);
+            state.lose_replica(index, ReplicaKind::Volatile);
             state.event_log.add(Some(index), Relevance::Major, format_args!("{description}"));
         }
 

@@ -13,9 +13,9 @@ use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use plimsoll::clock::{Clock, UnixMillis};
 use plimsoll::crdt;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::StateMachine;
-use plimsoll::node::{ClusterNode, Disks, Drawn, NetworkOptions, NodeHandle, NodeOptions};
+use plimsoll::node::{ClusterNode, Disks, NetworkOptions, NodeHandle, NodeOptions, RandomNumbers};
 use plimsoll::protocol::MemberStatus;
 use plimsoll::raft::{ClusterId, RaftId};
 use plimsoll::transport::Secret;
@@ -296,7 +296,7 @@ impl SharedState {
         // Each start of a node has its own random numbers, which depend only on the seed of the
         // run.
         let mut rng = Rng::of(plan.natural ^ u64::from(index), host.start_count);
-        let random_numbers = Drawn {
+        let random_numbers = RandomNumbers {
             id: RaftId(rng.next().max(1)),
             cluster: ClusterId(rng.next()),
             epoch: EPOCH,
@@ -337,7 +337,7 @@ impl SharedState {
         index: u8,
         disks: Disks<HostDisk>,
         options: NodeOptions,
-        random_numbers: Drawn,
+        random_numbers: RandomNumbers,
         close_receiver: oneshot::Receiver<()>,
     ) {
         // This task runs in the simulated process of the node. A simulated crash can end it at any
@@ -398,7 +398,7 @@ impl RunState {
     /// Replaces both disks of a host with empty ones.
     pub fn replace_disks(&mut self, index: u8) {
         self.hosts[usize::from(index)].replace_disks();
-        self.lose_replica(index, Space::Durable);
+        self.lose_replica(index, ReplicaKind::Durable);
     }
 
     /// Replaces the disk of a host's replicas with an empty one.
@@ -407,7 +407,7 @@ impl RunState {
     /// new timestamps may be smaller than earlier ones.
     pub fn replace_replica_disk(&mut self, index: u8) {
         self.hosts[usize::from(index)].replica_disk = HostDisk::default();
-        self.lose_replica(index, Space::Durable);
+        self.lose_replica(index, ReplicaKind::Durable);
         self.replica_checker.forget_last_stamps(index);
     }
 

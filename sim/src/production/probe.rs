@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use madsim::time::TimeHandle;
 use plimsoll::clock::{Clock, UnixMillis};
-use plimsoll::crdt::{MemberId, MemberList, Replica, Written};
-use plimsoll::gossip::Space;
+use plimsoll::crdt::{MemberId, MemberList, Replica, WriteResult};
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
-use plimsoll::node::Probe;
-use plimsoll::raft::Progress;
+use plimsoll::node::NodeObserver;
+use plimsoll::raft::StateChange;
 use plimsoll::value::Encoded;
 
 use super::state::SharedState;
@@ -35,17 +35,17 @@ pub(super) struct NodeProbe {
     pub batches: AtomicU64,
 }
 
-impl Probe for NodeProbe {
-    fn progress(&self, progress: &Progress) {
+impl NodeObserver for NodeProbe {
+    fn progress(&self, progress: &StateChange) {
         self.shared.handle_progress(self.index, progress);
     }
 
     fn replica_written(
         &self,
-        space: Space,
+        space: ReplicaKind,
         key: &QualifiedKey,
         value: Option<&Encoded>,
-        written: &Written,
+        written: &WriteResult,
     ) {
         self.shared.lock().record_replica_write(self.index, space, key, value, written);
     }
@@ -54,7 +54,7 @@ impl Probe for NodeProbe {
         &self,
         me: MemberId,
         list: Option<&MemberList>,
-        replicas: &BTreeMap<Space, Replica>,
+        replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
         self.shared.lock().check_replicas(self.index, me, list, replicas);
     }

@@ -13,11 +13,11 @@ use std::fmt;
 use crate::names::NodeName;
 use crate::trace::SimTime;
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Author, MemberId, MemberList, Replica, Shown, Stamp, Written};
+use plimsoll::crdt::{Author, MemberId, MemberList, Replica, Stamp, VisibleValue, WriteResult};
 use plimsoll::entry::Ttl;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
-use plimsoll::protocol::Stamped;
+use plimsoll::protocol::ReplicaWriteResult;
 use plimsoll::value::Encoded;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -40,7 +40,7 @@ pub(super) struct ReplicaChecker {
     current_hosts: BTreeSet<u8>,
     /// Greatest stamp of each key that a client has seen in its current session. A later read must
     /// not return an older write.
-    seen_stamps: BTreeMap<(u8, Space), SeenStamps<ReadSource>>,
+    seen_stamps: BTreeMap<(u8, ReplicaKind), SeenStamps<ReadSource>>,
     /// Time to live of each value that a client writes, by the hash of the value.
     expected_ttls: BTreeMap<u64, Option<Ttl>>,
     /// Writes that have failed without an effect, according to their responses.
@@ -53,7 +53,7 @@ pub(super) struct ReplicaChecker {
 #[derive(Clone, Copy)]
 pub(super) struct ReplicaSession {
     pub client: u8,
-    pub space: Space,
+    pub space: ReplicaKind,
     /// Replica from which the client reads. When the client changes to another replica, a new
     /// session begins.
     pub source: ReadSource,
@@ -75,7 +75,7 @@ struct RejectedWrite {
     client: u8,
     /// Time of the response.
     time: SimTime,
-    space: Space,
+    space: ReplicaKind,
     key: QualifiedKey,
     value: Encoded,
 }
@@ -166,7 +166,11 @@ impl ReplicaChecker {
 
     /// Checks at the end of a run that all replicas of a space are equal and have the expected
     /// state of each key.
-    pub fn check_end(&self, space: Space, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
+    pub fn check_end(
+        &self,
+        space: ReplicaKind,
+        replicas: &[(u8, &Replica)],
+    ) -> Result<(), Violation> {
         self.write_logs[space_index(space)].check_end(replicas)
     }
 
@@ -203,7 +207,7 @@ impl ReplicaChecker {
         }
     }
 
-    fn write_log(&mut self, space: Space) -> &mut WriteLog {
+    fn write_log(&mut self, space: ReplicaKind) -> &mut WriteLog {
         &mut self.write_logs[space_index(space)]
     }
 
@@ -232,10 +236,10 @@ impl RunState {
     pub fn record_replica_write(
         &mut self,
         index: u8,
-        space: Space,
+        space: ReplicaKind,
         key: &QualifiedKey,
         value: Option<&Encoded>,
-        written: &Written,
+        written: &WriteResult,
     ) {
         // A simulated node reports every write that its CRDT replica accepts. The checks later
         // compare all replicas with the recorded writes.
@@ -278,7 +282,7 @@ impl RunState {
         index: u8,
         member: MemberId,
         list: Option<&MemberList>,
-        replicas: &BTreeMap<Space, Replica>,
+        replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
         // A simulated node shows its CRDT replicas after each step, such as the handling of a
         // message.
@@ -297,7 +301,7 @@ impl RunState {
     fn check_replica(
         &mut self,
         index: u8,
-        space: Space,
+        space: ReplicaKind,
         replica: &Replica,
         latest_on_any_node: UnixMillis,
     ) {
@@ -355,7 +359,7 @@ impl RunState {
     }
 
     /// Records that a host has lost the data of a replica.
-    pub fn lose_replica(&mut self, index: u8, space: Space) {
+    pub fn lose_replica(&mut self, index: u8, space: ReplicaKind) {
         let ReplicaChecker { write_logs, current_hosts, counts, .. } = &mut self.replica_checker;
         let write_log = &mut write_logs[space_index(space)];
         counts.lost += write_log.count_unreplicated(index) as u64;
@@ -380,7 +384,7 @@ impl RunState {
     /// Returns the author under which the replica on a host makes its writes, or None if no node on
     /// this host has reported a replica yet. A replica that has lost data continues under a new
     /// author.
-    pub fn replica_author(&self, index: u8, space: Space) -> Option<Author> {
+    pub fn replica_author(&self, index: u8, space: ReplicaKind) -> Option<Author> {
         self.replica_checker.write_logs[space_index(space)].author_at(index)
     }
 
@@ -390,11 +394,11 @@ impl RunState {
         session: ReplicaSession,
         key: &QualifiedKey,
         value: Option<&Encoded>,
-        stamped: Stamped,
+        stamped: ReplicaWriteResult,
     ) {
         // The response names the timestamp and the deadline of the write. They must be those that
         // the simulated node has reported when it accepted this write.
-        let Stamped { stamp, deadline, .. } = stamped;
+        let ReplicaWriteResult { stamp, deadline, .. } = stamped;
         let write_log = self.replica_checker.write_log(session.space);
         let checked = write_log.check_acknowledgement(key, value, (stamp, deadline));
         self.record_result(checked);
@@ -405,7 +409,7 @@ impl RunState {
     pub fn record_rejected_write(
         &mut self,
         client: u8,
-        space: Space,
+        space: ReplicaKind,
         key: &QualifiedKey,
         value: &Encoded,
     ) {
@@ -421,7 +425,7 @@ impl RunState {
         &mut self,
         session: ReplicaSession,
         key: &QualifiedKey,
-        shown: Option<&Shown>,
+        shown: Option<&VisibleValue>,
     ) {
         // As long as a client reads from the same replica, it must never see an older write of a
         // key than before. Each write has a stamp, and newer writes have greater ones.

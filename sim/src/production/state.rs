@@ -22,7 +22,8 @@ use plimsoll::kv::StateMachine;
 use plimsoll::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use plimsoll::node::NodeHandle;
 use plimsoll::raft::{
-    Answer, Applied, Failure, FailureReason, Progress, RaftId, Request, RequestId, Response,
+    AppliedCommand, Failure, FailureReason, RaftId, Request, RequestId, Response, StateChange,
+    Success,
 };
 
 use super::deadlines::Deadlines;
@@ -71,7 +72,7 @@ pub(super) struct RunState {
     /// True once all faults are repaired, at the end of the run.
     pub is_healed: bool,
     /// First command that a node applied at each log index, to compare with the other nodes.
-    applied: BTreeMap<u64, Applied>,
+    applied: BTreeMap<u64, AppliedCommand>,
     /// First violation of an invariant, until [`RunState::check_violations`] returns it.
     pub violation: Option<Violation>,
     /// Process in which the timers of the clients run.
@@ -214,7 +215,7 @@ impl SharedState {
         let result = match result {
             // The client reads from the state machine that is published now, so the response must
             // name the index of this state.
-            Ok(Answer::Read { .. }) => Ok(Answer::Read { index: published.applied }),
+            Ok(Success::Read { .. }) => Ok(Success::Read { index: published.applied }),
             other => other,
         };
 
@@ -235,7 +236,7 @@ impl SharedState {
 
     /// Handles a command that a node has applied, or a snapshot that it has installed: records and
     /// checks it, and passes it to the clients.
-    pub fn handle_progress(&self, node: u8, progress: &Progress) {
+    pub fn handle_progress(&self, node: u8, progress: &StateChange) {
         let is_new = self.lock().record_progress(node, progress);
         self.call_clients(|clients, context| clients.progress(node, progress, is_new, context));
     }
@@ -266,12 +267,12 @@ impl RunState {
     ///
     /// Returns true if no other node has applied the command before. Otherwise, checks that both
     /// nodes have applied the same command with the same result.
-    fn record_progress(&mut self, node: u8, progress: &Progress) -> bool {
+    fn record_progress(&mut self, node: u8, progress: &StateChange) -> bool {
         // A simulated node has applied the next command of its log, or a snapshot that contains the
         // effects of many commands.
         let applied = match progress {
-            Progress::Applied(applied) => applied,
-            Progress::Installed { index } => {
+            StateChange::Applied(applied) => applied,
+            StateChange::Installed { index } => {
                 let text = format_args!("installs a snapshot up to index {index}");
                 self.event_log.add(Some(node), Relevance::Major, text);
                 return false;
@@ -372,10 +373,10 @@ impl Nodes for NodesForClients<'_> {
 }
 
 /// Describes the result of a request to a node.
-fn result_text(result: &Result<Answer, Failure>) -> String {
+fn result_text(result: &Result<Success, Failure>) -> String {
     match result {
-        Ok(Answer::Read { index }) => format!("state at index {index}"),
-        Ok(Answer::Applied { reply, .. }) => format!("{reply:?}"),
+        Ok(Success::Read { index }) => format!("state at index {index}"),
+        Ok(Success::Applied { reply, .. }) => format!("{reply:?}"),
         Ok(other) => format!("{other:?}"),
         Err(failure) => format!("{failure}, outcome {}", failure.outcome.as_str()),
     }

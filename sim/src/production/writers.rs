@@ -11,14 +11,14 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use madsim::time::sleep;
-use plimsoll::cluster::{Access, Replicas};
-use plimsoll::crdt::Shown;
+use plimsoll::cluster::{ClusterAccess, Replicas};
+use plimsoll::crdt::VisibleValue;
 use plimsoll::entry::ListQuery;
 use plimsoll::error::{Error, ErrorKind, Outcome};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{KeyPage, QualifiedKey};
-use plimsoll::protocol::Stamped;
+use plimsoll::protocol::ReplicaWriteResult;
 use plimsoll::raft::RequestId;
 use plimsoll::value::Encoded;
 use tokio::sync::oneshot;
@@ -49,7 +49,7 @@ enum Location {
     /// The client calls the node on this host from within the node's process.
     Host(u8),
     /// The client has a process of its own, and connects to the nodes over the network.
-    Remote { endpoint: u8, access: Access, proxy: Proxy },
+    Remote { endpoint: u8, access: ClusterAccess, proxy: Proxy },
 }
 
 /// Operation of a client, with everything that is necessary to perform and check it.
@@ -57,7 +57,7 @@ struct ReplicaCall {
     shared: SharedState,
     client: u8,
     location: Location,
-    space: Space,
+    space: ReplicaKind,
     request: ReplicaRequest,
     /// All keys that a list operation may return.
     keys: Vec<QualifiedKey>,
@@ -68,7 +68,7 @@ struct ReplicaCall {
 
 /// Result of a call.
 #[derive(Clone, Copy)]
-struct CallResult {
+struct CallEnd {
     has_succeeded: bool,
     /// True if the client knows whether the operation took effect.
     is_outcome_known: bool,
@@ -121,13 +121,13 @@ impl SharedState {
 
         // Network faults choose their targets from this list.
         self.lock().remote_clients.push((endpoint, process));
-        let access = Access::Client(new_client(endpoint, host_count, None));
+        let access = ClusterAccess::Client(new_client(endpoint, host_count, None));
         (process, Location::Remote { endpoint, access, proxy: proxy.clone() })
     }
 
     /// Tries to write a value from within the process of a host. Returns true if the replica has
     /// accepted it.
-    pub async fn try_replica_write(&self, host_index: u8, space: Space) -> bool {
+    pub async fn try_replica_write(&self, host_index: u8, space: ReplicaKind) -> bool {
         // At the end of a run, every replica must accept writes again. This call is recorded and
         // checked like those of the simulated clients.
         let call = {
@@ -162,7 +162,7 @@ impl SharedState {
     }
 
     /// Performs a call in the process of a node.
-    async fn perform_on_host(&self, call: ReplicaCall, host_index: u8) -> CallResult {
+    async fn perform_on_host(&self, call: ReplicaCall, host_index: u8) -> CallEnd {
         // This client calls the node directly, without a network in between. The call therefore
         // ends if a simulated fault ends the process of the node.
         let (process, handle) = {
@@ -173,18 +173,18 @@ impl SharedState {
         let Some(handle) = handle else {
             // No node runs on the host, which refuses the connection.
             sleep(REFUSAL_DELAY).await;
-            return CallResult { has_succeeded: false, is_outcome_known: true };
+            return CallEnd { has_succeeded: false, is_outcome_known: true };
         };
 
         let (result_sender, result_receiver) = oneshot::channel();
         spawn_in(process, async move {
             // The client waits for this result without a timeout.
-            let _ = result_sender.send(call.perform(Access::Node(handle)).await);
+            let _ = result_sender.send(call.perform(ClusterAccess::Node(handle)).await);
         });
 
         // If the process ends during the call, there is no result, and a write may have taken
         // effect.
-        let no_result = CallResult { has_succeeded: false, is_outcome_known: false };
+        let no_result = CallEnd { has_succeeded: false, is_outcome_known: false };
         result_receiver.await.unwrap_or(no_result)
     }
 }
@@ -260,7 +260,7 @@ impl ReplicaClient {
 
 impl ReplicaCall {
     /// Performs the operation through this access to a node, and checks the response.
-    async fn perform(self, access: Access) -> CallResult {
+    async fn perform(self, access: ClusterAccess) -> CallEnd {
         // A simulated client uses the library's interface to the CRDT replicas. Each request is
         // registered before and after, because the run fails if one lasts much longer than its
         // timeout.
@@ -292,7 +292,7 @@ impl ReplicaCall {
     }
 
     /// Lists all keys, page by page, and checks each page.
-    async fn list(&self, replicas: &Replicas) -> CallResult {
+    async fn list(&self, replicas: &Replicas) -> CallEnd {
         // Each page begins after the last key of the previous one.
         let mut after = String::new();
         loop {
@@ -317,7 +317,7 @@ impl ReplicaCall {
     }
 
     /// Checks a page of a listing that begins after the key `after`.
-    fn check_page(&self, session: ReplicaSession, after: &str, page: &KeyPage<Shown>) {
+    fn check_page(&self, session: ReplicaSession, after: &str, page: &KeyPage<VisibleValue>) {
         // A simulated client lists the keys of a replica page by page.
         let mut state = self.shared.lock();
         if !page.items.is_sorted_by(|one, other| one.0 < other.0) {
@@ -344,8 +344,8 @@ impl ReplicaCall {
     fn handle_read_result(
         &self,
         key: &QualifiedKey,
-        result: Result<Option<Shown>, Error>,
-    ) -> CallResult {
+        result: Result<Option<VisibleValue>, Error>,
+    ) -> CallEnd {
         // The checks compare the value with all recorded writes. This needs the session: it says
         // which replica has responded, and what the client has already seen there.
         match result {
@@ -364,8 +364,8 @@ impl ReplicaCall {
         &self,
         key: &QualifiedKey,
         value: Option<&Encoded>,
-        result: Result<Stamped, Error>,
-    ) -> CallResult {
+        result: Result<ReplicaWriteResult, Error>,
+    ) -> CallEnd {
         // The checks compare the response with the write that the replica has recorded. This needs
         // the session: it says which replica has responded.
         let error = match result {
@@ -399,7 +399,7 @@ impl ReplicaCall {
     }
 
     /// Records an error, and checks that it is temporary.
-    fn handle_error(&self, error: &Error) -> CallResult {
+    fn handle_error(&self, error: &Error) -> CallEnd {
         // Faults of the run justify temporary errors, such as a timeout, but no others.
         let mut state = self.shared.lock();
         let text = format_args!("replica client {} receives: {error}", self.client);
@@ -409,7 +409,7 @@ impl ReplicaCall {
             state.record_violation(VALID_RESPONSE.broken(details));
         }
         let is_outcome_known = error.outcome() != Some(Outcome::Unknown);
-        CallResult { has_succeeded: false, is_outcome_known }
+        CallEnd { has_succeeded: false, is_outcome_known }
     }
 
     /// Describes the call, for example `put volatile/k3 of replica client 2`.
@@ -461,7 +461,7 @@ impl ReplicaCall {
 }
 
 /// Result of a successful call.
-const SUCCESS: CallResult = CallResult { has_succeeded: true, is_outcome_known: true };
+const SUCCESS: CallEnd = CallEnd { has_succeeded: true, is_outcome_known: true };
 /// Number of clients of the replicas that have a process of their own.
 const REMOTE_REPLICA_CLIENTS: u8 = 2;
 /// Index of an additional client, which writes to each replica at the end of the run. All other

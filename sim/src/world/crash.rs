@@ -3,7 +3,7 @@
 //! A *crash seed* decides whether only the process ends or the power fails too, and which unsynced
 //! data then survives.
 
-use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, Unsynced};
+use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, UnsyncedChange};
 
 use super::{Event, World};
 use crate::coverage::Mark;
@@ -238,9 +238,9 @@ fn describe_losses(mut disk: MemDisk, crash_seed: u64) -> String {
     super::crash_disk_with(&mut disk, crash_seed, |change, survives| {
         let changes = if survives { &mut kept } else { &mut lost };
         changes.push(match change {
-            Unsynced::Sector { name, sector, .. } => format!("sector {sector} of {name}"),
-            Unsynced::Length { name } => format!("the new length of {name}"),
-            Unsynced::Name { name } => format!("the file name {name}"),
+            UnsyncedChange::Sector { name, sector, .. } => format!("sector {sector} of {name}"),
+            UnsyncedChange::Length { name } => format!("the new length of {name}"),
+            UnsyncedChange::Name { name } => format!("the file name {name}"),
         });
     });
 

@@ -8,8 +8,8 @@
 
 use std::collections::VecDeque;
 
-use plimsoll::raft::{Persist, SavedSnapshot, SnapshotJob};
-use plimsoll::storage::{Disk, MemDisk, Storage, StorageError, StorageOptions, Unsynced};
+use plimsoll::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
+use plimsoll::storage::{Disk, MemDisk, Storage, StorageError, StorageOptions, UnsyncedChange};
 
 use super::drive::STORAGE_FAILED;
 use super::node::UnsyncedBatch;
@@ -58,7 +58,7 @@ impl World {
         };
 
         // A snapshot from the leader must be on disk before the log entries that follow it.
-        let Persist { number, snapshot, batch } = merged;
+        let DiskWrite { number, snapshot, batch } = merged;
         let storage = host.storage.as_mut().expect("a node that runs has a storage");
         if let Some(fault) = fault {
             set_fault(storage.disk_mut(), fault);
@@ -222,7 +222,7 @@ pub(crate) const fn write_delay_us(disk_delay_us: u64) -> u64 {
 
 /// Removes steps from the front of the queue and merges them into one, so that a single sync makes
 /// all of them durable. Returns None if the queue is empty.
-fn take_batch(waiting: &mut VecDeque<Persist>) -> Option<Persist> {
+fn take_batch(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
     // Each element contains data that a node wants to save, such as new log entries. One sync makes
     // all merged elements durable.
     let mut merged = waiting.pop_front()?;
@@ -329,13 +329,13 @@ pub(crate) fn crash_disk(disk: &mut MemDisk, crash_seed: u64) {
 pub(super) fn crash_disk_with(
     disk: &mut MemDisk,
     crash_seed: u64,
-    mut report: impl FnMut(Unsynced<'_>, bool),
+    mut report: impl FnMut(UnsyncedChange<'_>, bool),
 ) {
     // The power of a simulated computer fails. Its disk keeps none of the unsynced changes, all of
     // them, or a random part.
     let mut rng = Rng::new(crash_seed);
     let survive_per_million = rng.pick(&[0, 1_000_000, 500_000, 900_000]);
-    disk.crash(|change: Unsynced<'_>| {
+    disk.crash(|change: UnsyncedChange<'_>| {
         let survives = rng.chance(survive_per_million);
         report(change, survives);
         survives

@@ -10,8 +10,8 @@ use std::collections::VecDeque;
 
 use plimsoll::limits::RAFT_PERSISTS_MAX;
 use plimsoll::raft::{
-    Applied, Body, Envelope, Founding, Node, Now, Persist, Progress, Request, RequestId, Response,
-    Role,
+    AppliedCommand, Body, Bootstrap, DiskWrite, Envelope, Node, Now, Request, RequestId, Response,
+    Role, StateChange,
 };
 
 use super::network::Packet;
@@ -41,7 +41,7 @@ impl World {
 
         let host = &mut self.hosts[usize::from(index)];
         if host.founder.is_some() {
-            return self.call_founder(index, Founding::handle_tick);
+            return self.call_founder(index, Bootstrap::handle_tick);
         }
         host.campaign_monitor.tick();
         self.call_node(index, Node::handle_tick)?;
@@ -261,7 +261,7 @@ impl World {
     }
 
     /// Adds log entries and other data that a node must persist to the queue of its disk.
-    fn enqueue_disk_write(&mut self, index: u8, persist: Persist) {
+    fn enqueue_disk_write(&mut self, index: u8, persist: DiskWrite) {
         // A simulated node has new log entries to save. They wait in a queue until the disk is
         // ready.
         let host = &mut self.hosts[usize::from(index)];
@@ -289,18 +289,18 @@ impl World {
     }
 
     /// Checks what a node has applied to its state machine, and reports it to the workload.
-    fn handle_progress(&mut self, index: u8, progress: &Progress) -> Result<(), Violation> {
+    fn handle_progress(&mut self, index: u8, progress: &StateChange) -> Result<(), Violation> {
         // A node has applied a command from the log to its state machine, or has replaced the state
         // machine by a snapshot. Only the first node that applies a command reveals something new.
         // The states of the others are compared by their digests.
         let mut is_new = false;
         match progress {
-            Progress::Installed { index: log_index } => {
+            StateChange::Installed { index: log_index } => {
                 self.run.coverage.mark(Mark::SnapshotInstalled);
                 let event = EventKind::Install { index: *log_index };
                 self.run.record_and_hash(Some(index), event, *log_index);
             }
-            Progress::Applied(applied) => {
+            StateChange::Applied(applied) => {
                 let event = EventKind::Apply { index: applied.index, term: applied.term };
                 self.record_with_contents(index, event, applied.index);
                 is_new = self.checker.machines.is_new(applied);
@@ -314,7 +314,7 @@ impl World {
     }
 
     /// Checks a command that no node has applied before this one.
-    fn check_new_command(&mut self, index: u8, applied: &Applied) -> Result<(), Violation> {
+    fn check_new_command(&mut self, index: u8, applied: &AppliedCommand) -> Result<(), Violation> {
         // A node is the first to apply this command to its state machine. The simulator checks the
         // effect, which must be the same on all other nodes.
         let node = self.hosts[usize::from(index)].node().expect("it was just polled");

@@ -5,14 +5,14 @@
 //! with a fixed list of members.
 
 use bytes::Bytes;
-use plimsoll::raft::{Founding, FoundingStatus, Identity, Now, RaftId};
+use plimsoll::raft::{Bootstrap, BootstrapStatus, Identity, Now, RaftId};
 use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 
 /// Node that belongs to no cluster yet.
 #[derive(Debug)]
 pub(crate) struct Founder {
     /// Bootstrap algorithm of the engine.
-    pub(super) founding: Founding,
+    pub(super) founding: Bootstrap,
     /// Data that the node is about to save, or None.
     pub(super) unsaved_state: Option<FounderState>,
 }
@@ -31,7 +31,7 @@ pub(crate) enum FounderState {
 
 impl Founder {
     /// Creates a node that has nothing to save yet.
-    pub const fn new(founding: Founding) -> Self {
+    pub const fn new(founding: Bootstrap) -> Self {
         Self { founding, unsaved_state: None }
     }
 
@@ -48,7 +48,7 @@ impl Founder {
         }
 
         // A node that finds an existing cluster before its pledge joins that cluster instead.
-        if let FoundingStatus::Join { cluster, .. } = self.founding.status(now) {
+        if let BootstrapStatus::Join { cluster, .. } = self.founding.status(now) {
             let identity = Identity { cluster: Some(cluster), ..Identity::new(id) };
             return Some(FounderState::InExistingCluster(identity));
         }
@@ -64,14 +64,14 @@ impl Founder {
         // The node waits until it sees enough others without a cluster. Then all of them pledge
         // (agree for good) to start a certain new cluster together.
         match self.founding.status(now) {
-            FoundingStatus::Waiting { seen } => {
+            BootstrapStatus::Waiting { seen } => {
                 format!("waits for a cluster, sees {seen} founders")
             }
-            FoundingStatus::Pledged { agreed } => {
+            BootstrapStatus::Pledged { agreed } => {
                 format!("has made a pledge, {agreed} founders have made the same")
             }
-            FoundingStatus::Split => "has made a pledge, others have made another one".to_owned(),
-            FoundingStatus::Join { cluster, .. } => format!("is about to join cluster {cluster}"),
+            BootstrapStatus::Split => "has made a pledge, others have made another one".to_owned(),
+            BootstrapStatus::Join { cluster, .. } => format!("is about to join cluster {cluster}"),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! for example if the node is already down or if the last intact copy of the data would be lost. A
 //! fault with a limited duration schedules its own end.
 
-use plimsoll::raft::{Applied, RaftId};
+use plimsoll::raft::{AppliedCommand, RaftId};
 use plimsoll::storage::{Disk, MemDisk, SECTOR_BYTES, Storage};
 
 use super::random_faults::draw_slot;
@@ -303,7 +303,7 @@ impl World {
 
     /// Returns the conditions that determine how early or late a key may expire when this command
     /// is applied.
-    pub(super) fn expiry_conditions(&mut self, applied: &Applied) -> ExpiryConditions {
+    pub(super) fn expiry_conditions(&mut self, applied: &AppliedCommand) -> ExpiryConditions {
         // The simulator checks that each key expires neither too early nor too late. This depends
         // on the clocks of the leaders, which may be wrong, so the check needs the largest possible
         // errors. If too many clocks have ever been wrong, there is no limit (None).

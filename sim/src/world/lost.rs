@@ -8,10 +8,10 @@
 //! therefore find that a write with an unknown outcome has succeeded.
 
 use bytes::Bytes;
-use plimsoll::check::history::Label;
+use plimsoll::check::history::LogPosition;
 use plimsoll::clock::UnixMillis;
 use plimsoll::kv::LogEntry;
-use plimsoll::raft::{Applied, ClusterId, Identity, Recovery, force_new_cluster};
+use plimsoll::raft::{AppliedCommand, ClusterId, Identity, Recovery, force_new_cluster};
 use plimsoll::storage::{MemDisk, Storage, StorageError};
 
 use super::{COMMAND_ENTRY, Event, Host, Injection, World};
@@ -44,7 +44,7 @@ impl World {
 
         // Later checks of the new cluster begin at this log index.
         let log_time = self.restart_checks(index, &new_commands)?;
-        let label = Label { index, log_time, epoch };
+        let label = LogPosition { index, log_time, epoch };
         self.call_workload(|workload, context| workload.recover(&new_commands, label, context));
 
         // All nodes start again, and the simulated operator adds the others to the new cluster.
@@ -77,7 +77,7 @@ impl World {
     fn restart_checks(
         &mut self,
         index: u64,
-        new_commands: &[Applied],
+        new_commands: &[AppliedCommand],
     ) -> Result<UnixMillis, Violation> {
         // These commands come from the log of the survivor. They may remove expired entries.
         for applied in new_commands {
@@ -179,7 +179,7 @@ impl World {
     /// Applies the remaining log entries of a node to a copy of its state machine.
     ///
     /// Returns the results of all commands that no node has applied before.
-    fn apply_remaining_log(&self, index: u8) -> Vec<Applied> {
+    fn apply_remaining_log(&self, index: u8) -> Vec<AppliedCommand> {
         // All other nodes are about to lose their disks, and this one will be turned into a new
         // cluster. Its log may end with commands that it has not applied yet, and the recovery will
         // apply them. To learn their results, the simulator applies them to a copy first.
@@ -200,7 +200,7 @@ impl World {
             let LogEntry { stamp, command } = decoded.expect("a node wrote it");
             let outcome = machine.apply(index, stamp, &command);
             let log_time = machine.log_time();
-            let applied = Applied { index, term, log_time, origin: None, command, outcome };
+            let applied = AppliedCommand { index, term, log_time, origin: None, command, outcome };
             if self.checker.machines.is_new(&applied) {
                 new_commands.push(applied);
             }

@@ -25,6 +25,7 @@
 //! - `heal` ends a run.
 
 mod access;
+mod bootstrap;
 mod clock;
 mod crash;
 mod disk;
@@ -32,7 +33,6 @@ mod drive;
 mod events;
 mod fault_source;
 mod founder;
-mod founding;
 mod heal;
 mod inject;
 mod lost;
@@ -50,6 +50,7 @@ use std::collections::BTreeMap;
 use plimsoll::clock::UnixMillis;
 use plimsoll::raft::{ClusterId, Identity, RequestId, first_snapshot};
 
+pub(crate) use bootstrap::number_of;
 pub use clock::{HostClock, WALL_START_MS};
 use disk::crash_disk_with;
 pub(crate) use disk::{
@@ -60,7 +61,6 @@ pub(crate) use events::{Event, Queue, SentRequest};
 pub use fault_source::FaultSource;
 /// Former name of [`FaultSource`].
 pub use fault_source::FaultSource as Deviations;
-pub(crate) use founding::number_of;
 #[cfg(madsim)]
 pub(crate) use heal::status_text;
 pub(crate) use network::{Network, Packet};

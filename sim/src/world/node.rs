@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use plimsoll::raft::{Identity, Member, Node, Now, Persist, RaftId, RequestId, SnapshotJob};
+use plimsoll::raft::{DiskWrite, Identity, Member, Node, Now, RaftId, RequestId, SnapshotJob};
 use plimsoll::storage::{Batch, MemDisk, SnapshotMeta, Storage, StorageOptions};
 
 use super::clock::HostClock;
@@ -94,7 +94,7 @@ pub(crate) struct OpenRequest {
 #[derive(Debug, Default)]
 pub(crate) struct DiskQueue {
     /// Changes that the node wants to save, and that are not written yet.
-    pub waiting: VecDeque<Persist>,
+    pub waiting: VecDeque<DiskWrite>,
     /// True if a write or a sync is scheduled.
     pub is_busy: bool,
     /// True if the node has written a batch since its start.

@@ -4,9 +4,9 @@
 //! clients in [`crate::client`] are one workload; other programs can add their own. A workload
 //! should take its random numbers from the run's [`Choices`], so that the run is repeatable.
 
-use plimsoll::check::history::Label;
+use plimsoll::check::history::LogPosition;
 use plimsoll::kv::StateMachine;
-use plimsoll::raft::{Applied, Node, Progress, Request, RequestId, Response, Role};
+use plimsoll::raft::{AppliedCommand, Node, Request, RequestId, Response, Role, StateChange};
 
 use super::node::Host;
 use crate::choices::{Choices, Subject};
@@ -41,7 +41,13 @@ pub trait Workload {
     /// replaced the state machine.
     ///
     /// `is_new` is true if no other node has applied this command before.
-    fn progress(&mut self, node: u8, progress: &Progress, is_new: bool, context: &mut Context<'_>) {
+    fn progress(
+        &mut self,
+        node: u8,
+        progress: &StateChange,
+        is_new: bool,
+        context: &mut Context<'_>,
+    ) {
         let _ = (node, progress, is_new, context);
     }
 
@@ -63,7 +69,12 @@ pub trait Workload {
     ///
     /// The recovery applies all commands in the survivor's log. `applied` contains those that no
     /// node had applied before. `label` is the log position at which the recovered cluster begins.
-    fn recover(&mut self, applied: &[Applied], label: Label, context: &mut Context<'_>) {
+    fn recover(
+        &mut self,
+        applied: &[AppliedCommand],
+        label: LogPosition,
+        context: &mut Context<'_>,
+    ) {
         let _ = (applied, label, context);
     }
 

@@ -2,8 +2,10 @@
 
 use std::fmt;
 
-use super::{Answer, Call, DeleteRequest, Label, Observation, Outcome, PutRequest, Request};
-use crate::check::spec::Refusal;
+use super::{
+    Call, CallResult, DeleteRequest, LogPosition, Observation, PutRequest, Request, ReturnValue,
+};
+use crate::check::spec::Rejection;
 use crate::entry::{Condition, Entry, ListQuery, Operation, OperationResult, Page, Ttl, Version};
 
 /// Maximum number of entries that the text of a page contains.
@@ -16,8 +18,8 @@ impl fmt::Display for Call {
         let Self { id, client, node, called_at, .. } = self;
         write!(f, "call {id}, client {client} at node {node}, from {called_at} ")?;
         match (self.returned_at, &self.outcome) {
-            (Some(at), Outcome::Ok(_) | Outcome::Failed(_)) => write!(f, "to {at}")?,
-            (Some(at), Outcome::Unknown) => write!(f, "(given up at {at})")?,
+            (Some(at), CallResult::Ok(_) | CallResult::Failed(_)) => write!(f, "to {at}")?,
+            (Some(at), CallResult::Unknown) => write!(f, "(given up at {at})")?,
             (None, _) => f.write_str("(no answer)")?,
         }
 
@@ -29,7 +31,7 @@ impl fmt::Display for Call {
     }
 }
 
-impl fmt::Display for Label {
+impl fmt::Display for LogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "index {}, log time {}", self.index, self.log_time.0)
     }
@@ -92,12 +94,12 @@ fn condition_text(condition: Condition) -> String {
     }
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for CallResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ok(answer) => fmt::Display::fmt(answer, f),
             Self::Failed(refusal) => {
-                let Refusal { kind, current, index } = refusal.as_ref();
+                let Rejection { kind, current, index } = refusal.as_ref();
                 f.write_str(kind.constant())?;
                 if let Some(index) = index {
                     write!(f, " of operation {index}")?;
@@ -112,7 +114,7 @@ impl fmt::Display for Outcome {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for ReturnValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Entry(observation) => fmt::Display::fmt(observation, f),

@@ -6,13 +6,13 @@
 //!    [`CommandId`], all attempts are one call: from the start of the first attempt to the last
 //!    answer.
 //! 2. [`Delivery`]s, one for each revision that a watch returned.
-//! 3. [`Upkeep`]: expired entries that the store removed, and restores.
+//! 3. [`Maintenance`]: expired entries that the store removed, and restores.
 //!
 //! All times come from one clock, in any unit, for example in nanoseconds or in steps of a
 //! simulation. One call precedes another if it returned before the other started. Calls that share
 //! an instant are concurrent.
 //!
-//! A [`Label`] contains the position in the log at which a command was executed, or which a read
+//! A [`LogPosition`] contains the position in the log at which a command was executed, or which a read
 //! observed. Only tests record labels, because normal clients do not receive them. A recorder that
 //! labels one command must label all executed commands, including those with an unknown outcome.
 //! Labels make a check fast and complete. The checkers do not trust them: a wrong label is a
@@ -26,7 +26,7 @@ mod display;
 use std::sync::Arc;
 
 use super::session::SessionName;
-use super::spec::Refusal;
+use super::spec::Rejection;
 use crate::clock::UnixMillis;
 use crate::entry::{
     Change, Condition, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version,
@@ -37,6 +37,8 @@ use crate::value::Value;
 
 pub(crate) use display::ShortVersion;
 
+pub use crate::old_names::check::history::*;
+
 /// A recording of client calls to a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
@@ -45,7 +47,7 @@ pub struct History {
     /// The revisions that watches returned. Those of one watch must be in order.
     pub deliveries: Vec<Delivery>,
     /// Changes that the store made without a call, in any order.
-    pub upkeep: Vec<Upkeep>,
+    pub upkeep: Vec<Maintenance>,
 }
 
 impl History {
@@ -77,9 +79,9 @@ pub struct Call {
     /// Time at which the client received the answer, or gave up. None if neither happened.
     pub returned_at: Option<u64>,
     /// The result of the call.
-    pub outcome: Outcome,
+    pub outcome: CallResult,
     /// The position in the log at which the call took effect. None if it was not recorded.
-    pub label: Option<Label>,
+    pub label: Option<LogPosition>,
 }
 
 impl Call {
@@ -88,8 +90,8 @@ impl Call {
     #[must_use]
     pub fn ended_at(&self) -> Option<u64> {
         match self.outcome {
-            Outcome::Ok(_) | Outcome::Failed(_) => self.returned_at,
-            Outcome::Unknown => None,
+            CallResult::Ok(_) | CallResult::Failed(_) => self.returned_at,
+            CallResult::Unknown => None,
         }
     }
 
@@ -98,12 +100,12 @@ impl Call {
     #[must_use]
     pub fn is_observation(&self) -> bool {
         match &self.outcome {
-            Outcome::Ok(_) => true,
-            Outcome::Failed(refusal) => matches!(
+            CallResult::Ok(_) => true,
+            CallResult::Failed(refusal) => matches!(
                 refusal.kind,
                 ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::Conflict
             ),
-            Outcome::Unknown => false,
+            CallResult::Unknown => false,
         }
     }
 
@@ -111,8 +113,10 @@ impl Call {
     #[must_use]
     pub fn version_made(&self) -> Option<Version> {
         match (&self.request, &self.outcome) {
-            (Request::Put(_), Outcome::Ok(Answer::Entry(observation))) => Some(observation.version),
-            (Request::Transact(_), Outcome::Ok(Answer::Transacted(results))) => {
+            (Request::Put(_), CallResult::Ok(ReturnValue::Entry(observation))) => {
+                Some(observation.version)
+            }
+            (Request::Transact(_), CallResult::Ok(ReturnValue::Transacted(results))) => {
                 // All entries that a transaction writes have the same version.
                 results.iter().find_map(|result| match result {
                     OperationResult::Put(entry) => Some(entry.version),
@@ -209,29 +213,29 @@ impl Request {
 
 /// The result of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CallResult {
     /// The call succeeded.
-    Ok(Answer),
+    Ok(ReturnValue),
     /// The call failed and changed nothing.
     ///
     /// `NOT_FOUND`, `ALREADY_EXISTS` and `CONFLICT` describe the state of the key. Other kinds
     /// contain no information about the state.
-    Failed(Box<Refusal>),
+    Failed(Box<Rejection>),
     /// The call may have taken effect, or may still do so.
     Unknown,
 }
 
-impl Outcome {
+impl CallResult {
     /// Creates the outcome of a call that failed and changed nothing.
     #[must_use]
-    pub fn failed(refusal: Refusal) -> Self {
+    pub fn failed(refusal: Rejection) -> Self {
         Self::Failed(Box::new(refusal))
     }
 }
 
 /// The return value of a successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ReturnValue {
     /// Result of a get, entry or put: the entry that the call read or wrote.
     Entry(Arc<Observation>),
     /// Result of a has or delete: whether the key existed.
@@ -242,7 +246,7 @@ pub enum Answer {
     Transacted(Box<[OperationResult]>),
 }
 
-impl Answer {
+impl ReturnValue {
     /// Creates the answer to a get, entry or put.
     #[must_use]
     pub fn entry(observation: impl Into<Arc<Observation>>) -> Self {
@@ -282,7 +286,7 @@ pub(super) fn is_same_value(a: &Value, b: &Value) -> bool {
 
 /// A position in the replicated log, at which a command was executed or a read took place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Label {
+pub struct LogPosition {
     /// For a command, the log index of its first execution. For a read, the index of the last
     /// command before it, or 0.
     pub index: u64,
@@ -316,16 +320,16 @@ pub struct Delivery {
 
 /// A change that the store made without a call, such as the removal of expired entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Upkeep {
+pub struct Maintenance {
     /// The position in the log at which the store made the change.
-    pub label: Label,
+    pub label: LogPosition,
     /// The kind of change.
-    pub work: Work,
+    pub work: MaintenanceKind,
 }
 
 /// The kind of a change that a store made without a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum MaintenanceKind {
     /// The store removed expired entries.
     Advance,
     /// The store was restored from a backup, and began the epoch of the label.

@@ -49,7 +49,9 @@ use crate::keyspace::Keyspace;
 use crate::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, PAGE_BYTES_MAX, REMOVALS_MAX};
 use crate::value::{Encoded, Value};
 
-pub use types::{Name, Profile, Refusal, Revision};
+pub use types::{FullKey, Profile, Rejection, Revision};
+
+pub use crate::old_names::check::spec::*;
 
 /// A simple model of a store. Several stores can share it, if each has a keyspace of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +64,7 @@ pub struct Spec {
     /// Time of the last write.
     time: UnixMillis,
     /// All entries, including expired ones that are not removed yet.
-    entries: BTreeMap<Name, StoredEntry>,
+    entries: BTreeMap<FullKey, StoredEntry>,
     /// The newest revisions, oldest first, for watches. The oldest ones are removed when the limits
     /// are exceeded.
     history: VecDeque<Revision>,
@@ -109,7 +111,7 @@ impl Spec {
 
     /// Returns the entry of a key, or None if the key is absent or expired.
     #[must_use]
-    pub fn entry(&self, now: UnixMillis, name: &Name) -> Option<Entry> {
+    pub fn entry(&self, now: UnixMillis, name: &FullKey) -> Option<Entry> {
         let now = self.time.max(now);
         let stored = self.entries.get(name)?;
         if stored.is_expired(now) {
@@ -160,7 +162,7 @@ impl Spec {
         keyspace: &Keyspace,
         operations: &[Operation],
         remove_expired: bool,
-    ) -> Result<Vec<OperationResult>, Refusal> {
+    ) -> Result<Vec<OperationResult>, Rejection> {
         // Time never goes back, so `now` is at least the time of the last write.
         let now = self.pass(now);
 
@@ -185,7 +187,7 @@ impl Spec {
         now: UnixMillis,
         keyspace: &Keyspace,
         operations: &[Operation],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         for (index, operation) in (1..).zip(operations) {
             let name = (keyspace.clone(), operation.key().clone());
             let current = self.entry(now, &name).map(|entry| entry.version);
@@ -200,7 +202,7 @@ impl Spec {
     fn execute(
         &mut self,
         now: UnixMillis,
-        name: Name,
+        name: FullKey,
         operation: &Operation,
         version: Version,
         events: &mut Vec<(Keyspace, Event)>,
@@ -245,7 +247,7 @@ impl Spec {
     /// Removes the expired entries with the earliest deadlines, at most [`REMOVALS_MAX`]. Returns
     /// an event for each removed entry.
     fn remove_expired(&mut self, now: UnixMillis) -> Vec<(Keyspace, Event)> {
-        let mut expired: Vec<(Option<UnixMillis>, Name)> = Vec::new();
+        let mut expired: Vec<(Option<UnixMillis>, FullKey)> = Vec::new();
         for (name, stored) in &self.entries {
             if stored.is_expired(now) {
                 expired.push((stored.deadline, name.clone()));
@@ -302,8 +304,8 @@ impl Spec {
     /// # Errors
     /// `INVALID` if the store no longer has all of these revisions, or if the version does not
     /// belong to the current epoch.
-    pub fn changes_after(&self, version: Version) -> Result<Vec<Revision>, Refusal> {
-        let invalid = Refusal::new(ErrorKind::Invalid);
+    pub fn changes_after(&self, version: Version) -> Result<Vec<Revision>, Rejection> {
+        let invalid = Rejection::new(ErrorKind::Invalid);
         let Version::Numbered { epoch, revision } = version else { return Err(invalid) };
         if epoch != self.epoch || revision > self.revision {
             return Err(invalid);
@@ -379,7 +381,7 @@ impl Spec {
 }
 
 /// Checks a condition. `current` is the version of the key, or None if the key is absent.
-fn check_condition(condition: Condition, current: Option<Version>) -> Result<(), Refusal> {
+fn check_condition(condition: Condition, current: Option<Version>) -> Result<(), Rejection> {
     let kind = match (condition, current) {
         (Condition::None, _) | (Condition::Absent, None) => return Ok(()),
         (Condition::Version(required), Some(version)) if required == version => return Ok(()),
@@ -387,11 +389,11 @@ fn check_condition(condition: Condition, current: Option<Version>) -> Result<(),
         (Condition::Version(_), None) => ErrorKind::NotFound,
         (Condition::Version(_), Some(_)) => ErrorKind::Conflict,
     };
-    Err(Refusal { current, ..Refusal::new(kind) })
+    Err(Rejection { current, ..Rejection::new(kind) })
 }
 
 /// Returns the event for an entry that was deleted or has expired.
-fn removal(kind: EventKind, (keyspace, key): Name) -> (Keyspace, Event) {
+fn removal(kind: EventKind, (keyspace, key): FullKey) -> (Keyspace, Event) {
     (keyspace, Event { kind, key, entry: None })
 }
 

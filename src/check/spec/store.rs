@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::types::{Name, Refusal};
+use super::types::{FullKey, Rejection};
 use super::{Spec, encoded_bytes};
 use crate::clock::UnixMillis;
 use crate::entry::{Condition, Entry, Operation, OperationResult, PutOptions, Version};
@@ -21,10 +21,10 @@ impl Spec {
     pub fn put(
         &mut self,
         now: UnixMillis,
-        name: &Name,
+        name: &FullKey,
         value: Value,
         options: PutOptions,
-    ) -> Result<Entry, Refusal> {
+    ) -> Result<Entry, Rejection> {
         let (keyspace, key) = name.clone();
         match self.write_single(now, &keyspace, Operation::Put { key, value, options })? {
             OperationResult::Put(entry) => Ok(entry),
@@ -40,9 +40,9 @@ impl Spec {
     pub fn delete(
         &mut self,
         now: UnixMillis,
-        name: &Name,
+        name: &FullKey,
         if_version: Option<Version>,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, Rejection> {
         let (keyspace, key) = name.clone();
         match self.write_single(now, &keyspace, Operation::Delete { key, if_version })? {
             OperationResult::Deleted(was_present) => Ok(was_present),
@@ -60,8 +60,8 @@ impl Spec {
         now: UnixMillis,
         keyspace: &Keyspace,
         operations: &[Operation],
-    ) -> Result<Vec<OperationResult>, Refusal> {
-        let invalid = Refusal::new(ErrorKind::Invalid);
+    ) -> Result<Vec<OperationResult>, Rejection> {
+        let invalid = Rejection::new(ErrorKind::Invalid);
         if !self.profile.transact || operations.len() > TRANSACTION_OPERATIONS_MAX {
             return Err(invalid);
         }
@@ -88,10 +88,10 @@ impl Spec {
         now: UnixMillis,
         keyspace: &Keyspace,
         operation: Operation,
-    ) -> Result<OperationResult, Refusal> {
+    ) -> Result<OperationResult, Rejection> {
         match self.write(now, keyspace, &[operation]) {
             Ok(mut results) => Ok(results.remove(0)),
-            Err(refusal) => Err(Refusal { index: None, ..refusal }),
+            Err(refusal) => Err(Rejection { index: None, ..refusal }),
         }
     }
 
@@ -101,7 +101,7 @@ impl Spec {
         now: UnixMillis,
         keyspace: &Keyspace,
         operations: &[Operation],
-    ) -> Result<Vec<OperationResult>, Refusal> {
+    ) -> Result<Vec<OperationResult>, Rejection> {
         self.check_support(operations)?;
         self.check_conditions(now, keyspace, operations)?;
 
@@ -112,8 +112,8 @@ impl Spec {
 
     /// Rejects conditions that the store does not support, and versions that it cannot have
     /// created.
-    fn check_support(&self, operations: &[Operation]) -> Result<(), Refusal> {
-        let invalid = Refusal::new(ErrorKind::Invalid);
+    fn check_support(&self, operations: &[Operation]) -> Result<(), Rejection> {
+        let invalid = Rejection::new(ErrorKind::Invalid);
         for (index, operation) in (1..).zip(operations) {
             // Some kinds of stores support no conditions at all.
             let condition = operation.condition();
@@ -136,7 +136,7 @@ impl Spec {
         now: UnixMillis,
         keyspace: &Keyspace,
         operations: &[Operation],
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, Rejection> {
         // Count the entries that the store would have after the command: those that have not
         // expired (`live`), and all that are in memory (`stored`).
         let (live_before, stored_before) = (self.live(now), self.len());
@@ -161,7 +161,7 @@ impl Spec {
         // A command that adds no entry succeeds even if the store is over its limit.
         let size_max = self.profile.size_max.unwrap_or(usize::MAX);
         if live > live_before && live > size_max {
-            return Err(Refusal::new(ErrorKind::Unavailable));
+            return Err(Rejection::new(ErrorKind::Unavailable));
         }
 
         // Expired entries occupy memory until a command removes them.

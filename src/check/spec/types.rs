@@ -32,7 +32,7 @@ impl Profile {
 
 /// The reason why an operation failed. A failed operation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     /// The error kind.
     pub kind: ErrorKind,
     /// The current version of the key, if the key exists but its state violates the condition.
@@ -41,7 +41,7 @@ pub struct Refusal {
     pub index: Option<usize>,
 }
 
-impl Refusal {
+impl Rejection {
     pub(super) const fn new(kind: ErrorKind) -> Self {
         Self { kind, current: None, index: None }
     }
@@ -62,4 +62,4 @@ pub struct Revision {
 }
 
 /// The full name of an entry: its keyspace and its key.
-pub type Name = (Keyspace, Key);
+pub type FullKey = (Keyspace, Key);

@@ -21,15 +21,17 @@ use std::collections::BTreeMap;
 
 use super::certificate::Certificate;
 use super::deliveries;
-use super::history::{Call, CommandId, History, Label, Outcome, Step, Work};
+use super::history::{Call, CallResult, CommandId, History, LogPosition, MaintenanceKind, Step};
 use super::violation::Violation;
 use crate::clock::UnixMillis;
 use replay::Replay;
 use results::Mismatch;
 
+pub use crate::old_names::check::witness::*;
+
 /// The reason why the recorded order of a history does not prove that it is linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum WitnessError {
     /// The recorded order contradicts the results or the times of the calls.
     Violation(Violation),
     /// A label is missing, so the order is incomplete.
@@ -40,7 +42,7 @@ pub enum Fault {
 ///
 /// # Errors
 /// The first contradiction or missing label.
-pub fn check(history: &History) -> Result<Certificate, Fault> {
+pub fn check(history: &History) -> Result<Certificate, WitnessError> {
     check_executions(history)?;
 
     // The history is linearizable if its calls have the recorded results when they are repeated in
@@ -52,7 +54,7 @@ pub fn check(history: &History) -> Result<Certificate, Fault> {
     }
 
     // Watches must have delivered the revisions that the replayed commands created.
-    deliveries::check(history, &checker.replay.revisions).map_err(Fault::Violation)?;
+    deliveries::check(history, &checker.replay.revisions).map_err(WitnessError::Violation)?;
     Ok(Certificate { order })
 }
 
@@ -61,9 +63,9 @@ pub fn check(history: &History) -> Result<Certificate, Fault> {
 /// Commands are sorted by log index. A read follows the command whose state it observed.
 ///
 /// # Errors
-/// - [`Fault::Unlabelled`] if a label is missing
-/// - [`Fault::Violation`] if two commands have the same index
-pub fn order(history: &History) -> Result<Vec<Step>, Fault> {
+/// - [`WitnessError::Unlabelled`] if a label is missing
+/// - [`WitnessError::Violation`] if two commands have the same index
+pub fn order(history: &History) -> Result<Vec<Step>, WitnessError> {
     // The label of a call is its position in the log. A read is not in the log. Its label is the
     // position of the last command before it. Reads with the same label are sorted by their times.
     let mut steps = Vec::with_capacity(history.calls.len() + history.upkeep.len());
@@ -71,16 +73,16 @@ pub fn order(history: &History) -> Result<Vec<Step>, Fault> {
         if let Some(label) = label_in_order(call)? {
             let is_read = !call.request.is_command();
             let read_times = is_read.then_some((label.log_time, call.called_at, call.id));
-            steps.push((LogPosition { index: label.index, read_times }, Step::Call(position)));
+            steps.push((RecordedPosition { index: label.index, read_times }, Step::Call(position)));
         }
     }
 
     // Upkeep consists of changes that the store made without a call.
     for (position, upkeep) in (0..).zip(&history.upkeep) {
         // The execution of a command is part of the order already, as the step of its call.
-        let is_execution = matches!(upkeep.work, Work::Execute(_));
+        let is_execution = matches!(upkeep.work, MaintenanceKind::Execute(_));
         if !is_execution {
-            let log_position = LogPosition { index: upkeep.label.index, read_times: None };
+            let log_position = RecordedPosition { index: upkeep.label.index, read_times: None };
             steps.push((log_position, Step::Upkeep(position)));
         }
     }
@@ -98,7 +100,7 @@ pub fn order(history: &History) -> Result<Vec<Step>, Fault> {
 
 /// The position of a step in the log, by which the steps are sorted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct LogPosition {
+struct RecordedPosition {
     /// Log index of a command, or of the last command before a read.
     index: u64,
     /// Log time, start time and id of a read. None for a command, which comes before its reads.
@@ -106,7 +108,7 @@ struct LogPosition {
 }
 
 /// Returns the label of a call that belongs in the order, or None for any other call.
-fn label_in_order(call: &Call) -> Result<Option<Label>, Fault> {
+fn label_in_order(call: &Call) -> Result<Option<LogPosition>, WitnessError> {
     // The checker repeats the calls in the order of the store's log, and compares their results.
     // The label of a call is its position in this log. It is required for each result that depends
     // on the stored entries.
@@ -115,7 +117,7 @@ fn label_in_order(call: &Call) -> Result<Option<Label>, Fault> {
         if depends_on_entries {
             let explanation =
                 format!("call {} succeeded or observed a key, but has no label", call.id);
-            return Err(Fault::Unlabelled(Violation::new(explanation, [call])));
+            return Err(WitnessError::Unlabelled(Violation::new(explanation, [call])));
         }
         return Ok(None);
     };
@@ -126,25 +128,25 @@ fn label_in_order(call: &Call) -> Result<Option<Label>, Fault> {
     }
 
     // The store must not execute a write that it rejected.
-    let is_rejected = !depends_on_entries && call.outcome != Outcome::Unknown;
+    let is_rejected = !depends_on_entries && call.outcome != CallResult::Unknown;
     if is_rejected {
         let explanation = format!(
             "call {} was executed at {label}, but its result means that it had no effect",
             call.id
         );
-        return Err(Fault::Violation(Violation::new(explanation, [call])));
+        return Err(WitnessError::Violation(Violation::new(explanation, [call])));
     }
     Ok(Some(label))
 }
 
 /// Explains that two commands cannot have the same log index.
-fn two_commands_at_one_index(history: &History, index: u64, commands: [Step; 2]) -> Fault {
+fn two_commands_at_one_index(history: &History, index: u64, commands: [Step; 2]) -> WitnessError {
     let calls = commands.into_iter().filter_map(|command| match command {
         Step::Call(position) => Some(&history.calls[position as usize]),
         Step::Upkeep(_) => None,
     });
     let explanation = format!("two commands were executed at index {index}");
-    Fault::Violation(Violation::new(explanation, calls))
+    WitnessError::Violation(Violation::new(explanation, calls))
 }
 
 /// The execution of a command that a client sent.
@@ -156,7 +158,7 @@ struct Execution<'a> {
 }
 
 /// Checks that the store executed no command of a client session twice.
-fn check_executions(history: &History) -> Result<(), Fault> {
+fn check_executions(history: &History) -> Result<(), WitnessError> {
     // A client repeats a command if it receives no answer, but the store must execute it only once.
     // Two executions of the same command are neighbours in this list.
     let executions = executions_of_calls(history);
@@ -171,12 +173,15 @@ fn check_executions(history: &History) -> Result<(), Fault> {
 
 /// Checks the executions that the store recorded itself. `executions` contains those of the calls,
 /// sorted by command.
-fn check_store_executions(history: &History, executions: &[Execution<'_>]) -> Result<(), Fault> {
+fn check_store_executions(
+    history: &History,
+    executions: &[Execution<'_>],
+) -> Result<(), WitnessError> {
     // The store can record itself which commands it has executed, and at which index of its log.
     // These records (upkeep) can reveal a second execution that no call contains.
     let mut index_of_command = BTreeMap::new();
     for upkeep in &history.upkeep {
-        let Work::Execute(command) = upkeep.work else { continue };
+        let MaintenanceKind::Execute(command) = upkeep.work else { continue };
         let index = upkeep.label.index;
 
         // The call that sent the command must have the same index.
@@ -220,13 +225,13 @@ fn executed_twice<'a>(
     first_index: u64,
     second_index: u64,
     calls: impl IntoIterator<Item = &'a Call>,
-) -> Fault {
+) -> WitnessError {
     let CommandId { session: (epoch, opened_at), seq } = command;
     let explanation = format!(
         "command {seq} of client session {epoch:x}@{opened_at} was executed at index {first_index} \
          and again at index {second_index}"
     );
-    Fault::Violation(Violation::new(explanation, calls))
+    WitnessError::Violation(Violation::new(explanation, calls))
 }
 
 /// Checks the steps of the recorded order one after the other.
@@ -246,7 +251,7 @@ impl<'a> OrderChecker<'a> {
         Self { history, replay, last_started_call: None, previous: None }
     }
 
-    fn check_step(&mut self, step: Step) -> Result<(), Fault> {
+    fn check_step(&mut self, step: Step) -> Result<(), WitnessError> {
         // Repeat the step, and compare its result with the recorded one.
         match step {
             // The store made this change without a call, so there are no times to check.
@@ -267,7 +272,7 @@ impl<'a> OrderChecker<'a> {
     }
 
     /// Checks that the next call did not return before an earlier call of the order started.
-    fn check_real_time(&mut self, call: &'a Call) -> Result<(), Fault> {
+    fn check_real_time(&mut self, call: &'a Call) -> Result<(), WitnessError> {
         let Some(latest) = self.last_started_call else {
             self.last_started_call = Some(call);
             return Ok(());
@@ -289,7 +294,7 @@ impl<'a> OrderChecker<'a> {
                 index_of(call),
                 index_of(latest),
             );
-            return Err(Fault::Violation(Violation::new(explanation, [latest, call])));
+            return Err(WitnessError::Violation(Violation::new(explanation, [latest, call])));
         }
 
         if call.called_at > latest.called_at {
@@ -300,7 +305,7 @@ impl<'a> OrderChecker<'a> {
 
     /// Explains a wrong result with the calls that a reader needs: the call itself, the call that
     /// wrote the expected entry, and the call that wrote the returned one.
-    fn explain(&self, mismatch: Mismatch, call: Option<&'a Call>) -> Fault {
+    fn explain(&self, mismatch: Mismatch, call: Option<&'a Call>) -> WitnessError {
         // To explain a wrong result, find the calls that wrote the expected and the returned entry.
         let calls = &self.history.calls;
         let expected_writer = match mismatch.expected_writer {
@@ -322,9 +327,9 @@ impl<'a> OrderChecker<'a> {
         // a write can have created the returned version, the result may be correct.
         let is_unknown_version = mismatch.is_future_version && returned_writer.is_none();
         if is_unknown_version && self.has_unlabelled_write_before(call) {
-            return Fault::Unlabelled(violation);
+            return WitnessError::Unlabelled(violation);
         }
-        Fault::Violation(violation)
+        WitnessError::Violation(violation)
     }
 
     /// Returns true if a write without a label can have taken effect before a call returned.
@@ -333,7 +338,7 @@ impl<'a> OrderChecker<'a> {
         // failed writes had no effect. So only writes with an unknown outcome remain.
         let ended_at = call.and_then(Call::ended_at).unwrap_or(u64::MAX);
         self.history.calls.iter().any(|write| {
-            write.outcome == Outcome::Unknown
+            write.outcome == CallResult::Unknown
                 && write.label.is_none()
                 && write.request.is_command()
                 && write.called_at <= ended_at

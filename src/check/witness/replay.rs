@@ -16,10 +16,11 @@ use super::results::{
 };
 use crate::check::deliveries::CreatedRevision;
 use crate::check::history::{
-    Answer, Call, Label, Outcome, Request, ShortVersion, Step, Upkeep, Work,
+    Call, CallResult, LogPosition, Maintenance, MaintenanceKind, Request, ReturnValue,
+    ShortVersion, Step,
 };
 use crate::check::operations::{Effect, OperationRef, operations_of};
-use crate::check::spec::{Refusal, Revision, encoded_bytes};
+use crate::check::spec::{Rejection, Revision, encoded_bytes};
 use crate::clock::UnixMillis;
 use crate::entry::{Condition, Entry, Event, EventKind, Key, ListQuery, Version};
 use crate::error::ErrorKind;
@@ -97,16 +98,16 @@ impl<'a> Replay<'a> {
     }
 
     /// Repeats a change that the store made without a call.
-    pub fn replay_upkeep(&mut self, step: Step, upkeep: &Upkeep) -> Comparison {
+    pub fn replay_upkeep(&mut self, step: Step, upkeep: &Maintenance) -> Comparison {
         // The store made this change without a call. Its label contains the epoch and the time. A
         // restore from a backup begins a new epoch.
-        if upkeep.work == Work::Restore {
+        if upkeep.work == MaintenanceKind::Restore {
             self.epoch = Some(upkeep.label.epoch);
         }
         self.advance_time(upkeep.label)?;
 
         // The store also removes expired entries without a call.
-        if upkeep.work == Work::Advance {
+        if upkeep.work == MaintenanceKind::Advance {
             self.remove_expired(step);
         }
         Ok(())
@@ -132,7 +133,7 @@ impl<'a> Replay<'a> {
 
     /// Advances the log time of the store. Returns an error if the time goes back, or if the label
     /// has another epoch than the store.
-    fn advance_time(&mut self, label: Label) -> Comparison {
+    fn advance_time(&mut self, label: LogPosition) -> Comparison {
         // The label is the position of the next step in the log, with its epoch and time. The first
         // step determines the epoch in which the history starts.
         let epoch = *self.epoch.get_or_insert(label.epoch);
@@ -171,11 +172,11 @@ impl<'a> Replay<'a> {
         // The replayed store contains the entry that the call must return.
         let stored = self.live_entry(&call.keyspace, key);
         let is_correct = match (&call.outcome, stored) {
-            (Outcome::Ok(Answer::Entry(returned)), Some(stored)) => {
+            (CallResult::Ok(ReturnValue::Entry(returned)), Some(stored)) => {
                 observation_matches(returned, stored)
             }
-            (Outcome::Failed(refusal), None) => {
-                **refusal == Refusal { kind: ErrorKind::NotFound, current: None, index: None }
+            (CallResult::Failed(refusal), None) => {
+                **refusal == Rejection { kind: ErrorKind::NotFound, current: None, index: None }
             }
             _ => false,
         };
@@ -184,7 +185,7 @@ impl<'a> Replay<'a> {
         }
 
         let returned_version = match &call.outcome {
-            Outcome::Ok(Answer::Entry(returned)) => Some(returned.version),
+            CallResult::Ok(ReturnValue::Entry(returned)) => Some(returned.version),
             _ => None,
         };
         Err(self.wrong_result(call, key, stored, returned_version))
@@ -192,7 +193,7 @@ impl<'a> Replay<'a> {
 
     fn check_has(&self, call: &Call, key: &Key) -> Comparison {
         let stored = self.live_entry(&call.keyspace, key);
-        if call.outcome == Outcome::Ok(Answer::Present(stored.is_some())) {
+        if call.outcome == CallResult::Ok(ReturnValue::Present(stored.is_some())) {
             return Ok(());
         }
         Err(self.wrong_result(call, key, stored, None))
@@ -200,7 +201,7 @@ impl<'a> Replay<'a> {
 
     /// Checks that a `list` returned the page that the replayed store contains.
     fn check_list(&self, call: &Call, query: &ListQuery) -> Comparison {
-        let Outcome::Ok(Answer::Page(page)) = &call.outcome else {
+        let CallResult::Ok(ReturnValue::Page(page)) = &call.outcome else {
             return Err(Mismatch::new(format!("call {} is a list without a page", call.id)));
         };
 
@@ -267,7 +268,7 @@ impl<'a> Replay<'a> {
         if let Some((key, expected)) = self.failed_condition(call) {
             return self.check_failure(call, key, &expected);
         }
-        if let Outcome::Failed(refusal) = &call.outcome {
+        if let CallResult::Failed(refusal) = &call.outcome {
             return Err(self.unexpected_failure(call, refusal));
         }
         self.execute(step, call)
@@ -275,7 +276,7 @@ impl<'a> Replay<'a> {
 
     /// Returns the first key of a command whose condition fails, with the error that the store must
     /// return. Returns None if all conditions hold.
-    fn failed_condition(&self, call: &'a Call) -> Option<(&'a Key, Refusal)> {
+    fn failed_condition(&self, call: &'a Call) -> Option<(&'a Key, Rejection)> {
         // The store must return the error of the first condition that fails.
         for (position, operation) in (1..).zip(operations_of(&call.request)) {
             if operation.condition == Condition::None {
@@ -288,26 +289,26 @@ impl<'a> Replay<'a> {
             // Only the error of a transaction names the position of the failed operation.
             let is_transaction = matches!(call.request, Request::Transact(_));
             let index = if is_transaction { Some(position) } else { None };
-            return Some((operation.key, Refusal { kind, current, index }));
+            return Some((operation.key, Rejection { kind, current, index }));
         }
         None
     }
 
     /// Checks that a command returned the expected error, or has an unknown outcome.
-    fn check_failure(&self, call: &Call, key: &Key, expected: &Refusal) -> Comparison {
+    fn check_failure(&self, call: &Call, key: &Key, expected: &Rejection) -> Comparison {
         // The condition for `key` fails, so the store must have returned the expected error.
         let returned_version = match &call.outcome {
-            Outcome::Unknown => return Ok(()),
-            Outcome::Failed(refusal) if **refusal == *expected => return Ok(()),
-            Outcome::Failed(refusal) => refusal.current,
-            Outcome::Ok(_) => call.version_made(),
+            CallResult::Unknown => return Ok(()),
+            CallResult::Failed(refusal) if **refusal == *expected => return Ok(()),
+            CallResult::Failed(refusal) => refusal.current,
+            CallResult::Ok(_) => call.version_made(),
         };
         let stored = self.live_entry(&call.keyspace, key);
         Err(self.wrong_result(call, key, stored, returned_version))
     }
 
     /// Explains a command that failed although all its conditions hold.
-    fn unexpected_failure(&self, call: &Call, refusal: &Refusal) -> Mismatch {
+    fn unexpected_failure(&self, call: &Call, refusal: &Rejection) -> Mismatch {
         // In the replayed store, all conditions of the command hold. Explain the failure with the
         // operation that the error names, counted from 1, or with the only one.
         let position = refusal.index.unwrap_or(1).saturating_sub(1);

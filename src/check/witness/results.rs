@@ -3,7 +3,7 @@
 //! `replay` is built on this module, and stores its entries as [`StoredEntry`].
 
 use crate::check::history::{
-    Answer, Call, Observation, Outcome, Request, ShortVersion, Step, is_same_value,
+    Call, CallResult, Observation, Request, ReturnValue, ShortVersion, Step, is_same_value,
 };
 use crate::clock::UnixMillis;
 use crate::entry::{Entry, Key, OperationResult, Page, Version};
@@ -69,8 +69,8 @@ pub(super) fn is_recorded_result(call: &Call, position: usize, replayed: Replaye
     // To check a recorded call, the replay has executed its operations again. `position` is the
     // index of the operation in its transaction.
     match (&call.outcome, &call.request) {
-        (Outcome::Unknown, _) => true,
-        (Outcome::Ok(Answer::Transacted(results)), Request::Transact(_)) => {
+        (CallResult::Unknown, _) => true,
+        (CallResult::Ok(ReturnValue::Transacted(results)), Request::Transact(_)) => {
             match (&results[position], replayed) {
                 (OperationResult::Put(entry), Replayed::Put(written)) => {
                     entry_matches(entry, written)
@@ -82,10 +82,10 @@ pub(super) fn is_recorded_result(call: &Call, position: usize, replayed: Replaye
                 _ => false,
             }
         }
-        (Outcome::Ok(Answer::Entry(returned)), Request::Put(_)) => {
+        (CallResult::Ok(ReturnValue::Entry(returned)), Request::Put(_)) => {
             matches!(replayed, Replayed::Put(written) if observation_matches(returned, written))
         }
-        (Outcome::Ok(Answer::Present(recorded)), Request::Delete(_)) => {
+        (CallResult::Ok(ReturnValue::Present(recorded)), Request::Delete(_)) => {
             matches!(replayed, Replayed::Deleted(replayed) if *recorded == replayed)
         }
         _ => false,
@@ -95,7 +95,7 @@ pub(super) fn is_recorded_result(call: &Call, position: usize, replayed: Replaye
 /// Returns true unless a successful transaction returned too few or too many results.
 pub(super) fn has_result_of_each_operation(call: &Call) -> bool {
     match (&call.request, &call.outcome) {
-        (Request::Transact(operations), Outcome::Ok(Answer::Transacted(results))) => {
+        (Request::Transact(operations), CallResult::Ok(ReturnValue::Transacted(results))) => {
             operations.len() == results.len()
         }
         _ => true,

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 use super::key_facts::{CallIndex, KeyFacts, ObservedEntry, Put};
-use crate::check::history::{Answer, Call, History, Outcome, Request, ShortVersion};
+use crate::check::history::{Call, CallResult, History, Request, ReturnValue, ShortVersion};
 use crate::check::operations::{Effect, OperationRef, operations_of};
-use crate::check::spec::Refusal;
+use crate::check::spec::Rejection;
 use crate::check::violation::Violation;
 use crate::entry::{Condition, Entry, Key, ListQuery, OperationResult, Page, Version};
 use crate::error::ErrorKind;
@@ -55,7 +55,7 @@ impl<'a> Facts<'a> {
         // calls must come first.
         for (index, call) in (0..).zip(&history.calls) {
             if let Request::List(query) = &call.request
-                && let Outcome::Ok(Answer::Page(page)) = &call.outcome
+                && let CallResult::Ok(ReturnValue::Page(page)) = &call.outcome
             {
                 facts.add_page(index, call, query, page)?;
             }
@@ -92,19 +92,22 @@ impl<'a> Facts<'a> {
         // The recorded result of a `get` reveals the entry of its key, but that of a `has` only
         // whether there was one. A timeout reveals nothing.
         match (&call.request, &call.outcome) {
-            (Request::Get(key) | Request::Entry(key), Outcome::Ok(Answer::Entry(returned))) => {
+            (
+                Request::Get(key) | Request::Entry(key),
+                CallResult::Ok(ReturnValue::Entry(returned)),
+            ) => {
                 let entry = returned.as_ref().into();
                 self.key_mut(&call.keyspace, key).add_observation(index, entry)?;
             }
-            (Request::Get(key) | Request::Entry(key), Outcome::Failed(refusal))
+            (Request::Get(key) | Request::Entry(key), CallResult::Failed(refusal))
                 if refusal.kind == ErrorKind::NotFound =>
             {
                 self.key_mut(&call.keyspace, key).found_absent.push(index);
             }
-            (Request::Has(key), Outcome::Ok(Answer::Present(true))) => {
+            (Request::Has(key), CallResult::Ok(ReturnValue::Present(true))) => {
                 self.key_mut(&call.keyspace, key).found_present.push(index);
             }
-            (Request::Has(key), Outcome::Ok(Answer::Present(false))) => {
+            (Request::Has(key), CallResult::Ok(ReturnValue::Present(false))) => {
                 self.key_mut(&call.keyspace, key).found_absent.push(index);
             }
             _ => {}
@@ -160,12 +163,12 @@ impl<'a> Facts<'a> {
 
         // A client does not know the outcome of a write that timed out, for example.
         match &call.outcome {
-            Outcome::Unknown => {
+            CallResult::Unknown => {
                 self.add_unconfirmed_writes(index, call);
                 Ok(())
             }
-            Outcome::Failed(refusal) => self.add_failure(index, call, refusal),
-            Outcome::Ok(answer) => self.add_success(index, call, answer),
+            CallResult::Failed(refusal) => self.add_failure(index, call, refusal),
+            CallResult::Ok(answer) => self.add_success(index, call, answer),
         }
     }
 
@@ -191,7 +194,7 @@ impl<'a> Facts<'a> {
         &mut self,
         index: CallIndex,
         call: &'a Call,
-        refusal: &Refusal,
+        refusal: &Rejection,
     ) -> Result<(), Violation> {
         // Other errors, such as a timeout, contain no facts.
         if !call.is_observation() {
@@ -244,7 +247,7 @@ impl<'a> Facts<'a> {
         &mut self,
         index: CallIndex,
         call: &'a Call,
-        answer: &'a Answer,
+        answer: &'a ReturnValue,
     ) -> Result<(), Violation> {
         for (position, operation) in operations_of(&call.request).enumerate() {
             // The store executes a write only if the conditions of all its operations hold. So each
@@ -307,26 +310,26 @@ fn key_bytes(entry: &Entry) -> &[u8] {
 
 /// Returns the entry that a put wrote, or None if the answer lacks it. `position` is the index of
 /// the put in its transaction.
-fn written_entry(answer: &Answer, position: usize) -> Option<ObservedEntry<'_>> {
+fn written_entry(answer: &ReturnValue, position: usize) -> Option<ObservedEntry<'_>> {
     match answer {
-        Answer::Entry(written) => Some(written.as_ref().into()),
-        Answer::Transacted(results) => match results.get(position) {
+        ReturnValue::Entry(written) => Some(written.as_ref().into()),
+        ReturnValue::Transacted(results) => match results.get(position) {
             Some(OperationResult::Put(written)) => Some(written.into()),
             _ => None,
         },
-        Answer::Present(_) | Answer::Page(_) => None,
+        ReturnValue::Present(_) | ReturnValue::Page(_) => None,
     }
 }
 
 /// Returns true if a delete found its key present, or None if the answer does not contain this.
 /// `position` is the index of the delete in its transaction.
-fn was_deleted_key_present(answer: &Answer, position: usize) -> Option<bool> {
+fn was_deleted_key_present(answer: &ReturnValue, position: usize) -> Option<bool> {
     match answer {
-        Answer::Present(was_present) => Some(*was_present),
-        Answer::Transacted(results) => match results.get(position) {
+        ReturnValue::Present(was_present) => Some(*was_present),
+        ReturnValue::Transacted(results) => match results.get(position) {
             Some(OperationResult::Deleted(was_present)) => Some(*was_present),
             _ => None,
         },
-        Answer::Entry(_) | Answer::Page(_) => None,
+        ReturnValue::Entry(_) | ReturnValue::Page(_) => None,
     }
 }

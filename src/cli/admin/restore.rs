@@ -12,7 +12,7 @@ use crate::cli::input::read_file;
 use crate::cli::output::{progress, say};
 use crate::config::{Config, LoadOptions};
 use crate::error::{Error, Result};
-use crate::node::{Drawn, read_backup, recover_alone, restore_to, storage_error};
+use crate::node::{RandomNumbers, read_backup, recover_alone, restore_to, storage_error};
 use crate::raft::Member;
 use crate::storage::StorageError;
 use crate::storage_fs::FsDisk;
@@ -25,7 +25,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit> {
     };
     let snapshot = read_backup(&read(&args.file)?)?;
     // With random ids, no old member and no client mistakes the new cluster for the old one.
-    let random_ids = Drawn::from_system();
+    let random_ids = RandomNumbers::from_system();
     let address = cluster.membership.advertised().map(|it| it.to_string()).unwrap_or_default();
     let own = Member { id: random_ids.id, name: cluster.name.clone(), address };
     let folder = raft_folder(&cluster.raft.data_dir);
@@ -61,7 +61,7 @@ pub fn recover(args: &RecoverArgs) -> Result<Exit> {
         return Err(Error::invalid(format!("{} is no data directory", args.data_dir.display())));
     }
     // The data stays. With new random ids, no other member mistakes the new cluster for the old one.
-    let random_ids = Drawn::from_system();
+    let random_ids = RandomNumbers::from_system();
     let own = recover_alone(open_disk(&folder)?, random_ids.cluster, random_ids.epoch)?;
     say!("{}: {} is the only member of a new cluster", folder.display(), own.name);
     progress("start this node first; the others join it with empty data directories");

@@ -9,7 +9,7 @@ use crate::clock::{Clock as _, UnixMillis};
 use crate::crdt::{MemberId, Status as ReplicaStatus};
 use crate::error::{Error, Result};
 use crate::gossip::DIGEST_MS;
-use crate::protocol::{Dispute, MemberStatus, NodeStatus, Phase};
+use crate::protocol::{DurabilityConflict, MemberStatus, NodeStatus, Phase};
 use crate::raft::RaftId;
 use crate::store::SystemClock;
 
@@ -220,8 +220,8 @@ fn late_replica_rows(status: &Result<NodeStatus>) -> Vec<Vec<String>> {
 fn disputes_of(status: &NodeStatus) -> Vec<String> {
     let Phase::Member(member) = &status.phase else { return Vec::new() };
     let name = |id: &MemberId| member.members.get(&RaftId(id.0)).map(|member| &*member.name);
-    let sentence = |dispute: &Dispute| {
-        let Dispute { keyspace, durable, others, is_refused } = dispute;
+    let sentence = |dispute: &DurabilityConflict| {
+        let DurabilityConflict { keyspace, durable, others, is_refused } = dispute;
         let names: Vec<_> = others.iter().filter_map(name).collect();
         // A node that has been cut off since it started knows the cluster's value, but no member that
         // reported it.

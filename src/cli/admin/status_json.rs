@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::crdt::MemberId;
 use crate::error::Result;
-use crate::protocol::{MemberStatus, NodeStatus, Phase, SpaceFigures};
+use crate::protocol::{MemberStatus, NodeStatus, Phase, ReplicaStatus};
 use crate::raft::Role;
 
 /// Returns the status of one node as a JSON object.
@@ -118,7 +118,7 @@ fn add_crdt(object: &mut Value, node: &NodeStatus) {
     object["seen"] = other_nodes.collect();
 }
 
-fn replica_json(replica: &SpaceFigures) -> Value {
+fn replica_json(replica: &ReplicaStatus) -> Value {
     let status = &replica.status;
     // Writes that this replica or another member lacks, since when, and the age of the member's last report.
     let lags = replica.lags.iter().map(|(member, lag)| {

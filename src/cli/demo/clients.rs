@@ -12,14 +12,14 @@ use tokio::task::JoinSet;
 
 use super::DemoResult;
 use super::cluster::{Cluster, NODES, Shared};
-use crate::check::history::{self, Label};
+use crate::check::history::{self, LogPosition};
 use crate::entry::{Condition, Key, ListQuery, PutOptions, Version};
 use crate::error::{ErrorKind, Outcome};
 use crate::history::recorder::answers;
 use crate::keyspace::Keyspace;
-use crate::kv::{Action, Command, QualifiedKey, Reply, SessionStamp, Write};
+use crate::kv::{Action, Command, CommandResult, QualifiedKey, SessionStamp, Write};
 use crate::node::NodeHandle;
-use crate::raft::{Answer, ClientSession, Failure, FailureReason, Request};
+use crate::raft::{ClientSession, Failure, FailureReason, Request, Success};
 use crate::value::{Encoded, Value};
 
 /// The running clients.
@@ -139,7 +139,7 @@ impl Client {
         let mut is_unknown = false;
         loop {
             match self.send(stamp, &action).await {
-                Ok(Answer::Applied { reply, .. }) => {
+                Ok(Success::Applied { reply, .. }) => {
                     let outcome = answers::written(&request, &reply)
                         .ok_or("the cluster has forgotten a client session")?;
                     self.record_answer(call, outcome, None);
@@ -166,7 +166,7 @@ impl Client {
 
     /// Sends a write once. Each attempt uses the same number, by which the cluster recognizes a repeated
     /// write.
-    async fn send(&mut self, stamp: SessionStamp, action: &Action) -> Result<Answer, Failure> {
+    async fn send(&mut self, stamp: SessionStamp, action: &Action) -> Result<Success, Failure> {
         let session = self.session.stamp_for_retry(stamp);
         let command = Command { session, action: action.clone() };
         match self.current_node().await {
@@ -185,7 +185,7 @@ impl Client {
             let Some(node) = self.current_node().await else { continue };
             let request = Request::Write(Command::new(Action::OpenSession));
             match node.request(request, REQUEST_TIMEOUT).await {
-                Ok(Answer::Applied { reply: Reply::SessionOpened(id), .. }) => {
+                Ok(Success::Applied { reply: CommandResult::SessionOpened(id), .. }) => {
                     self.session.opened(id);
                 }
                 _ => self.use_next_node(),
@@ -201,13 +201,18 @@ impl Client {
     }
 
     /// Records the response to a call.
-    fn record_answer(&mut self, call: u32, outcome: history::Outcome, label: Option<Label>) {
+    fn record_answer(
+        &mut self,
+        call: u32,
+        outcome: history::CallResult,
+        label: Option<LogPosition>,
+    ) {
         // Some later writes succeed only if their key still has this version.
         match &outcome {
-            history::Outcome::Ok(history::Answer::Entry(entry)) => {
+            history::CallResult::Ok(history::ReturnValue::Entry(entry)) => {
                 self.last_version = Some(entry.version);
             }
-            history::Outcome::Failed(refusal) if refusal.kind == ErrorKind::Conflict => {
+            history::CallResult::Failed(refusal) if refusal.kind == ErrorKind::Conflict => {
                 self.last_version = refusal.current;
             }
             _ => {}

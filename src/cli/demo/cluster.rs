@@ -12,16 +12,17 @@ use super::super::init::write_secret;
 use super::DemoResult;
 use crate::check::history::History;
 use crate::error::{Error, ErrorKind, Result};
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::history::recorder::Recorder;
 use crate::node::{
-    ClusterNode, Disks, Drawn, NetworkOptions, NodeHandle, NodeOptions, Probe, storage_error,
+    ClusterNode, Disks, NetworkOptions, NodeHandle, NodeObserver, NodeOptions, RandomNumbers,
+    storage_error,
 };
 use crate::protocol::{MemberStatus, Phase};
-use crate::raft::{Options, Progress, Role};
+use crate::raft::{Options, Role, StateChange};
 use crate::storage::StorageError;
 use crate::storage_fs::FsDisk;
-use crate::store::BareWallClock;
+use crate::store::RawWallClock;
 use crate::transport::Secret;
 
 /// Number of nodes.
@@ -84,7 +85,7 @@ impl Cluster {
             cut_off: Arc::default(),
             recording: Arc::new(Mutex::new(recording)),
         };
-        Ok(Self { folder, secret, epoch: Drawn::from_system().epoch, nodes, shared })
+        Ok(Self { folder, secret, epoch: RandomNumbers::from_system().epoch, nodes, shared })
     }
 
     /// Returns the name of the node with this index: `n1` for index 0.
@@ -157,9 +158,9 @@ impl Cluster {
             bootstrap_expect: NODES,
             raft: Options { tick_ms: TICK_MS, ..Options::default() },
             probe: Some(Arc::new(probe)),
-            ..NodeOptions::alone(Self::name(index), Arc::new(BareWallClock))
+            ..NodeOptions::alone(Self::name(index), Arc::new(RawWallClock))
         };
-        let random_ids = Drawn { epoch: self.epoch, ..Drawn::from_system() };
+        let random_ids = RandomNumbers { epoch: self.epoch, ..RandomNumbers::from_system() };
         ClusterNode::open_on(disks, options, random_ids).await
     }
 
@@ -206,7 +207,7 @@ impl Cluster {
         let until = Instant::now() + TIMEOUT;
         for index in 0..NODES {
             let handle = self.handle(index).ok_or("the node is not running")?;
-            while handle.crdt().replica(Space::Volatile).await.is_err() {
+            while handle.crdt().replica(ReplicaKind::Volatile).await.is_err() {
                 if Instant::now() > until {
                     return Err(format!("the replica of {} does not join", Self::name(index)));
                 }
@@ -293,9 +294,9 @@ struct DemoProbe {
     members: Vec<String>,
 }
 
-impl Probe for DemoProbe {
-    fn progress(&self, progress: &Progress) {
-        let Progress::Applied(applied) = progress else { return };
+impl NodeObserver for DemoProbe {
+    fn progress(&self, progress: &StateChange) {
+        let StateChange::Applied(applied) = progress else { return };
         let mut recording = self.shared.recording();
         if applied.index > recording.applied {
             recording.applied = applied.index;

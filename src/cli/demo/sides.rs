@@ -10,7 +10,7 @@ use super::cluster::{Cluster, NODES};
 use super::{DemoResult, text};
 use crate::crdt::Entry;
 use crate::entry::Key;
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::QualifiedKey;
 use crate::node::CrdtHandle;
@@ -113,12 +113,12 @@ async fn wait_for_equal_entries(cluster: &Cluster, expected: &[(&str, &str)]) ->
 
 async fn put(replica: &CrdtHandle, name: &str, value: &str) -> DemoResult<()> {
     let value = Encoded::new(&Value::from(value)).map_err(|error| error.to_string())?;
-    let written = replica.put(Space::Volatile, key(name)?, value, None, TIMEOUT).await;
+    let written = replica.put(ReplicaKind::Volatile, key(name)?, value, None, TIMEOUT).await;
     written.map(|_| ()).map_err(|error| error.to_string())
 }
 
 async fn delete(replica: &CrdtHandle, name: &str) -> DemoResult<()> {
-    let deleted = replica.delete(Space::Volatile, key(name)?, TIMEOUT).await;
+    let deleted = replica.delete(ReplicaKind::Volatile, key(name)?, TIMEOUT).await;
     deleted.map(|_| ()).map_err(|error| error.to_string())
 }
 
@@ -128,7 +128,7 @@ async fn shown(replica: &CrdtHandle, name: &str) -> DemoResult<Option<String>> {
 
 /// Returns all entries of a replica.
 async fn all(handle: &CrdtHandle) -> DemoResult<BTreeMap<String, String>> {
-    let replica = handle.replica(Space::Volatile).await.map_err(|error| error.to_string())?;
+    let replica = handle.replica(ReplicaKind::Volatile).await.map_err(|error| error.to_string())?;
     let start = std::ops::Bound::Unbounded;
     let entries = replica.range(start, handle.wall()).map_err(|refusal| format!("{refusal:?}"))?;
     let text = |value: Encoded| value.decode().as_str().map(str::to_owned).unwrap_or_default();

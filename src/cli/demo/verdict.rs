@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::{DemoResult, text};
-use crate::check::history::{Answer, Call, History, Observation, Outcome, Request};
+use crate::check::history::{Call, CallResult, History, Observation, Request, ReturnValue};
 use crate::check::verdict::{Verdict, judge};
 use crate::entry::Key;
 use crate::history::file as history_file;
@@ -71,14 +71,14 @@ fn make_stale(history: &mut History) -> Option<&'static str> {
     let (_, stale) = earlier_reads
         .find(|(read_key, entry)| *read_key == key && entry.version != latest.version)?;
     let stale = Arc::clone(stale);
-    calls[last_read].outcome = Outcome::Ok(Answer::Entry(stale));
+    calls[last_read].outcome = CallResult::Ok(ReturnValue::Entry(stale));
     Some("one answer is now replaced by an older one")
 }
 
 /// Returns the key and the entry of a read, or None if the call is not a read that found an entry.
 const fn entry_read(call: &Call) -> Option<(&Key, &Arc<Observation>)> {
     match (&call.request, &call.outcome) {
-        (Request::Entry(key), Outcome::Ok(Answer::Entry(entry))) => Some((key, entry)),
+        (Request::Entry(key), CallResult::Ok(ReturnValue::Entry(entry))) => Some((key, entry)),
         _ => None,
     }
 }

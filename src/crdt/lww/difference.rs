@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use super::super::entry::Entry;
 use super::super::order::EntryByKey;
-use super::super::vector::Coverage;
+use super::super::write_id_set::WriteIdSet;
 use super::LwwMap;
 use crate::kv::QualifiedKey;
 
@@ -22,7 +22,7 @@ impl LwwMap {
     /// write whose key was written again later.
     pub(in crate::crdt) fn entries_of(
         &self,
-        writes: Coverage,
+        writes: WriteIdSet,
         after: Option<&QualifiedKey>,
         entries_max: usize,
     ) -> Box<dyn Iterator<Item = Entry> + '_> {
@@ -44,7 +44,7 @@ impl LwwMap {
     /// `after`.
     fn first_entries_of(
         &self,
-        writes: &Coverage,
+        writes: &WriteIdSet,
         after: Option<&QualifiedKey>,
         entries_max: usize,
     ) -> Vec<Entry> {

@@ -20,14 +20,14 @@ pub use status::Status;
 use super::entry::Entry;
 use super::exchange::Exchange;
 use super::journal::{Journal, SavedState};
-use super::lww::{LwwMap, Merged};
+use super::lww::{LwwMap, MergeResult};
 use super::message::Envelope;
 use super::rule::{MemberList, State};
 use super::stamp::{Author, Incarnation, MemberId, Stamp, WriteId};
-use super::vector::Coverage;
+use super::write_id_set::WriteIdSet;
 use crate::clock::{Now, UnixMillis};
 use crate::entry::Ttl;
-use crate::hlc::{ClockRefusal, HybridClock, PeerClocks};
+use crate::hlc::{ClockRejection, HybridClock, PeerClocks};
 use crate::kv::{KeyRef, QualifiedKey};
 use crate::limits::{CRDT_CHUNK_BYTES, CRDT_CLOCK_BOUND_MS_DEFAULT, CRDT_TOMBSTONES_DEFAULT};
 use crate::value::Encoded;
@@ -46,7 +46,7 @@ pub struct Options {
 
 /// Parameters for starting a replica.
 #[derive(Clone, Debug)]
-pub struct Start {
+pub struct StartOptions {
     /// Id of the member that starts.
     pub member: MemberId,
     /// Number of this start, greater than those of all earlier starts of the member.
@@ -68,7 +68,7 @@ pub struct Start {
 
 /// Result of a successful put or delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteResult {
     /// Unique time of the write. It is also the version of the entry.
     pub stamp: Stamp,
     /// Identifier of the write: its author and number.
@@ -85,7 +85,7 @@ pub struct Written {
 
 /// Reason for the rejection of a call. The call has changed nothing and may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ReplicaRejection {
     /// This member was removed from the cluster. It can never return.
     Removed,
     /// This replica started without its data, and has not received it from another member yet.
@@ -94,20 +94,20 @@ pub enum Refusal {
     Superseded(Incarnation),
     /// This replica has no valid time for the write: a clock is wrong, or the times that the caller has
     /// allowed with [`Replica::reserve`] are used up.
-    Clock(ClockRefusal),
+    Clock(ClockRejection),
     /// The replica has reached its limit of deleted and expired keys in memory, and the written key is new.
     Tombstones,
 }
 
 /// Result of handling a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Handled {
+pub struct MessageResult {
     /// Message that the caller must send in response.
     pub reply: Option<Envelope>,
     /// True if the sender has writes that this replica lacks. [`Replica::start_exchange`] requests them.
     pub is_behind: bool,
     /// Set of writes that the sender has received, if the message reported it.
-    pub told: Option<Coverage>,
+    pub told: Option<WriteIdSet>,
 }
 
 /// One node's copy of the replicated map. Cloning is cheap.
@@ -158,7 +158,11 @@ impl Replica {
     /// # Panics
     /// If `saved` belongs to another member.
     #[must_use]
-    pub fn begin(start: Start, saved: Option<SavedState>, last_incarnation: Incarnation) -> Self {
+    pub fn begin(
+        start: StartOptions,
+        saved: Option<SavedState>,
+        last_incarnation: Incarnation,
+    ) -> Self {
         assert_same_member(&start, saved.as_ref());
         // This member may have lost data, so it begins a new *incarnation*. Its number is the number of this
         // start, and becomes a part of the ids of all new writes. The member can therefore count its writes
@@ -184,14 +188,14 @@ impl Replica {
     /// # Panics
     /// If `saved` belongs to another member.
     #[must_use]
-    pub fn resume(start: Start, mut saved: SavedState) -> Self {
+    pub fn resume(start: StartOptions, mut saved: SavedState) -> Self {
         assert_same_member(&start, Some(&saved));
         saved.state.set_list(Arc::new(start.members.clone()));
         Self::with_state(&start, saved)
     }
 
     /// Creates a replica that starts with the given state.
-    fn with_state(start: &Start, mut saved: SavedState) -> Self {
+    fn with_state(start: &StartOptions, mut saved: SavedState) -> Self {
         // New writes need later times than all earlier ones of this member. Those were below the limit
         // `reserved`, which was saved on disk before they were made.
         let mut clock = HybridClock::new(start.options.clock_bound_ms, start.reserved);
@@ -265,7 +269,7 @@ impl Replica {
         value: Encoded,
         ttl: Option<Ttl>,
         now: Now,
-    ) -> Result<Written, Refusal> {
+    ) -> Result<WriteResult, ReplicaRejection> {
         self.write(key, Some(&value), ttl, now)
     }
 
@@ -273,7 +277,11 @@ impl Replica {
     ///
     /// # Errors
     /// If the replica rejects the delete.
-    pub fn delete(&mut self, key: &QualifiedKey, now: Now) -> Result<Written, Refusal> {
+    pub fn delete(
+        &mut self,
+        key: &QualifiedKey,
+        now: Now,
+    ) -> Result<WriteResult, ReplicaRejection> {
         self.write(key, None, None, now)
     }
 
@@ -284,21 +292,21 @@ impl Replica {
         value: Option<&Encoded>,
         ttl: Option<Ttl>,
         now: Now,
-    ) -> Result<Written, Refusal> {
+    ) -> Result<WriteResult, ReplicaRejection> {
         self.check_serving()?;
         self.advance(now);
         // A deleted key uses memory until all members know of the delete. If there are too many of them,
         // this replica rejects writes of new keys.
         let is_full = self.state.map.tombstones_len() >= self.options.tombstones_max;
         if is_full && self.state.map.entry(key).is_none() {
-            return Err(Refusal::Tombstones);
+            return Err(ReplicaRejection::Tombstones);
         }
 
         // Of all writes to a key, the one with the latest time wins. The clock therefore returns a time
         // after all writes that this replica has received. It returns an error if the local clock differs
         // too much from the clocks of the other members.
         let median_of_others = self.peer_clocks.median(now);
-        let time = self.clock.now(now.wall, median_of_others).map_err(Refusal::Clock)?;
+        let time = self.clock.now(now.wall, median_of_others).map_err(ReplicaRejection::Clock)?;
         let stamp = Stamp { time, author: self.state.author() };
 
         let was_shown = self.state.map.get(key, now.wall).is_some();
@@ -311,14 +319,14 @@ impl Replica {
             None => Entry::delete(key, stamp, self.counter),
         };
         let merged = self.state.merge_entry(&entry);
-        assert_eq!(merged, Merged::Changed, "a new stamp is greater than all merged stamps");
+        assert_eq!(merged, MergeResult::Changed, "a new stamp is greater than all merged stamps");
 
         // The write must now reach the other members.
         let id = entry.write_id();
         self.queue_push(key, [id]);
         // A durable replica also saves the write in its log, with the record of this number.
         let record = self.journal.as_ref().map(Journal::next_number);
-        Ok(Written { stamp, dot: id, deadline, was_shown, record })
+        Ok(WriteResult { stamp, dot: id, deadline, was_shown, record })
     }
 
     /// Returns the entry of a key, or None if the key has no value at the time `wall`.
@@ -327,7 +335,11 @@ impl Replica {
     ///
     /// # Errors
     /// If the replica does not accept reads; see [`Replica::shows`].
-    pub fn get(&self, key: &QualifiedKey, wall: UnixMillis) -> Result<Option<&Entry>, Refusal> {
+    pub fn get(
+        &self,
+        key: &QualifiedKey,
+        wall: UnixMillis,
+    ) -> Result<Option<&Entry>, ReplicaRejection> {
         self.shows()?;
         Ok(self.visible_state().map.get(key, self.latest(wall)))
     }
@@ -340,7 +352,7 @@ impl Replica {
         &self,
         start: Bound<KeyRef<'_>>,
         wall: UnixMillis,
-    ) -> Result<impl Iterator<Item = &Entry>, Refusal> {
+    ) -> Result<impl Iterator<Item = &Entry>, ReplicaRejection> {
         self.shows()?;
         Ok(self.visible_state().map.range(start, self.latest(wall)))
     }
@@ -352,9 +364,9 @@ impl Replica {
     ///
     /// # Errors
     /// If the replica does not accept reads.
-    pub fn shows(&self) -> Result<(), Refusal> {
+    pub fn shows(&self) -> Result<(), ReplicaRejection> {
         self.check_serving()?;
-        if self.visible_state().has_joined { Ok(()) } else { Err(Refusal::NotJoined) }
+        if self.visible_state().has_joined { Ok(()) } else { Err(ReplicaRejection::NotJoined) }
     }
 
     /// Advances the time of the replica, so that values expire.
@@ -382,7 +394,7 @@ impl Replica {
     ///
     /// For a durable replica, it contains only writes that are on disk.
     #[must_use]
-    pub fn coverage(&self) -> &Coverage {
+    pub fn coverage(&self) -> &WriteIdSet {
         &self.visible_state().received_writes
     }
 
@@ -391,7 +403,7 @@ impl Replica {
     /// If such a write is a delete, the replica may drop it from memory. Tests compare the result with the
     /// writes that all members have really received.
     #[must_use]
-    pub fn known_to_all(&self) -> Coverage {
+    pub fn known_to_all(&self) -> WriteIdSet {
         self.state.known_to_all()
     }
 
@@ -445,14 +457,14 @@ impl Replica {
     }
 
     /// Checks whether the replica accepts writes. [`Replica::shows`] does the same for reads.
-    fn check_serving(&self) -> Result<(), Refusal> {
+    fn check_serving(&self) -> Result<(), ReplicaRejection> {
         if !self.state.is_member() {
-            return Err(Refusal::Removed);
+            return Err(ReplicaRejection::Removed);
         }
         if let Some(incarnation) = self.superseded_by {
-            return Err(Refusal::Superseded(incarnation));
+            return Err(ReplicaRejection::Superseded(incarnation));
         }
-        if self.state.has_joined { Ok(()) } else { Err(Refusal::NotJoined) }
+        if self.state.has_joined { Ok(()) } else { Err(ReplicaRejection::NotJoined) }
     }
 
     /// Forgets rejected writes whose times were too far in the future, so that they are requested again.
@@ -483,7 +495,7 @@ impl Default for Options {
 }
 
 /// Panics if the saved state belongs to another member: the replica would write under the id of that one.
-fn assert_same_member(start: &Start, saved: Option<&SavedState>) {
+fn assert_same_member(start: &StartOptions, saved: Option<&SavedState>) {
     if let Some(saved) = saved {
         assert_eq!(saved.author().member, start.member, "the saved state belongs to this member");
     }

@@ -2,23 +2,26 @@
 
 use super::super::entry::Entry;
 use super::super::exchange::{self, Progress};
-use super::super::lww::Merged;
-use super::super::message::{Answer, Ask, Body, Envelope, Pushed, ReplicaReport, Reply, Summary};
+use super::super::lww::MergeResult;
+use super::super::message::{
+    Body, Envelope, ExchangeData, ExchangeRequest, ExchangeResponse, PushedWrite, ReplicaReport,
+    Summary,
+};
 use super::super::rule::Payload;
 use super::super::stamp::Author;
-use super::{Handled, Replica};
+use super::{MessageResult, Replica};
 use crate::clock::{Now, UnixMillis};
 use crate::hlc::HybridTime;
 use crate::limits::CRDT_REFUSED_MAX;
 
 impl Replica {
     /// Handles a message of another replica.
-    pub fn handle(&mut self, envelope: Envelope, now: Now) -> Handled {
+    pub fn handle(&mut self, envelope: Envelope, now: Now) -> MessageResult {
         let Envelope { from, epoch, to, wall, body } = envelope;
         // Ignore messages for other members, and from senders with another member list. `epoch` is the number
         // of the sender's list.
         if to != self.state.own_id || !self.state.accepts_sender(from.member, epoch) {
-            return Handled::default();
+            return MessageResult::default();
         }
 
         // Messages contain the sender's clock, to detect wrong clocks. A message from before the sender's
@@ -42,11 +45,11 @@ impl Replica {
             Body::Ask(request) => self.handle_request(from, request, now),
             Body::Answer(answer) => self.handle_answer(from, *answer, now),
         };
-        Handled { reply, ..Handled::default() }
+        MessageResult { reply, ..MessageResult::default() }
     }
 
     /// Merges single writes from another replica, and queues new ones to send them to further members.
-    fn handle_push(&mut self, from: Author, pushes: Vec<Pushed>, now: Now) {
+    fn handle_push(&mut self, from: Author, pushes: Vec<PushedWrite>, now: Now) {
         // Ignore messages from before the sender lost its data. Until this replica accepts reads, ignore all
         // of them.
         if !self.state.accepts_payload(from, Payload::Push) {
@@ -59,8 +62,8 @@ impl Replica {
     }
 
     /// Merges a write from another replica, and queues it if it is new, to send it to further members.
-    fn merge_push(&mut self, push: Pushed, now: Now) {
-        let Pushed { entry, superseded: replaced_writes } = push;
+    fn merge_push(&mut self, push: PushedWrite, now: Now) {
+        let PushedWrite { entry, superseded: replaced_writes } = push;
         let is_new = !self.state.received_writes.covers(entry.write_id());
 
         // This replica may currently be fetching all data that it lacks from another one, in an *exchange*.
@@ -91,17 +94,17 @@ impl Replica {
             new_writes.push(entry.write_id());
         }
         // Other members may lack these writes too, so send the entry on.
-        if merged == Merged::Changed {
+        if merged == MergeResult::Changed {
             self.queue_push(&entry.key(), new_writes);
         }
     }
 
     /// Compares the writes of this replica with those that another replica reports to have.
-    fn handle_digest(&mut self, from: Author, report: &ReplicaReport) -> Handled {
+    fn handle_digest(&mut self, from: Author, report: &ReplicaReport) -> MessageResult {
         // Ignore messages from before the sender lost its data. Until this replica accepts reads, ignore all
         // of them.
         if !self.state.accepts_payload(from, Payload::Digest) || report.from != from {
-            return Handled::default();
+            return MessageResult::default();
         }
         // The report contains the incarnation of each member: a number that increases when the member
         // restarts without its data. It shows which members have lost their data, and whether a second
@@ -126,23 +129,23 @@ impl Replica {
         }
         // The caller requests missing writes if they do not arrive soon.
         let reported_writes = report.coverage.clone();
-        Handled { reply: None, is_behind: !missing.is_empty(), told: Some(reported_writes) }
+        MessageResult { reply: None, is_behind: !missing.is_empty(), told: Some(reported_writes) }
     }
 
     /// Compares a hash of another replica's writes with that of this replica's writes.
     ///
     /// If the hashes differ, this replica requests the list of the other one's writes.
-    fn handle_summary(&mut self, from: Author, summary: Summary, now: Now) -> Handled {
+    fn handle_summary(&mut self, from: Author, summary: Summary, now: Now) -> MessageResult {
         // Ignore messages from before the sender lost its data. Until this replica accepts reads, ignore all
         // of them.
         if !self.state.accepts_payload(from, Payload::Digest) {
-            return Handled::default();
+            return MessageResult::default();
         }
         // The summary contains only a hash of the sender's writes. If this replica has another hash, it
         // requests the full list, a digest.
         if summary.hash != self.state.coverage_hash() {
             let reply = self.envelope(from.member, Body::WantDigest, now);
-            return Handled { reply: Some(reply), ..Handled::default() };
+            return MessageResult { reply: Some(reply), ..MessageResult::default() };
         }
 
         // Equal hashes show that both replicas have received the same writes. The summary therefore stands
@@ -155,7 +158,12 @@ impl Replica {
     }
 
     /// Answers a replica that requests the data which it lacks.
-    fn handle_request(&mut self, from: Author, request: Ask, now: Now) -> Option<Envelope> {
+    fn handle_request(
+        &mut self,
+        from: Author,
+        request: ExchangeRequest,
+        now: Now,
+    ) -> Option<Envelope> {
         // If the member has lost its data since it sent this request, it no longer waits for the answer.
         if self.has_ended(from) {
             return None;
@@ -174,7 +182,7 @@ impl Replica {
             return None;
         }
 
-        let answer = Answer {
+        let answer = ExchangeResponse {
             asked_by: from,
             exchange: request.exchange,
             step: request.step,
@@ -193,7 +201,12 @@ impl Replica {
     /// Handles an answer with data that this replica has requested, and returns the next request.
     ///
     /// Returns None if all data has arrived, or if the answer cannot be used.
-    fn handle_answer(&mut self, from: Author, answer: Answer, now: Now) -> Option<Envelope> {
+    fn handle_answer(
+        &mut self,
+        from: Author,
+        answer: ExchangeResponse,
+        now: Now,
+    ) -> Option<Envelope> {
         // Each answer contains a report of the sender: which writes it has, and its incarnation.
         let report = &answer.image;
         if !self.state.accepts_payload(from, Payload::Sync) || report.from != from {
@@ -243,7 +256,7 @@ impl Replica {
     /// Merges the entries of an answer except those whose times are too far in the future.
     ///
     /// These are requested again later.
-    fn merge_all_but_future_writes(&mut self, answer: &Answer, now: Now) {
+    fn merge_all_but_future_writes(&mut self, answer: &ExchangeResponse, now: Now) {
         // This replica has requested data that it lacks. It rejects some writes in the answer for now,
         // because their times are too far in the future. It may merge the others only if both replicas
         // accept reads. A replica that accepts none still lacks data: its values may have been deleted since,
@@ -278,15 +291,15 @@ impl Replica {
 }
 
 /// Returns the entries in an answer. An answer with nodes of the hash trie contains none.
-fn entries(answer: &Answer) -> &[Entry] {
+fn entries(answer: &ExchangeResponse) -> &[Entry] {
     match &answer.reply {
-        Reply::Entries { entries, .. } => entries,
-        Reply::Nodes(_) => &[],
+        ExchangeData::Entries { entries, .. } => entries,
+        ExchangeData::Nodes(_) => &[],
     }
 }
 
 /// Returns the latest time in an answer: that of the sender's clock, or of an entry.
-fn latest_time(answer: &Answer) -> HybridTime {
+fn latest_time(answer: &ExchangeResponse) -> HybridTime {
     let times = entries(answer).iter().map(|entry| entry.stamp().time);
     times.fold(answer.time, HybridTime::max)
 }

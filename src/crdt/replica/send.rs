@@ -2,7 +2,7 @@
 
 use super::super::entry::Entry;
 use super::super::exchange::Exchange;
-use super::super::message::{Body, Envelope, ExchangeId, Pushed, Summary};
+use super::super::message::{Body, Envelope, ExchangeId, PushedWrite, Summary};
 use super::super::stamp::{MemberId, WriteId};
 use super::Replica;
 use crate::clock::Now;
@@ -16,7 +16,7 @@ impl Replica {
     /// Returns new writes to send to some other members, or None if there are none.
     ///
     /// Each write is returned once.
-    pub fn poll_push(&mut self) -> Option<Vec<Pushed>> {
+    pub fn poll_push(&mut self) -> Option<Vec<PushedWrite>> {
         // The queue contains the ids of the new writes of each key. Only the newest write of a key is sent
         // with its value. The others, which it has replaced, are sent only as ids.
         //
@@ -63,7 +63,7 @@ impl Replica {
 
     /// Returns a message that sends the given writes to a member.
     #[must_use]
-    pub fn push(&self, to: MemberId, pushes: Vec<Pushed>, now: Now) -> Envelope {
+    pub fn push(&self, to: MemberId, pushes: Vec<PushedWrite>, now: Now) -> Envelope {
         self.envelope(to, Body::Push(pushes), now)
     }
 
@@ -186,8 +186,8 @@ impl Replica {
 /// Prepares an entry for sending to other members.
 ///
 /// `writes` contains the ids of all writes to its key that were not sent yet.
-fn new_push(entry: &Entry, writes: Vec<WriteId>) -> Pushed {
+fn new_push(entry: &Entry, writes: Vec<WriteId>) -> PushedWrite {
     let newest = entry.write_id();
     let superseded = writes.into_iter().filter(|write| *write != newest).collect();
-    Pushed { entry: entry.to_sendable(), superseded }
+    PushedWrite { entry: entry.to_sendable(), superseded }
 }

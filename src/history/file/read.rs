@@ -11,9 +11,10 @@ use super::HEADER;
 use super::fields::{Fields, Parsed, from_hex};
 use super::strict::Strict;
 use crate::check::history::{
-    Answer, Call, CommandId, Delivery, History, Label, Observation, Outcome, Request, Upkeep, Work,
+    Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
+    Observation, Request, ReturnValue,
 };
-use crate::check::spec::Refusal;
+use crate::check::spec::Rejection;
 use crate::clock::UnixMillis;
 use crate::entry::{
     Change, Condition, Entry, Event, EventKind, Key, ListQuery, Operation, OperationResult, Page,
@@ -282,38 +283,38 @@ impl Parser {
         }
     }
 
-    fn read_outcome(&mut self, fields: &mut Fields, request: &Request) -> Parsed<Outcome> {
+    fn read_outcome(&mut self, fields: &mut Fields, request: &Request) -> Parsed<CallResult> {
         let (ok, unknown) = (fields.take("ok"), fields.take("unknown"));
         match (ok, fields.optional_object("failed")?, unknown) {
-            (Some(answer), None, None) => Ok(Outcome::Ok(self.read_answer(answer, request)?)),
-            (None, Some(refusal), None) => Ok(Outcome::failed(read_refusal(refusal)?)),
-            (None, None, Some(Json::Bool(true))) => Ok(Outcome::Unknown),
+            (Some(answer), None, None) => Ok(CallResult::Ok(self.read_answer(answer, request)?)),
+            (None, Some(refusal), None) => Ok(CallResult::failed(read_refusal(refusal)?)),
+            (None, None, Some(Json::Bool(true))) => Ok(CallResult::Unknown),
             _ => Err("use one of ok, failed, or \"unknown\":true".to_owned()),
         }
     }
 
     /// Reads the return value of a successful call. Its form depends on the request.
-    fn read_answer(&mut self, json: Json, request: &Request) -> Parsed<Answer> {
+    fn read_answer(&mut self, json: Json, request: &Request) -> Parsed<ReturnValue> {
         match (request, json) {
             (Request::Has(_) | Request::Delete(_), Json::Bool(is_present)) => {
-                Ok(Answer::Present(is_present))
+                Ok(ReturnValue::Present(is_present))
             }
             (Request::Get(_) | Request::Entry(_) | Request::Put(_), entry) => {
                 let mut fields = Fields::new(entry, "ok")?;
                 let observation = self.read_observation(&mut fields)?;
                 fields.finish()?;
-                Ok(Answer::Entry(observation))
+                Ok(ReturnValue::Entry(observation))
             }
             (Request::List(_), page) => self.read_page(page),
             (Request::Transact(_), Json::Array(results)) => {
                 let results = results.into_iter().map(|item| self.read_operation_result(item));
-                Ok(Answer::transacted(results.collect::<Parsed<_>>()?))
+                Ok(ReturnValue::transacted(results.collect::<Parsed<_>>()?))
             }
             _ => Err("ok does not match the request".to_owned()),
         }
     }
 
-    fn read_page(&mut self, page: Json) -> Parsed<Answer> {
+    fn read_page(&mut self, page: Json) -> Parsed<ReturnValue> {
         let mut fields = Fields::new(page, "ok")?;
         let items = fields.optional_list("items")?.ok_or("ok needs items")?;
         let items = items.into_iter().map(|item| self.read_item(item));
@@ -323,7 +324,7 @@ impl Parser {
             has_more: fields.flag("has_more")?,
         };
         fields.finish()?;
-        Ok(Answer::page(page))
+        Ok(ReturnValue::page(page))
     }
 
     fn read_operation_result(&mut self, result: Json) -> Parsed<OperationResult> {
@@ -411,11 +412,11 @@ fn read_query(mut fields: Fields) -> Parsed<ListQuery> {
     Ok(query)
 }
 
-fn read_refusal(mut fields: Fields) -> Parsed<Refusal> {
+fn read_refusal(mut fields: Fields) -> Parsed<Rejection> {
     let kind = fields.text("kind")?;
     let known = ErrorKind::ALL.into_iter().find(|known| known.constant() == kind);
     let index = fields.optional_number("index")?.map(usize::try_from);
-    let refusal = Refusal {
+    let refusal = Rejection {
         kind: known.ok_or_else(|| format!("{kind:?} is not an error kind"))?,
         current: fields.optional_version("version")?,
         index: index.transpose().map_err(|_| "index is too large")?,
@@ -431,9 +432,9 @@ fn read_command(mut fields: Fields) -> Parsed<CommandId> {
     Ok(CommandId { session, seq })
 }
 
-fn read_label(mut fields: Fields) -> Parsed<Label> {
+fn read_label(mut fields: Fields) -> Parsed<LogPosition> {
     // The label of a call or change is its position in the log of the store.
-    let label = Label {
+    let label = LogPosition {
         index: fields.number("index")?,
         log_time: UnixMillis(fields.number("log_time")?),
         epoch: fields.epoch()?,
@@ -445,20 +446,20 @@ fn read_label(mut fields: Fields) -> Parsed<Label> {
     Ok(label)
 }
 
-fn read_upkeep(fields: &mut Fields) -> Parsed<Upkeep> {
+fn read_upkeep(fields: &mut Fields) -> Parsed<Maintenance> {
     // Upkeep is what the store recorded itself: it removed expired entries, was restored from a
     // backup, or executed a command.
     let label = read_label(fields.optional_object("label")?.ok_or("upkeep needs a label")?)?;
     let work = match fields.text("upkeep")?.as_str() {
-        "advance" => Work::Advance,
-        "restore" => Work::Restore,
+        "advance" => MaintenanceKind::Advance,
+        "restore" => MaintenanceKind::Restore,
         "execute" => {
             let fields = fields.optional_object("command")?.ok_or("execute needs a command")?;
-            Work::Execute(read_command(fields)?)
+            MaintenanceKind::Execute(read_command(fields)?)
         }
         other => return Err(format!("upkeep must be advance, restore or execute, not {other:?}")),
     };
-    Ok(Upkeep { label, work })
+    Ok(Maintenance { label, work })
 }
 
 #[cfg(test)]

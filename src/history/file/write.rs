@@ -7,9 +7,10 @@ use serde_json::{Map, Value as Json};
 
 use super::HEADER;
 use crate::check::history::{
-    Answer, Call, CommandId, Delivery, History, Label, Observation, Outcome, Request, Upkeep, Work,
+    Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
+    Observation, Request, ReturnValue,
 };
-use crate::check::spec::Refusal;
+use crate::check::spec::Rejection;
 use crate::clock::UnixMillis;
 use crate::entry::{
     Condition, Entry, Event, EventKind, Key, Operation, OperationResult, Page, Ttl, Version,
@@ -135,9 +136,9 @@ fn call_json(call: &Call) -> Json {
         }
     };
     let object = match &call.outcome {
-        Outcome::Ok(answer) => object.with("ok", answer_json(answer)),
-        Outcome::Failed(refusal) => object.with("failed", refusal_json(refusal)),
-        Outcome::Unknown => object.with("unknown", true),
+        CallResult::Ok(answer) => object.with("ok", answer_json(answer)),
+        CallResult::Failed(refusal) => object.with("failed", refusal_json(refusal)),
+        CallResult::Unknown => object.with("unknown", true),
     };
     object
         .with_some("command", call.command.as_deref().map(command_json))
@@ -172,14 +173,14 @@ fn operation_json(operation: &Operation) -> Json {
     .into()
 }
 
-fn answer_json(answer: &Answer) -> Json {
+fn answer_json(answer: &ReturnValue) -> Json {
     match answer {
-        Answer::Entry(seen) => {
+        ReturnValue::Entry(seen) => {
             let Observation { value, version, expires_at } = seen.as_ref();
             Object::default().with_entry(value, *version, *expires_at).into()
         }
-        Answer::Present(is_present) => Json::Bool(*is_present),
-        Answer::Page(page) => {
+        ReturnValue::Present(is_present) => Json::Bool(*is_present),
+        ReturnValue::Page(page) => {
             let Page { items, cursor, has_more } = page.as_ref();
             Object::default()
                 .with("items", items.iter().map(item_json).collect::<Vec<_>>())
@@ -187,7 +188,7 @@ fn answer_json(answer: &Answer) -> Json {
                 .with("has_more", *has_more)
                 .into()
         }
-        Answer::Transacted(results) => results.iter().map(result_json).collect(),
+        ReturnValue::Transacted(results) => results.iter().map(result_json).collect(),
     }
 }
 
@@ -204,7 +205,7 @@ fn result_json(result: &OperationResult) -> Json {
     }
 }
 
-fn refusal_json(refusal: &Refusal) -> Object {
+fn refusal_json(refusal: &Rejection) -> Object {
     Object::default()
         .with("kind", refusal.kind.constant())
         .with_some("version", refusal.current.map(|version| version.to_string()))
@@ -216,8 +217,8 @@ fn command_json(command: &CommandId) -> Object {
     Object::default().with("epoch", to_epoch(epoch)).with("index", index).with("seq", seq)
 }
 
-fn label_json(label: Label) -> Object {
-    let Label { index, log_time, epoch } = label;
+fn label_json(label: LogPosition) -> Object {
+    let LogPosition { index, log_time, epoch } = label;
     let object = Object::default().with("index", index).with("log_time", log_time.0);
     object.with("epoch", to_epoch(epoch))
 }
@@ -247,14 +248,14 @@ fn event_json(event: &Event) -> Json {
     }
 }
 
-fn upkeep_json(upkeep: &Upkeep) -> Json {
+fn upkeep_json(upkeep: &Maintenance) -> Json {
     // Upkeep is what the store recorded itself: it removed expired entries, was restored from a
     // backup, or executed a command. Its label is its position in the log.
     let object = Object::default();
     let object = match upkeep.work {
-        Work::Advance => object.with("upkeep", "advance"),
-        Work::Restore => object.with("upkeep", "restore"),
-        Work::Execute(command) => {
+        MaintenanceKind::Advance => object.with("upkeep", "advance"),
+        MaintenanceKind::Restore => object.with("upkeep", "restore"),
+        MaintenanceKind::Execute(command) => {
             object.with("upkeep", "execute").with("command", command_json(&command))
         }
     };

@@ -17,12 +17,15 @@ pub mod answers;
 use std::collections::BTreeMap;
 
 use crate::check::history::{
-    Call, CommandId, Delivery, History, Label, Outcome, Request, Upkeep, Work,
+    Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
+    Request,
 };
 use crate::entry::{Operation, PutOptions};
 use crate::keyspace::Keyspace;
-use crate::kv::{Action, Reply, SessionStamp, Write};
-use crate::raft::Applied;
+use crate::kv::{Action, SessionStamp, Write};
+use crate::raft::AppliedCommand;
+
+pub use crate::old_names::recorder::*;
 
 /// The recorded client of writes whose real client does not report its calls.
 const OTHERS: u8 = u8::MAX;
@@ -56,7 +59,7 @@ struct RecordedWrite {
 /// One execution of a command.
 #[derive(Clone, Copy, Debug)]
 struct Executed {
-    label: Label,
+    label: LogPosition,
     has_changed: bool,
 }
 
@@ -94,7 +97,7 @@ impl Recorder {
             command: None,
             called_at,
             returned_at: None,
-            outcome: Outcome::Unknown,
+            outcome: CallResult::Unknown,
             label: None,
         });
         position
@@ -113,7 +116,7 @@ impl Recorder {
     }
 
     /// Records the end of a call.
-    pub fn end(&mut self, call: u32, outcome: Outcome, label: Option<Label>) {
+    pub fn end(&mut self, call: u32, outcome: CallResult, label: Option<LogPosition>) {
         let at = self.tick();
         let call = &mut self.history.calls[call as usize];
         call.returned_at = Some(at);
@@ -122,15 +125,15 @@ impl Recorder {
     }
 
     /// Records a command that a node applied. Call this only for the first node that applies it.
-    pub fn applied(&mut self, applied: &Applied, epoch: u64) -> Execution {
+    pub fn applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
         self.epoch = epoch;
-        let label = Label { index: applied.index, log_time: applied.log_time, epoch };
+        let label = LogPosition { index: applied.index, log_time: applied.log_time, epoch };
 
         // Each write of a client belongs to a session. Without one, the command may have removed
         // expired entries, which the history contains as upkeep.
         let Some(stamp) = applied.command.session else {
             if applied.command.action == Action::Advance {
-                self.history.upkeep.push(Upkeep { label, work: Work::Advance });
+                self.history.upkeep.push(Maintenance { label, work: MaintenanceKind::Advance });
             }
             return Execution::Other;
         };
@@ -163,7 +166,7 @@ impl Recorder {
         // execution that changed something, so that a checker finds it.
         if write.is_executed {
             if has_changed {
-                self.history.upkeep.push(Upkeep { label, work: Work::Execute(id) });
+                self.history.upkeep.push(Maintenance { label, work: MaintenanceKind::Execute(id) });
             }
             return Execution::Repeat;
         }
@@ -175,7 +178,7 @@ impl Recorder {
     }
 
     /// Adds a call for the write of a client that does not report its calls. The outcome is unknown.
-    fn record_other(&mut self, action: &Action, id: CommandId, label: Label) {
+    fn record_other(&mut self, action: &Action, id: CommandId, label: LogPosition) {
         let Some((keyspace, request)) = request_of(action) else { return };
         let call = self.call(OTHERS, 0, &keyspace, request);
         let call = &mut self.history.calls[call as usize];
@@ -190,8 +193,8 @@ impl Recorder {
     }
 
     /// Records that the cluster was restored and began a new epoch.
-    pub fn restored(&mut self, label: Label) {
-        self.history.upkeep.push(Upkeep { label, work: Work::Restore });
+    pub fn restored(&mut self, label: LogPosition) {
+        self.history.upkeep.push(Maintenance { label, work: MaintenanceKind::Restore });
     }
 
     /// Records a revision that a watch returned. Its time becomes the current one.
@@ -209,13 +212,6 @@ impl Recorder {
 
 const fn command_id(stamp: SessionStamp) -> CommandId {
     CommandId { session: (stamp.session.epoch, stamp.session.index), seq: stamp.seq }
-}
-
-/// Former name of [`Reply::is_refused_unexecuted`].
-#[must_use]
-#[deprecated(note = "renamed to `Reply::is_refused_unexecuted`")]
-pub const fn is_refused_unexecuted(reply: &Reply) -> bool {
-    reply.is_refused_unexecuted()
 }
 
 /// Returns the request of the client that caused an action. Returns None if the action is not a write
@@ -260,6 +256,7 @@ mod tests {
     use crate::check::verdict::{Verdict, judge};
     use crate::clock::UnixMillis;
     use crate::entry::{Condition, Key};
+    use crate::kv::CommandResult;
     use crate::kv::{Command, QualifiedKey, SessionId, StateMachine};
     use crate::value::{Encoded, Value};
 
@@ -273,25 +270,31 @@ mod tests {
     }
 
     impl Run {
-        fn apply(&mut self, command: Command) -> Reply {
+        fn apply(&mut self, command: Command) -> CommandResult {
             self.index += 1;
             let log_time = UnixMillis(1_000 + self.index);
             let outcome = self.machine.apply(self.index, log_time, &command);
             let reply = outcome.reply.clone();
-            let applied =
-                Applied { index: self.index, term: 1, log_time, origin: None, command, outcome };
+            let applied = AppliedCommand {
+                index: self.index,
+                term: 1,
+                log_time,
+                origin: None,
+                command,
+                outcome,
+            };
             self.recorder.applied(&applied, EPOCH);
             reply
         }
 
         fn open_session(&mut self) -> SessionId {
             match self.apply(Command::new(Action::OpenSession)) {
-                Reply::SessionOpened(id) => id,
+                CommandResult::SessionOpened(id) => id,
                 other => panic!("{other:?}"),
             }
         }
 
-        fn put(&mut self, session: SessionId, seq: u64, value: &str) -> Reply {
+        fn put(&mut self, session: SessionId, seq: u64, value: &str) -> CommandResult {
             let key = QualifiedKey::new(&keyspace(), &key());
             let value = Encoded::new(&Value::from(value)).expect("short");
             let write = Write::Put { key, value, ttl: None, condition: Condition::None };

@@ -8,7 +8,7 @@ use crate::entry::{EventKind, Key, Version};
 use crate::keyspace::Keyspace;
 use crate::kv::history::KeyEvent;
 use crate::kv::wire::encode_reply;
-use crate::kv::{Execution, Reason, Refusal, Reply, Written};
+use crate::kv::{CommandResult, Execution, Rejection, RejectionReason, WriteResult};
 use crate::limits::{
     HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, REMOVALS_MAX, SESSION_REPLIES_MAX, TTL_MS_MAX,
     VALUE_BYTES_MAX,
@@ -41,15 +41,15 @@ struct Session {
 /// has expired.
 fn valid_parts() -> Parts {
     // One reply of each kind. The sequence numbers range from the lowest to the highest valid one.
-    let written = |revision| Reply::Written(put_reply(revision, None));
-    let refused = |reason| Reply::Refused(Refusal { reason, index: Some(1) });
+    let written = |revision| CommandResult::Written(put_reply(revision, None));
+    let refused = |reason| CommandResult::Refused(Rejection { reason, index: Some(1) });
     let replies = [
         (3, written(1)),
-        (4, Reply::Transacted(vec![put_reply(2, Some(60)), Written::Checked])),
-        (6, Reply::Advanced(REMOVALS_MAX)),
-        (7, Reply::SessionOpened(session_id(9))),
-        (8, refused(Reason::OtherVersion(version(OLD_EPOCH, 1)))),
-        (2 + SESSION_REPLIES_MAX, refused(Reason::Absent)),
+        (4, CommandResult::Transacted(vec![put_reply(2, Some(60)), WriteResult::Checked])),
+        (6, CommandResult::Advanced(REMOVALS_MAX)),
+        (7, CommandResult::SessionOpened(session_id(9))),
+        (8, refused(RejectionReason::OtherVersion(version(OLD_EPOCH, 1)))),
+        (2 + SESSION_REPLIES_MAX, refused(RejectionReason::Absent)),
     ]
     .map(|(seq, reply)| (seq, executed(12, 50, reply)));
 
@@ -111,7 +111,7 @@ const SESSION_CASES: &[InvalidCase] = &[
     ("a session used after it was opened", |parts| parts.sessions[1].last_index = 8),
     ("a session used after it was opened", |parts| parts.sessions[1].low = 1),
     ("a session used after it was opened", |parts| {
-        parts.sessions[1].replies.push((0, executed(9, 50, Reply::Advanced(0))));
+        parts.sessions[1].replies.push((0, executed(9, 50, CommandResult::Advanced(0))));
     }),
     ("a session used after it was opened", |parts| {
         parts.sessions[1] =
@@ -126,37 +126,49 @@ const SESSION_CASES: &[InvalidCase] = &[
     ("a command executed since", |parts| {
         parts.sessions[0].replies[0].1.execution.log_time = UnixMillis(51);
     }),
-    ("a version that was given", |parts| set_reply(parts, Reply::Written(put_reply(5, None)))),
-    ("a version that was given", |parts| set_reply(parts, Reply::Written(put_reply(0, None)))),
     ("a version that was given", |parts| {
-        set_reply(parts, refusal(Reason::Exists(version(OLD_EPOCH, 5)), None));
+        set_reply(parts, CommandResult::Written(put_reply(5, None)))
+    }),
+    ("a version that was given", |parts| {
+        set_reply(parts, CommandResult::Written(put_reply(0, None)))
+    }),
+    ("a version that was given", |parts| {
+        set_reply(parts, refusal(RejectionReason::Exists(version(OLD_EPOCH, 5)), None));
     }),
     ("a deadline within a time to live", |parts| {
-        set_reply(parts, Reply::Written(put_reply(1, Some(50 + TTL_MS_MAX + 1))));
+        set_reply(parts, CommandResult::Written(put_reply(1, Some(50 + TTL_MS_MAX + 1))));
     }),
     ("one version for one command", |parts| {
-        set_reply(parts, Reply::Transacted(vec![put_reply(1, None), put_reply(2, None)]));
+        set_reply(parts, CommandResult::Transacted(vec![put_reply(1, None), put_reply(2, None)]));
     }),
     ("one version for one command", |parts| {
         let version = version(OLD_EPOCH, 1);
-        set_reply(parts, Reply::Written(Written::Put { version, deadline: None }));
+        set_reply(parts, CommandResult::Written(WriteResult::Put { version, deadline: None }));
     }),
     ("as many removals as a command makes", |parts| {
-        set_reply(parts, Reply::Advanced(REMOVALS_MAX + 1));
+        set_reply(parts, CommandResult::Advanced(REMOVALS_MAX + 1));
     }),
     ("a session opened through this one", |parts| {
-        set_reply(parts, Reply::SessionOpened(session_id(5)));
+        set_reply(parts, CommandResult::SessionOpened(session_id(5)));
     }),
     ("a session opened through this one", |parts| {
-        set_reply(parts, Reply::SessionOpened(session_id(13)));
+        set_reply(parts, CommandResult::SessionOpened(session_id(13)));
     }),
     ("a session opened through this one", |parts| {
-        set_reply(parts, Reply::SessionOpened(SessionId { epoch: OLD_EPOCH, index: 9 }));
+        set_reply(parts, CommandResult::SessionOpened(SessionId { epoch: OLD_EPOCH, index: 9 }));
     }),
-    ("operations counted from 1", |parts| set_reply(parts, refusal(Reason::Absent, Some(0)))),
-    ("a refusal that is kept", |parts| set_reply(parts, refusal(Reason::SessionExpired, None))),
-    ("a refusal that is kept", |parts| set_reply(parts, refusal(Reason::SequenceTooLow, None))),
-    ("a refusal that is kept", |parts| set_reply(parts, refusal(Reason::SequenceTooHigh, None))),
+    ("operations counted from 1", |parts| {
+        set_reply(parts, refusal(RejectionReason::Absent, Some(0)))
+    }),
+    ("a refusal that is kept", |parts| {
+        set_reply(parts, refusal(RejectionReason::SessionExpired, None))
+    }),
+    ("a refusal that is kept", |parts| {
+        set_reply(parts, refusal(RejectionReason::SequenceTooLow, None))
+    }),
+    ("a refusal that is kept", |parts| {
+        set_reply(parts, refusal(RejectionReason::SequenceTooHigh, None))
+    }),
 ];
 
 /// Mistakes in the history, and contradictions between the history and the entries.
@@ -345,20 +357,20 @@ fn set_record(parts: &mut Parts, index: usize, version: Version, deadline: Optio
 }
 
 /// Replaces the first stored reply of the first session.
-fn set_reply(parts: &mut Parts, reply: Reply) {
+fn set_reply(parts: &mut Parts, reply: CommandResult) {
     parts.sessions[0].replies[0].1.reply = reply;
 }
 
-fn executed(index: u64, log_time: u64, reply: Reply) -> Executed {
+fn executed(index: u64, log_time: u64, reply: CommandResult) -> Executed {
     Executed { execution: Execution { index, log_time: UnixMillis(log_time) }, reply }
 }
 
-fn refusal(reason: Reason, index: Option<usize>) -> Reply {
-    Reply::Refused(Refusal { reason, index })
+fn refusal(reason: RejectionReason, index: Option<usize>) -> CommandResult {
+    CommandResult::Refused(Rejection { reason, index })
 }
 
-fn put_reply(revision: u64, deadline: Option<u64>) -> Written {
-    Written::Put { version: version(EPOCH, revision), deadline: deadline.map(UnixMillis) }
+fn put_reply(revision: u64, deadline: Option<u64>) -> WriteResult {
+    WriteResult::Put { version: version(EPOCH, revision), deadline: deadline.map(UnixMillis) }
 }
 
 fn put(name: &str, revision: u64, deadline: Option<u64>) -> KeyEvent {

@@ -22,7 +22,7 @@ use super::replica_metadata::{ReplicaMetadata, mark_failed};
 use crate::crdt::Replica;
 use crate::limits::CRDT_BATCH_BYTES;
 use crate::node::async_storage::{AsyncStorage, run_blocking};
-use crate::node::options::{NodeOptions, Probe};
+use crate::node::options::{NodeObserver, NodeOptions};
 use crate::storage::{Batch, SharedDisk, SnapshotMeta, Storage, StorageOptions, StoredEntry};
 
 /// Work for the background task that writes the CRDT replicas to their disk.
@@ -123,7 +123,7 @@ struct Worker<D> {
     /// Metadata that is durable.
     metadata: ReplicaMetadata,
     events: mpsc::UnboundedSender<DiskEvent>,
-    probe: Option<Arc<dyn Probe>>,
+    probe: Option<Arc<dyn NodeObserver>>,
     /// Job that saves a snapshot while the worker continues to write records. None if no snapshot
     /// is being saved.
     snapshot: Option<SnapshotJob>,

@@ -21,11 +21,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::crdt::MemberId;
 use crate::error::Error;
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::limits::CRDT_CLAIMS_MAX;
 use crate::node::namespace_settings::{decode, encode, hash, published_settings};
-use crate::protocol::Dispute;
+use crate::protocol::DurabilityConflict;
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +36,7 @@ mod tests;
 pub(super) struct MemberSettings<'a> {
     pub own_id: MemberId,
     /// CRDT namespaces in this node's configuration, each durable or volatile.
-    pub own_settings: &'a BTreeMap<Keyspace, Space>,
+    pub own_settings: &'a BTreeMap<Keyspace, ReplicaKind>,
     /// CRDT namespaces that the other members have configured, as far as this node has received
     /// them. Each number contains the hash of a name, and 1 in the lowest bit if it is durable.
     pub other_settings: BTreeMap<MemberId, &'a [u64]>,
@@ -63,7 +63,7 @@ pub(in crate::node) struct DurabilityDecisions(BTreeMap<u64, Decision>);
 struct Decision {
     settings: Settings,
     /// Result of the decision: the namespace is durable or volatile.
-    space: Space,
+    space: ReplicaKind,
     /// True if this node saves on disk whether the namespace is durable or volatile, so that this
     /// stays the same after a restart.
     ///
@@ -73,7 +73,7 @@ struct Decision {
 }
 
 /// Setting of each member for one CRDT namespace: whether the namespace is durable or volatile.
-type Settings = BTreeMap<MemberId, Space>;
+type Settings = BTreeMap<MemberId, ReplicaKind>;
 
 impl MemberSettings<'_> {
     /// Decides for each CRDT namespace whether it is durable or volatile.
@@ -139,14 +139,14 @@ impl MemberSettings<'_> {
 
     /// Returns this node's saved decision whether a CRDT namespace is durable or volatile, or None
     /// if there is none.
-    fn earlier_decision(&self, name_hash: u64) -> Option<Space> {
-        let spaces = [Space::Durable, Space::Volatile];
+    fn earlier_decision(&self, name_hash: u64) -> Option<ReplicaKind> {
+        let spaces = [ReplicaKind::Durable, ReplicaKind::Volatile];
         spaces.into_iter().find(|space| self.earlier_decisions.contains(&encode(name_hash, *space)))
     }
 
     /// Decides whether a CRDT namespace is durable or volatile, if the members have no clear
     /// majority and this node has not decided about the namespace before.
-    fn initial_durability(&self, settings: &Settings) -> Space {
+    fn initial_durability(&self, settings: &Settings) -> ReplicaKind {
         // The node needs a result now, so it ignores settings that have not arrived yet.
         let missing_members = 0;
 
@@ -160,7 +160,7 @@ impl MemberSettings<'_> {
         }
 
         // In case of a tie, the namespace is durable.
-        majority(settings, missing_members).unwrap_or(Space::Durable)
+        majority(settings, missing_members).unwrap_or(ReplicaKind::Durable)
     }
 }
 
@@ -168,13 +168,13 @@ impl MemberSettings<'_> {
 ///
 /// Returns None in case of a tie, or if the settings of `missing_members` further members could
 /// change the result.
-fn majority(settings: &Settings, missing_members: usize) -> Option<Space> {
-    let durable = settings.values().filter(|space| **space == Space::Durable).count();
+fn majority(settings: &Settings, missing_members: usize) -> Option<ReplicaKind> {
+    let durable = settings.values().filter(|space| **space == ReplicaKind::Durable).count();
     let volatile = settings.len() - durable;
     if durable > volatile + missing_members {
-        Some(Space::Durable)
+        Some(ReplicaKind::Durable)
     } else if volatile > durable + missing_members {
-        Some(Space::Volatile)
+        Some(ReplicaKind::Volatile)
     } else {
         None
     }
@@ -195,10 +195,10 @@ impl DurabilityDecisions {
     ///
     /// # Errors
     /// `INVALID` if the members have decided for the opposite of `space`.
-    pub fn check(&self, space: Space, keyspace: &str) -> Result<(), Error> {
+    pub fn check(&self, space: ReplicaKind, keyspace: &str) -> Result<(), Error> {
         match self.0.get(&hash(keyspace)) {
             Some(decision) if decision.space != space => {
-                Err(wrong_durability(decision.space == Space::Durable, keyspace))
+                Err(wrong_durability(decision.space == ReplicaKind::Durable, keyspace))
             }
             _ => Ok(()),
         }
@@ -208,7 +208,10 @@ impl DurabilityDecisions {
     ///
     /// There is one for each namespace that this node has configured as durable, and another member
     /// or the majority as volatile, or the other way round.
-    pub fn disputes(&self, own_settings: &BTreeMap<Keyspace, Space>) -> Vec<Dispute> {
+    pub fn disputes(
+        &self,
+        own_settings: &BTreeMap<Keyspace, ReplicaKind>,
+    ) -> Vec<DurabilityConflict> {
         // The members decide together whether each CRDT namespace is durable or volatile. The
         // configuration of a member may differ from the decision, and from other members.
         let mut disputes = Vec::new();
@@ -227,8 +230,8 @@ impl DurabilityDecisions {
             // namespace.
             let is_refused = decision.space != *own_setting;
             if is_refused || !others.is_empty() {
-                let (keyspace, durable) = (keyspace.clone(), *own_setting == Space::Durable);
-                disputes.push(Dispute { keyspace, durable, others, is_refused });
+                let (keyspace, durable) = (keyspace.clone(), *own_setting == ReplicaKind::Durable);
+                disputes.push(DurabilityConflict { keyspace, durable, others, is_refused });
             }
         }
         disputes

@@ -10,9 +10,9 @@ use tracing::{error, info, warn};
 use super::SPACES;
 use crate::clock::Now;
 use crate::crdt::{MemberId, Status};
-use crate::gossip::{Node, Space};
+use crate::gossip::{Node, ReplicaKind};
 use crate::node::events::{CLOCK, CRDT, DISK, GOSSIP};
-use crate::protocol::Dispute;
+use crate::protocol::DurabilityConflict;
 
 /// Minimum time between two warnings about rejected writes, in milliseconds.
 const CLOCK_WARNING_INTERVAL_MS: u64 = 10_000;
@@ -25,14 +25,14 @@ const CLOCK_WARNING_INTERVAL_MS: u64 = 10_000;
 pub(super) struct ReplicaEvents {
     /// Name of this node.
     name: String,
-    replicas: BTreeMap<Space, ObservedReplica>,
+    replicas: BTreeMap<ReplicaKind, ObservedReplica>,
     /// Other nodes, and whether each one responds to gossip.
     nodes: BTreeMap<MemberId, bool>,
     /// Number of writes that this node has rejected because clocks differ too much.
     clock_refusals: u64,
     /// Time before which no further warning about clocks is logged, on the monotonic clock.
     next_clock_warning_ms: u64,
-    disputes: Vec<Dispute>,
+    disputes: Vec<DurabilityConflict>,
 }
 
 /// Last observed status of one replica. The fields are those of [`Status`].
@@ -80,7 +80,7 @@ impl ReplicaEvents {
     }
 
     /// Logs that a replica has joined the others, and each kind of problem that is new.
-    fn report_replica(&mut self, space: Space, status: &Status) {
+    fn report_replica(&mut self, space: ReplicaKind, status: &Status) {
         let previous = self.replicas.entry(space).or_default();
         let (node, space) = (&self.name, space.as_str());
         let Status { registers, divergences, faults, from_future, .. } = *status;
@@ -122,13 +122,13 @@ impl ReplicaEvents {
 
     /// Logs new conflicts between nodes that configure different values of `durable` for a
     /// namespace.
-    pub fn report_disputes(&mut self, disputes: Vec<Dispute>) {
+    pub fn report_disputes(&mut self, disputes: Vec<DurabilityConflict>) {
         let node = &self.name;
         for dispute in &disputes {
             if self.disputes.contains(dispute) {
                 continue;
             }
-            let Dispute { keyspace, durable, others, is_refused } = dispute;
+            let DurabilityConflict { keyspace, durable, others, is_refused } = dispute;
             let (namespace, others, refused) = (keyspace.as_str(), others.len(), is_refused);
             warn!(target: CRDT, node, namespace, durable, others, refused, "nodes have different values of durable for a namespace");
         }

@@ -12,13 +12,13 @@ use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
 use super::writes::{Action, Write};
 use crate::clock::{Clock, UnixMillis};
-use crate::crdt::{Refusal, Replica, Written};
+use crate::crdt::{Replica, ReplicaRejection, WriteResult};
 use crate::entry::Ttl;
 use crate::error::{Error, Outcome, Result};
-use crate::gossip::Space;
-use crate::hlc::ClockRefusal;
+use crate::gossip::ReplicaKind;
+use crate::hlc::ClockRejection;
 use crate::kv::QualifiedKey;
-use crate::protocol::{CrdtFigures, time_left};
+use crate::protocol::{CrdtStatus, time_left};
 use crate::value::Encoded;
 
 /// Handle through which a program uses the CRDT replicas of a running node. Clones refer to the
@@ -39,13 +39,13 @@ pub struct CrdtHandle {
 /// Call to the background task that runs the CRDT replicas.
 pub(super) enum Input {
     Write(Write),
-    Status(oneshot::Sender<Box<CrdtFigures>>),
+    Status(oneshot::Sender<Box<CrdtStatus>>),
 }
 
 /// Copies of the CRDT replicas for readers. They are replaced after each change.
 #[derive(Clone, Debug, Default)]
 pub(in crate::node) struct Published {
-    pub replicas: BTreeMap<Space, Replica>,
+    pub replicas: BTreeMap<ReplicaKind, Replica>,
     /// Decisions whether each CRDT namespace is durable or volatile.
     pub durability: Arc<DurabilityDecisions>,
     /// Reason why the replicas have stopped. None while they run.
@@ -53,7 +53,7 @@ pub(in crate::node) struct Published {
 }
 
 impl CrdtHandle {
-    /// Writes a value. Returns when this node's reads see it and, in [`Space::Durable`], when it is
+    /// Writes a value. Returns when this node's reads see it and, in [`ReplicaKind::Durable`], when it is
     /// durable.
     ///
     /// # Errors
@@ -63,12 +63,12 @@ impl CrdtHandle {
     /// - `TIMEOUT` if the timeout has passed.
     pub async fn put(
         &self,
-        space: Space,
+        space: ReplicaKind,
         key: QualifiedKey,
         value: Encoded,
         ttl: Option<Ttl>,
         timeout: Duration,
-    ) -> Result<Written> {
+    ) -> Result<WriteResult> {
         self.write(space, key, Action::Put(value, ttl), timeout).await
     }
 
@@ -78,20 +78,20 @@ impl CrdtHandle {
     /// The same as for [`CrdtHandle::put`].
     pub async fn delete(
         &self,
-        space: Space,
+        space: ReplicaKind,
         key: QualifiedKey,
         timeout: Duration,
-    ) -> Result<Written> {
+    ) -> Result<WriteResult> {
         self.write(space, key, Action::Delete, timeout).await
     }
 
     async fn write(
         &self,
-        space: Space,
+        space: ReplicaKind,
         key: QualifiedKey,
         action: Action,
         wait: Duration,
-    ) -> Result<Written> {
+    ) -> Result<WriteResult> {
         self.check_disk().map_err(|error| error.with_outcome(Outcome::None))?;
         let deadline = Instant::now() + wait;
         let (answer, response) = oneshot::channel();
@@ -119,7 +119,7 @@ impl CrdtHandle {
     /// # Errors
     /// `UNAVAILABLE` before the replica has received the other nodes' data, after this node has
     /// been removed from the cluster, and after it has stopped.
-    pub async fn replica(&self, space: Space) -> Result<Replica> {
+    pub async fn replica(&self, space: ReplicaKind) -> Result<Replica> {
         self.check_disk()?;
 
         // The background task that runs the replicas publishes copies of them. The inbox is closed
@@ -132,7 +132,7 @@ impl CrdtHandle {
         // `space` selects the durable or the volatile replica. It rejects reads until it has
         // received the data of the other nodes: `shows` then returns an error.
         let replica = published.replicas.get(&space);
-        let replica = replica.ok_or_else(|| refusal_error(Refusal::NotJoined))?;
+        let replica = replica.ok_or_else(|| refusal_error(ReplicaRejection::NotJoined))?;
         replica.shows().map_err(refusal_error)?;
         Ok(replica.clone())
     }
@@ -141,12 +141,12 @@ impl CrdtHandle {
     ///
     /// # Errors
     /// `INVALID` if most members have configured the opposite of `space`.
-    pub(crate) fn check_durability(&self, space: Space, keyspace: &str) -> Result<()> {
+    pub(crate) fn check_durability(&self, space: ReplicaKind, keyspace: &str) -> Result<()> {
         self.published.borrow().durability.check(space, keyspace)
     }
 
     /// Waits until a replica can be read. Also returns if the node has stopped or has no replicas.
-    pub(crate) async fn until_readable(&self, space: Space) {
+    pub(crate) async fn until_readable(&self, space: ReplicaKind) {
         // A node without a disk for replicas has none, so it would wait forever.
         if !self.has_disk {
             return;
@@ -170,7 +170,7 @@ impl CrdtHandle {
     }
 
     /// Returns the status of the replicas and of gossip, or None if the node has stopped.
-    pub async fn figures(&self) -> Option<CrdtFigures> {
+    pub async fn figures(&self) -> Option<CrdtStatus> {
         let (answer, response) = oneshot::channel();
         self.inbox.send(Input::Status(answer)).await.ok()?;
         response.await.ok().map(|status| *status)
@@ -211,27 +211,29 @@ fn stopped(published: &Published) -> Error {
 }
 
 /// Returns the error for a call that a replica rejects.
-pub(crate) fn refusal_error(refusal: Refusal) -> Error {
+pub(crate) fn refusal_error(refusal: ReplicaRejection) -> Error {
     let (reason, message) = match refusal {
-        Refusal::NotJoined => {
+        ReplicaRejection::NotJoined => {
             ("not_joined", "the replica has not joined the other replicas yet".to_owned())
         }
-        Refusal::Removed => ("removed", "this node was removed from the cluster".to_owned()),
-        Refusal::Superseded(start) => {
+        ReplicaRejection::Removed => {
+            ("removed", "this node was removed from the cluster".to_owned())
+        }
+        ReplicaRejection::Superseded(start) => {
             let message = format!(
                 "another process has started as the same node, with start number {}",
                 start.0
             );
             ("superseded", message)
         }
-        Refusal::Clock(ClockRefusal::Ahead { ahead_ms }) => {
+        ReplicaRejection::Clock(ClockRejection::Ahead { ahead_ms }) => {
             ("clock", format!("the clocks of the cluster differ too much: by {ahead_ms} ms"))
         }
         // Writes get only timestamps that the node has reserved on disk.
-        Refusal::Clock(ClockRefusal::Unreserved) => {
+        ReplicaRejection::Clock(ClockRejection::Unreserved) => {
             ("clock", "the clock reservation is not durable yet".to_owned())
         }
-        Refusal::Tombstones => {
+        ReplicaRejection::Tombstones => {
             let message =
                 "the replica has reached its limit of deleted keys, so it accepts no new keys";
             ("tombstones", message.to_owned())

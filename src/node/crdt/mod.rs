@@ -64,12 +64,12 @@ use super::metadata::GossipView;
 use super::options::NodeOptions;
 use crate::crdt::{MemberId, MemberList};
 use crate::error::{Error, Result};
-use crate::gossip::Space;
+use crate::gossip::ReplicaKind;
 use crate::limits::CRDT_INBOX_MAX;
 use crate::raft::ClusterId;
 use crate::storage::SharedDisk;
 
-const SPACES: [Space; 2] = [Space::Volatile, Space::Durable];
+const SPACES: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 
 /// Members of the cluster and their addresses, as known to the Raft node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::disk::{DiskTask, ReplicaCopy, Work};
 use super::replica_metadata::{RecoveredLog, ReplicaMetadata};
 use crate::clock::UnixMillis;
-use crate::crdt::{Incarnation, MemberList, Replica, Start};
+use crate::crdt::{Incarnation, MemberList, Replica, StartOptions};
 use crate::limits::CRDT_RECORD_BYTES_MAX;
 use crate::raft::FIRST_INDEX;
 
@@ -86,7 +86,7 @@ impl Persister {
     ///
     /// Returns None if some data may be missing, which the replica must get from other members.
     /// [`Persister::handle_log_started`] then returns the replica when its new log is durable.
-    pub fn start(&mut self, start: Start) -> Option<Replica> {
+    pub fn start(&mut self, start: StartOptions) -> Option<Replica> {
         let recovered = self.recovered.take().expect("the replica starts once");
         let RecoveredLog { saved_state, last_index, .. } = recovered;
 

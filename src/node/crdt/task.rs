@@ -33,7 +33,7 @@ use super::writes::PendingWrites;
 use super::{Channels, Context, SPACES};
 use crate::clock::Now;
 use crate::crdt::MemberList;
-use crate::gossip::{Node, Peer, Space};
+use crate::gossip::{Node, Peer, ReplicaKind};
 use crate::node::driver_inbox;
 use crate::node::frames::Frame;
 
@@ -278,7 +278,7 @@ impl Task {
             // this log is on disk, and then gets the missing data from other members.
             DiskEvent::LogStarted { snapshot_bytes } => {
                 let replica = persister.handle_log_started(snapshot_bytes);
-                self.node.start(Space::Durable, replica, now);
+                self.node.start(ReplicaKind::Durable, replica, now);
                 self.apply_member_list(now);
             }
             // Each record contains some writes, which are acknowledged when it is on disk.
@@ -347,11 +347,11 @@ impl Task {
         let Some(persister) = &mut self.persister else { return };
         while persister.accepts_record()
             && let Some((number, bytes)) = self.node.poll_record()
-            && let Some(replica) = self.node.replica(Space::Durable)
+            && let Some(replica) = self.node.replica(ReplicaKind::Durable)
         {
             persister.save_record(number, bytes, replica);
         }
-        if let Some(replica) = self.node.replica(Space::Durable) {
+        if let Some(replica) = self.node.replica(ReplicaKind::Durable) {
             persister.save_snapshot_if_due(replica);
         }
     }

@@ -11,17 +11,17 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::clock::Now;
-use crate::crdt::{Refusal, Written};
+use crate::crdt::{ReplicaRejection, WriteResult};
 use crate::entry::Ttl;
-use crate::gossip::{Node, Space};
-use crate::hlc::ClockRefusal;
+use crate::gossip::{Node, ReplicaKind};
+use crate::hlc::ClockRejection;
 use crate::kv::QualifiedKey;
-use crate::node::options::Probe;
+use crate::node::options::NodeObserver;
 use crate::value::Encoded;
 
 /// Write to a CRDT replica, with the channel for its result.
 pub(super) struct Write {
-    pub space: Space,
+    pub space: ReplicaKind,
     pub key: QualifiedKey,
     pub action: Action,
     pub answer: ResponseSender,
@@ -32,7 +32,7 @@ pub(super) enum Action {
     Delete,
 }
 
-pub(super) type ResponseSender = oneshot::Sender<Result<Written, Refusal>>;
+pub(super) type ResponseSender = oneshot::Sender<Result<WriteResult, ReplicaRejection>>;
 
 /// Writes to the CRDT replicas whose callers have not received a result yet.
 #[derive(Default)]
@@ -44,10 +44,10 @@ pub(super) struct PendingWrites {
     waiting_for_disk: VecDeque<ExecutedWrite>,
     /// Results of finished writes. Each is sent to its caller once readers on this node can see the
     /// changed replica.
-    finished: Vec<(ResponseSender, Result<Written, Refusal>)>,
+    finished: Vec<(ResponseSender, Result<WriteResult, ReplicaRejection>)>,
     /// Number of writes that were rejected because clocks differ too much.
     pub clock_refusals: u64,
-    probe: Option<Arc<dyn Probe>>,
+    probe: Option<Arc<dyn NodeObserver>>,
 }
 
 /// Write whose record is not durable yet.
@@ -55,11 +55,11 @@ struct ExecutedWrite {
     /// Number of the record that contains the write.
     record: u64,
     answer: ResponseSender,
-    written: Written,
+    written: WriteResult,
 }
 
 impl PendingWrites {
-    pub fn new(probe: Option<Arc<dyn Probe>>) -> Self {
+    pub fn new(probe: Option<Arc<dyn NodeObserver>>) -> Self {
         Self { probe, ..Self::default() }
     }
 
@@ -73,17 +73,17 @@ impl PendingWrites {
         // Writes get only timestamps that the node has reserved on disk, so that none repeats after
         // a restart. If the reserved ones are used up, the write waits for the next ones.
         let result = self.try_write(&write, node, now);
-        if matches!(result, Err(Refusal::Clock(ClockRefusal::Unreserved))) {
+        if matches!(result, Err(ReplicaRejection::Clock(ClockRejection::Unreserved))) {
             self.waiting_for_timestamp.push_back(write);
             return;
         }
-        if matches!(result, Err(Refusal::Clock(_))) {
+        if matches!(result, Err(ReplicaRejection::Clock(_))) {
             self.clock_refusals += 1;
         }
 
         // The durable replica saves each write in a record. The write is acknowledged when the
         // record is on disk.
-        if let Ok(written @ Written { record: Some(record), .. }) = result {
+        if let Ok(written @ WriteResult { record: Some(record), .. }) = result {
             let answer = write.answer;
             self.waiting_for_disk.push_back(ExecutedWrite { record, answer, written });
             return;
@@ -94,10 +94,15 @@ impl PendingWrites {
     }
 
     /// Executes a write in its replica, if the replica accepts it now.
-    fn try_write(&self, write: &Write, node: &mut Node, now: Now) -> Result<Written, Refusal> {
+    fn try_write(
+        &self,
+        write: &Write,
+        node: &mut Node,
+        now: Now,
+    ) -> Result<WriteResult, ReplicaRejection> {
         let Write { space, key, action, .. } = write;
         if node.replica(*space).is_none() {
-            return Err(Refusal::NotJoined);
+            return Err(ReplicaRejection::NotJoined);
         }
         let (value, written) = match action {
             Action::Put(value, ttl) => {
@@ -125,7 +130,8 @@ impl PendingWrites {
     /// one. The writes have had no effect.
     pub fn reject_waiting_for_timestamp(&mut self) {
         for write in std::mem::take(&mut self.waiting_for_timestamp) {
-            self.finished.push((write.answer, Err(Refusal::Clock(ClockRefusal::Unreserved))));
+            self.finished
+                .push((write.answer, Err(ReplicaRejection::Clock(ClockRejection::Unreserved))));
         }
         self.respond();
     }

@@ -1,6 +1,6 @@
 //! Bootstraps a new cluster together with other nodes, or finds an existing one to join.
 //!
-//! [`Founding`] implements the protocol. This module connects it to the network, the clock and the
+//! [`Bootstrap`] implements the protocol. This module connects it to the network, the clock and the
 //! disk. It saves each decision of the protocol before it sends a message that depends on it.
 //!
 //! In this protocol, each node regularly sends a *hello* to the others: a message with its name,
@@ -15,11 +15,11 @@ use tracing::{error, info};
 
 use super::Driver;
 use crate::node::async_storage::run_blocking;
-use crate::node::driver_inbox::{Figures, Input};
+use crate::node::driver_inbox::{DetailedStatus, Input};
 use crate::node::events::NODE;
 use crate::node::frames::Frame;
 use crate::protocol::{NodeStatus, Phase};
-use crate::raft::{ClusterId, Failure, FailureReason, Founding, FoundingStatus, Identity};
+use crate::raft::{Bootstrap, BootstrapStatus, ClusterId, Failure, FailureReason, Identity};
 use crate::storage::{Recovered, SharedDisk, SnapshotMeta, Storage, StorageOptions};
 
 /// Time between two messages in which this node introduces itself to the others, in milliseconds.
@@ -111,17 +111,17 @@ impl Driver {
         }
     }
 
-    fn new_bootstrap(&self, new_cluster: (ClusterId, u64)) -> Founding {
+    fn new_bootstrap(&self, new_cluster: (ClusterId, u64)) -> Bootstrap {
         let (own, identity) = (self.own_member(), self.identity.clone());
         if !self.options.may_found {
-            return Founding::joining(own, identity, PEER_TIMEOUT_MS);
+            return Bootstrap::joining(own, identity, PEER_TIMEOUT_MS);
         }
         let expected_nodes = self.options.bootstrap_expect;
-        Founding::new(own, identity, expected_nodes, new_cluster, PEER_TIMEOUT_MS)
+        Bootstrap::new(own, identity, expected_nodes, new_cluster, PEER_TIMEOUT_MS)
     }
 
     /// Handles an input that is neither a request nor a reason to stop.
-    fn handle_bootstrap_input(&mut self, input: Input, bootstrap: &mut Founding) {
+    fn handle_bootstrap_input(&mut self, input: Input, bootstrap: &mut Bootstrap) {
         match input {
             Input::Hello(hello) => bootstrap.handle_hello(hello, self.now()),
             Input::Connected(id, address) => self.links.on_connected(id, address, None),
@@ -129,7 +129,11 @@ impl Driver {
                 let name = self.options.name.clone();
                 let phase = Phase::Founding(bootstrap.status(self.now()));
                 // The node does not run Raft yet, so there are no further figures.
-                let _ = answer.send(Figures::without_raft(NodeStatus { name, phase, crdt: None }));
+                let _ = answer.send(DetailedStatus::without_raft(NodeStatus {
+                    name,
+                    phase,
+                    crdt: None,
+                }));
             }
             // Only a member can handle the other inputs, such as Raft messages.
             _ => {}
@@ -138,9 +142,13 @@ impl Driver {
 
     /// Returns the state with which this node starts in its cluster, or None if there is no cluster
     /// yet.
-    fn initial_state(&self, bootstrap: &Founding, status: FoundingStatus) -> Option<InitialState> {
+    fn initial_state(
+        &self,
+        bootstrap: &Bootstrap,
+        status: BootstrapStatus,
+    ) -> Option<InitialState> {
         // A member of an existing cluster has responded. This node will ask to join.
-        if let FoundingStatus::Join { cluster, via } = status {
+        if let BootstrapStatus::Join { cluster, via } = status {
             let identity = Identity { cluster: Some(cluster), ..self.identity.clone() };
             return Some(InitialState { identity, snapshot: None, introducer: Some(via.address) });
         }
@@ -154,23 +162,23 @@ impl Driver {
     }
 
     /// Logs the progress of the bootstrap.
-    fn log_status(&self, status: &FoundingStatus) {
+    fn log_status(&self, status: &BootstrapStatus) {
         let node = &self.options.name;
         match status {
-            FoundingStatus::Waiting { seen } => {
+            BootstrapStatus::Waiting { seen } => {
                 let expected = self.options.bootstrap_expect;
                 info!(target: NODE, node, seen, expected, "waits for other nodes to bootstrap a cluster");
             }
-            FoundingStatus::Pledged { agreed } => {
+            BootstrapStatus::Pledged { agreed } => {
                 info!(target: NODE, node, agreed, "bootstraps a cluster with other nodes");
             }
-            FoundingStatus::Split => error!(
+            BootstrapStatus::Split => error!(
                 target: NODE,
                 node,
                 "bootstrap cannot continue: nodes have agreed to different clusters; empty the data \
                  directories of the nodes in all but one of them"
             ),
-            FoundingStatus::Join { cluster, via } => {
+            BootstrapStatus::Join { cluster, via } => {
                 info!(target: NODE, node, %cluster, via = via.name, "joins a cluster");
             }
         }
@@ -179,7 +187,7 @@ impl Driver {
     /// Sends a message with the name and address of this node to all nodes that it knows.
     ///
     /// All nodes find each other if the configuration of each one contains the same single address.
-    fn send_hellos(&mut self, bootstrap: &mut Founding) {
+    fn send_hellos(&mut self, bootstrap: &mut Bootstrap) {
         // Nodes find each other by a hello: a message with the name and address of its sender.
         // `poll_transmit` returns one for each node that has already sent a hello to this node.
         let now = self.now();

@@ -10,8 +10,8 @@ use crate::crdt::{MemberId, MemberList};
 use crate::node::crdt::ClusterMembers;
 use crate::node::disk::Work;
 use crate::node::events::SNAPSHOT;
-use crate::node::handle::Published;
-use crate::raft::{Envelope, Progress};
+use crate::node::handle::PublishedState;
+use crate::raft::{Envelope, StateChange};
 
 impl RunningMember {
     /// Carries out all output of the Raft node: disk writes, messages, snapshots and responses.
@@ -65,10 +65,10 @@ impl RunningMember {
 
     /// Counts an applied log entry or an installed snapshot. In a simulation, also reports it to
     /// the observer.
-    fn record_progress(&mut self, progress: &Progress) {
+    fn record_progress(&mut self, progress: &StateChange) {
         match progress {
-            Progress::Applied(_) => self.driver.metrics.applied.add(1),
-            Progress::Installed { index } => {
+            StateChange::Applied(_) => self.driver.metrics.applied.add(1),
+            StateChange::Installed { index } => {
                 self.installs += 1;
                 self.driver.metrics.snapshots_installed.add(1);
                 let node = &self.driver.options.name;
@@ -100,7 +100,7 @@ impl RunningMember {
     ///
     /// `stopped` is the reason why the node has stopped, or None while it runs.
     pub(super) fn publish_state(&self, stopped: Option<String>) {
-        self.driver.published.send_replace(Published {
+        self.driver.published.send_replace(PublishedState {
             machine: self.node.machine().clone(),
             applied: self.node.applied(),
             installs: self.installs,

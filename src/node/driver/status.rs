@@ -1,19 +1,19 @@
 //! Status and metrics of a running member.
 
 use super::RunningMember;
-use crate::node::driver_inbox::Figures;
+use crate::node::driver_inbox::DetailedStatus;
 use crate::protocol::{MemberStatus, NodeStatus, Phase};
 use crate::raft::Now;
 
 impl RunningMember {
-    pub(super) fn status_and_metrics(&self, now: Now) -> Figures {
+    pub(super) fn status_and_metrics(&self, now: Now) -> DetailedStatus {
         let status = NodeStatus {
             name: self.driver.options.name.clone(),
             phase: Phase::Member(Box::new(self.member_status(now))),
             // The handle of the node adds the status of the CRDT replicas.
             crdt: None,
         };
-        Figures {
+        DetailedStatus {
             status,
             // Values for the exported metrics. A node with a wrong clock must not lead.
             clock_offsets_ms: self.node.clock_offsets(now),

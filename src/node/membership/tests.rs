@@ -17,7 +17,7 @@ use crate::node::metadata::NodeMetadata;
 use crate::node::options::NodeOptions;
 use crate::raft::MemberChange::{AddLearner, Demote, Remove};
 use crate::raft::{
-    ClusterId, Identity, MemberChange, Node, Now, Options, Persist, RaftId, Request, RequestId,
+    ClusterId, DiskWrite, Identity, MemberChange, Node, Now, Options, RaftId, Request, RequestId,
     Role, first_snapshot,
 };
 use crate::storage::Recovered;
@@ -333,7 +333,7 @@ proptest! {
 }
 
 /// Makes all disk writes of a node durable, and returns them.
-fn persist(node: &mut Node, now: Now) -> Vec<Persist> {
+fn persist(node: &mut Node, now: Now) -> Vec<DiskWrite> {
     let mut persisted = Vec::new();
     while let Some(persist) = node.poll_persist() {
         node.handle_persisted(persist.number, now);
@@ -372,7 +372,7 @@ fn leader_sends_no_removal_notice_before_it_applies_its_log() {
     let change = Request::Change(vec![AddLearner(member(9))]);
     node.handle_request(RequestId(1), change, u64::MAX, now);
     persisted.extend(node.poll_persist());
-    for Persist { batch, .. } in persisted {
+    for DiskWrite { batch, .. } in persisted {
         recovered.hard_state = batch.hard_state.unwrap_or(recovered.hard_state);
         recovered.entries.extend(batch.entries);
     }

@@ -1,11 +1,11 @@
 //! Labels of the metrics.
 
-use crate::kv::Reply;
-use crate::raft::{Answer, Failure, FailureReason, Request};
+use crate::kv::CommandResult;
+use crate::raft::{Failure, FailureReason, Request, Success};
 
 /// Kind of a request to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum RequestKind {
     /// Command for the state machine.
     Write,
     /// Confirmation that the state machine is recent enough for a read.
@@ -16,7 +16,7 @@ pub enum Operation {
     Transfer,
 }
 
-impl Operation {
+impl RequestKind {
     /// All kinds of requests.
     pub const ALL: [Self; 4] = [Self::Write, Self::Read, Self::Change, Self::Transfer];
 
@@ -43,7 +43,7 @@ impl Operation {
 
 /// Result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum RequestResult {
     /// The request succeeded.
     Done,
     /// A condition did not hold, or the request is not allowed.
@@ -60,7 +60,7 @@ pub enum Ended {
     Canceled,
 }
 
-impl Ended {
+impl RequestResult {
     /// All results of a request.
     pub const ALL: [Self; 7] = [
         Self::Done,
@@ -86,10 +86,10 @@ impl Ended {
         }
     }
 
-    pub(super) const fn of(result: &Result<Answer, Failure>) -> Self {
+    pub(super) const fn of(result: &Result<Success, Failure>) -> Self {
         match result {
             // The cluster has rejected the command, for example because its condition did not hold.
-            Ok(Answer::Applied { reply: Reply::Refused(_), .. }) => Self::Refused,
+            Ok(Success::Applied { reply: CommandResult::Refused(_), .. }) => Self::Refused,
             Ok(_) => Self::Done,
             Err(Failure { reason, .. }) => match reason {
                 FailureReason::Refused(_) => Self::Refused,
@@ -104,7 +104,7 @@ impl Ended {
 
 /// Kind of a connection: the other side, and which side opened it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum ConnectionKind {
     /// Connection that this node has opened to send messages to another node.
     ToMember,
     /// Connection that another node has opened to send messages to this one.
@@ -113,7 +113,7 @@ pub enum Side {
     FromClient,
 }
 
-impl Side {
+impl ConnectionKind {
     /// All kinds of connections.
     pub const ALL: [Self; 3] = [Self::ToMember, Self::FromMember, Self::FromClient];
 
@@ -130,7 +130,7 @@ impl Side {
 
 /// Reason for rejecting a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rejection {
+pub enum ConnectionRejection {
     /// The node has too many connections.
     Full,
     /// The handshake failed: the secret or the protocol differs, or the other side did not respond.
@@ -139,7 +139,7 @@ pub enum Rejection {
     Foreign,
 }
 
-impl Rejection {
+impl ConnectionRejection {
     /// All reasons for rejecting a connection.
     pub const ALL: [Self; 3] = [Self::Full, Self::Handshake, Self::Foreign];
 

@@ -19,7 +19,7 @@ use crate::entry::Version;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyEvent, RevisionChange, StateMachine};
-use crate::node::handle::Published;
+use crate::node::handle::PublishedState;
 use crate::protocol::ClientResponse;
 use crate::protocol::time_left;
 use crate::raft::{Failure, FailureReason};
@@ -52,7 +52,8 @@ async fn send_changes(
     after: Option<Version>,
 ) -> Result<Infallible, ClientResponse> {
     // The first response contains the revision after which the changes begin.
-    let Published { machine, .. } = work.read_published().await.map_err(ClientResponse::Failed)?;
+    let PublishedState { machine, .. } =
+        work.read_published().await.map_err(ClientResponse::Failed)?;
     let epoch = machine.epoch();
     let revision = start_revision(&machine, after).map_err(ClientResponse::Error)?;
     // A watch can run for days. This copy of the state machine would keep old data in memory.
@@ -127,7 +128,7 @@ impl Progress<'_> {
     /// the latest revision to the client.
     async fn wait_for_changes(
         &mut self,
-        published: &mut Receiver<Published>,
+        published: &mut Receiver<PublishedState>,
     ) -> Result<(), ClientResponse> {
         // The client has received all changes of the watched keys. If no other key has changed
         // since, it also knows the latest revision, and there is nothing to send.

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
-use super::{Node, Progress};
+use super::{Node, StateChange};
 use crate::codec::{Reader, Writer};
 use crate::kv::{Execution, LogEntry};
-use crate::raft::request::{Answer, Applied, Origin, RequestId};
+use crate::raft::request::{AppliedCommand, RequestId, RequestOrigin, Success};
 use crate::raft::wire::{read_origin, write_origin};
 
 impl Node {
@@ -61,11 +61,11 @@ impl Node {
             let reply = outcome.reply.clone();
             let execution = outcome.repeats.unwrap_or(Execution { index, log_time });
             let Execution { index, log_time } = execution;
-            self.respond(origin.request, Ok(Answer::Applied { index, log_time, reply }));
+            self.respond(origin.request, Ok(Success::Applied { index, log_time, reply }));
         }
 
-        let applied = Applied { index, term, log_time, origin, command, outcome };
-        self.progress.push_back(Progress::Applied(Box::new(applied)));
+        let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
+        self.progress.push_back(StateChange::Applied(Box::new(applied)));
     }
 
     /// Applies a membership change to the configuration and to the list of members.
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Returns true if this node received the request since its last start.
-    fn is_own_request(&self, origin: Origin) -> bool {
+    fn is_own_request(&self, origin: RequestOrigin) -> bool {
         origin.node == self.id && origin.start == self.start
     }
 }
@@ -120,13 +120,13 @@ pub(in crate::raft) fn decode_change(entry: &Entry) -> Option<ConfChangeV2> {
 }
 
 /// Encodes the origin of a request for the context field of a log entry.
-pub(super) fn encode_origin(origin: Origin) -> Vec<u8> {
+pub(super) fn encode_origin(origin: RequestOrigin) -> Vec<u8> {
     let mut writer = Writer::with_capacity(24);
     write_origin(&mut writer, origin);
     writer.finish().to_vec()
 }
 
 /// Decodes the origin of an entry. Returns None if the leader proposed the entry on its own.
-fn decode_origin(context: Bytes) -> Option<Origin> {
+fn decode_origin(context: Bytes) -> Option<RequestOrigin> {
     read_origin(&mut Reader::new(context)).ok()
 }

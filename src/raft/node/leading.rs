@@ -12,8 +12,8 @@ use super::writes::ProposedEntry;
 use crate::clock::UnixMillis;
 use crate::kv::{Action, Command, LogEntry, encode_command};
 use crate::limits::RAFT_STAMP_PERIOD_MS;
-use crate::raft::message::Decline;
-use crate::raft::request::Origin;
+use crate::raft::message::ForwardRejection;
+use crate::raft::request::RequestOrigin;
 use crate::raft::{Now, RaftId};
 
 /// State of a node while it is the leader.
@@ -79,19 +79,19 @@ impl Node {
     /// Proposes a command with a timestamp.
     pub(super) fn propose(
         &mut self,
-        origin: Option<Origin>,
+        origin: Option<RequestOrigin>,
         command: &[u8],
         now: Now,
-    ) -> Result<ProposedEntry, Decline> {
+    ) -> Result<ProposedEntry, ForwardRejection> {
         let Some(leadership) = self.leadership.filter(|_| self.is_leader()) else {
-            return Err(Decline::NotLeader(self.leader_id()));
+            return Err(ForwardRejection::NotLeader(self.leader_id()));
         };
 
         // The log entry contains the command with a timestamp. Its context is the origin, by which
         // the node that received the client's request recognizes that it must respond.
         let data = LogEntry::seal(leadership.timestamp(now), command).to_vec();
         let context = origin.map_or_else(Vec::new, encode_origin);
-        self.raw_node.propose(context, data).map_err(|_| Decline::Busy)?;
+        self.raw_node.propose(context, data).map_err(|_| ForwardRejection::Busy)?;
 
         self.leadership = Some(Leadership { last_command_ms: now.monotonic_ms, ..leadership });
         let index = self.raw_node.raft.raft_log.last_index();

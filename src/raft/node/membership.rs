@@ -17,14 +17,14 @@ use super::{Node, member_ids};
 use crate::codec::{Reader, Writer};
 use crate::limits::{RAFT_MEMBERS_MAX, RAFT_PROMOTION_LAG_MAX};
 use crate::raft::clock::Voters;
-use crate::raft::message::Decline;
-use crate::raft::request::{MemberChange, Origin};
+use crate::raft::message::ForwardRejection;
+use crate::raft::request::{MemberChange, RequestOrigin};
 use crate::raft::state::{MEMBER_BYTES_MIN, read_member, write_member};
 use crate::raft::{Member, RaftId};
 
 /// Reachability of another member, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reached {
+pub struct MemberActivity {
     /// True if the member responded within the last election timeout or was added recently.
     pub is_active: bool,
     /// True if the member responds and has nearly the whole log, so that it may become a voter.
@@ -35,17 +35,17 @@ impl Node {
     /// Proposes a membership change.
     pub(super) fn propose_change(
         &mut self,
-        origin: Origin,
+        origin: RequestOrigin,
         changes: &[MemberChange],
-    ) -> Result<ProposedEntry, Decline> {
+    ) -> Result<ProposedEntry, ForwardRejection> {
         if !self.is_leader() {
-            return Err(Decline::NotLeader(self.leader_id()));
+            return Err(ForwardRejection::NotLeader(self.leader_id()));
         }
         // Raft allows only one membership change at a time.
         if self.raw_node.raft.has_pending_conf() || self.is_joint() {
-            return Err(Decline::Busy);
+            return Err(ForwardRejection::Busy);
         }
-        self.check_changes(changes).map_err(Decline::Refused)?;
+        self.check_changes(changes).map_err(ForwardRejection::Refused)?;
 
         // The leader does not remove or demote itself. It transfers leadership first, and the next
         // leader receives the request again.
@@ -55,12 +55,12 @@ impl Node {
             if let Some(new_leader) = self.most_up_to_date_voter(|_| true) {
                 self.raw_node.transfer_leader(new_leader.0);
             }
-            return Err(Decline::Busy);
+            return Err(ForwardRejection::Busy);
         }
 
         let change = to_conf_change(changes, &self.voters().incoming);
         let proposed = self.raw_node.propose_conf_change(encode_origin(origin), change);
-        proposed.map_err(|_| Decline::Busy)?;
+        proposed.map_err(|_| ForwardRejection::Busy)?;
         let raft = &self.raw_node.raft;
         Ok(ProposedEntry { index: raft.raft_log.last_index(), term: raft.term })
     }
@@ -177,7 +177,7 @@ impl Node {
 
     /// Returns the reachability of all other members. Empty if this node is not the leader.
     #[must_use]
-    pub fn reached(&self) -> BTreeMap<RaftId, Reached> {
+    pub fn reached(&self) -> BTreeMap<RaftId, MemberActivity> {
         // Only the leader receives responses from all members.
         let mut reachability = BTreeMap::new();
         if !self.is_leader() {
@@ -188,7 +188,7 @@ impl Node {
             // A member that is caught up could become a voter, so this uses the same check.
             let is_caught_up = self.check_promotion(id).is_ok();
             let is_active = self.is_active(id);
-            reachability.insert(id, Reached { is_active, is_caught_up });
+            reachability.insert(id, MemberActivity { is_active, is_caught_up });
         }
         reachability
     }

@@ -32,7 +32,9 @@ use super::identity::Identity;
 use super::log::Log;
 use super::message::{Body, Envelope};
 use super::options::Options;
-use super::request::{Answer, Applied, Failure, FailureReason, Request, RequestId, Response};
+use super::request::{
+    AppliedCommand, Failure, FailureReason, Request, RequestId, Response, Success,
+};
 use super::state::State;
 use super::{ClusterId, Member, Now, RaftId};
 use crate::kv::{StateMachine, encode_command};
@@ -44,8 +46,8 @@ use crate::storage::Recovered;
 pub(super) use apply::decode_change;
 use elections::ElectionState;
 use leading::Leadership;
-pub use membership::Reached;
-pub use persist::Persist;
+pub use membership::MemberActivity;
+pub use persist::DiskWrite;
 use reads::Reads;
 use ready::PendingOutput;
 use snapshots::Snapshots;
@@ -91,18 +93,18 @@ pub struct Node {
     /// Messages that the driver must send next.
     unsent_messages: VecDeque<Envelope>,
     /// Log entries and snapshots that the driver must write to disk next, in this order.
-    persist_steps: VecDeque<Persist>,
+    persist_steps: VecDeque<DiskWrite>,
     responses: VecDeque<Response>,
-    progress: VecDeque<Progress>,
+    progress: VecDeque<StateChange>,
     /// Reason why the node has stopped, or None while it runs.
     stop_reason: Option<String>,
 }
 
 /// Change of a node's state machine, as [`Node::poll_progress`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum StateChange {
     /// A command was applied.
-    Applied(Box<Applied>),
+    Applied(Box<AppliedCommand>),
     /// A snapshot replaced the state machine. It contains the effects of many commands, which this
     /// node does not apply one by one.
     Installed {
@@ -319,7 +321,7 @@ impl Node {
 
     /// Returns the next data to write to disk, or None. The data of several calls must become
     /// durable in the order of the calls.
-    pub fn poll_persist(&mut self) -> Option<Persist> {
+    pub fn poll_persist(&mut self) -> Option<DiskWrite> {
         self.persist_steps.pop_front()
     }
 
@@ -329,7 +331,7 @@ impl Node {
     }
 
     /// Returns the next change of the state machine in log order, or None.
-    pub fn poll_progress(&mut self) -> Option<Progress> {
+    pub fn poll_progress(&mut self) -> Option<StateChange> {
         self.progress.pop_front()
     }
 
@@ -421,7 +423,7 @@ impl Node {
         }
     }
 
-    fn respond(&mut self, request: RequestId, result: Result<Answer, Failure>) {
+    fn respond(&mut self, request: RequestId, result: Result<Success, Failure>) {
         self.responses.push_back(Response { request, result });
     }
 

@@ -6,7 +6,7 @@ use crate::storage::{Batch, SnapshotMeta};
 
 /// Data that a node needs on disk: a snapshot, if there is one, and then a batch of log entries.
 #[derive(Clone, Debug)]
-pub struct Persist {
+pub struct DiskWrite {
     /// Number of this write to disk. Later writes have higher numbers. If one is reported as
     /// durable, all earlier ones count as durable too.
     pub number: u64,
@@ -16,7 +16,7 @@ pub struct Persist {
     pub batch: Batch,
 }
 
-impl Persist {
+impl DiskWrite {
     /// Merges the next write to disk into this one, so that one sync makes both durable.
     ///
     /// Returns None if they were merged. If one of them has a snapshot, they cannot be merged, and

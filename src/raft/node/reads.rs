@@ -16,7 +16,7 @@ use super::Node;
 use crate::codec::Writer;
 use crate::limits::RAFT_REQUESTS_MAX;
 use crate::raft::Now;
-use crate::raft::request::{Answer, Failure, FailureReason, RequestId};
+use crate::raft::request::{Failure, FailureReason, RequestId, Success};
 
 /// Reads that wait for a response.
 ///
@@ -122,7 +122,7 @@ impl Node {
         let requests: Vec<_> = ready.flat_map(|(_, requests)| requests).collect();
         for request in requests {
             if self.reads.deadlines.remove(&request).is_some() {
-                self.respond(request, Ok(Answer::Read { index: applied }));
+                self.respond(request, Ok(Success::Read { index: applied }));
             }
         }
     }

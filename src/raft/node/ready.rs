@@ -8,13 +8,13 @@
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ReadState, Ready};
 
-use super::persist::Persist;
+use super::persist::DiskWrite;
 use super::snapshots::ReceivedSnapshot;
-use super::{Node, Progress};
+use super::{Node, StateChange};
 use crate::limits::RAFT_PERSISTS_MAX;
 use crate::raft::log::{to_hard_state, to_stored};
 use crate::raft::message::Body;
-use crate::raft::request::{Answer, RequestId};
+use crate::raft::request::{RequestId, Success};
 use crate::raft::{Now, RaftId};
 use crate::storage::Batch;
 
@@ -39,7 +39,7 @@ pub(super) struct PendingOutput {
 
 impl Node {
     /// Reports that the data from [`Node::poll_persist`] is durable, up to and including the
-    /// [`Persist`] with this number.
+    /// [`DiskWrite`] with this number.
     pub fn handle_persisted(&mut self, number: u64, now: Now) {
         if self.has_stopped() {
             return;
@@ -143,7 +143,7 @@ impl Node {
         let has_data = blocks_messages || has_snapshot || !entries.is_empty();
         if has_data {
             let received = snapshot.as_ref();
-            self.persist_steps.push_back(Persist {
+            self.persist_steps.push_back(DiskWrite {
                 number,
                 snapshot: received.map(|received| (received.state.meta(), received.bytes.clone())),
                 batch: Batch {
@@ -167,7 +167,7 @@ impl Node {
     /// Continues what has waited for the disk: sends messages, responds to requests and installs
     /// snapshots.
     ///
-    /// All data up to the [`Persist`] with the number `durable_number` is durable now.
+    /// All data up to the [`DiskWrite`] with the number `durable_number` is durable now.
     fn complete_outputs(&mut self, durable_number: u64, now: Now) {
         // Each output of raft-rs waits in a queue until its data is durable. An output without data
         // only waits for those before it.
@@ -209,7 +209,7 @@ impl Node {
 
     fn respond_to_change(&mut self, request: RequestId, index: u64) {
         if self.writes.remove(request) {
-            self.respond(request, Ok(Answer::Changed { index }));
+            self.respond(request, Ok(Success::Changed { index }));
         }
     }
 
@@ -230,7 +230,7 @@ impl Node {
         self.applied = state.index;
         self.snapshots.record_installed(state.index, snapshot.name.bytes);
         self.raw_node.advance_apply_to(state.index);
-        self.progress.push_back(Progress::Installed { index: state.index });
+        self.progress.push_back(StateChange::Installed { index: state.index });
 
         // The snapshot may include the end of a membership change that this node has requested.
         if let Some(request) = self.take_completed_change() {

@@ -20,7 +20,7 @@ use raft::eraftpb::{ConfState, Message, Snapshot};
 use super::{Node, member_ids};
 use crate::codec::Reader;
 use crate::limits::RAFT_CHUNKS_MAX;
-use crate::raft::message::{Body, SnapshotName};
+use crate::raft::message::{Body, SnapshotId};
 use crate::raft::state::State;
 use crate::raft::{Now, RaftId};
 use crate::storage::SnapshotMeta;
@@ -83,7 +83,7 @@ pub struct SavedSnapshot {
 /// Snapshot of another member that was received completely and verified.
 #[derive(Debug)]
 pub(super) struct ReceivedSnapshot {
-    pub name: SnapshotName,
+    pub name: SnapshotId,
     pub bytes: Bytes,
     pub state: State,
 }
@@ -100,7 +100,7 @@ pub(super) struct Snapshots {
     /// Configuration in the snapshot that the driver is saving, or None if it saves none.
     unsaved_conf: Option<ConfState>,
     /// Encoded snapshot that this node can send. Kept in memory while it is small or needed.
-    sendable: Option<(SnapshotName, Bytes)>,
+    sendable: Option<(SnapshotId, Bytes)>,
     /// Snapshots that this node sends as leader, by receiver.
     transfers: BTreeMap<RaftId, SnapshotTransfer>,
     /// Snapshot of which only the first part has arrived.
@@ -112,7 +112,7 @@ pub(super) struct Snapshots {
 /// Transfer of a snapshot from the leader to another member.
 #[derive(Debug)]
 struct SnapshotTransfer {
-    name: SnapshotName,
+    name: SnapshotId,
     bytes: Bytes,
     /// Raft message that makes the receiver install the snapshot. It is sent after the whole
     /// snapshot has arrived.
@@ -130,7 +130,7 @@ struct SnapshotTransfer {
 /// Beginning of a snapshot whose other chunks have not arrived yet.
 #[derive(Debug)]
 struct PartialSnapshot {
-    name: SnapshotName,
+    name: SnapshotId,
     bytes: Vec<u8>,
 }
 
@@ -197,7 +197,7 @@ impl Node {
     fn set_sendable_snapshot(&mut self, meta: SnapshotMeta, conf: ConfState, bytes: Option<Bytes>) {
         // The driver returns the bytes only if this node may have to send the snapshot.
         self.snapshots.sendable = bytes.map(|bytes| {
-            let name = SnapshotName::of(meta.index, meta.term, &bytes);
+            let name = SnapshotId::of(meta.index, meta.term, &bytes);
             (name, bytes)
         });
 
@@ -299,7 +299,7 @@ impl Node {
     pub(super) fn process_chunk_received(
         &mut self,
         from: RaftId,
-        name: SnapshotName,
+        name: SnapshotId,
         received_bytes: u64,
         now: Now,
     ) {
@@ -391,7 +391,7 @@ impl Node {
     pub(super) fn process_chunk(
         &mut self,
         from: RaftId,
-        name: SnapshotName,
+        name: SnapshotId,
         offset: u64,
         bytes: &[u8],
         now: Now,
@@ -403,7 +403,7 @@ impl Node {
 
     /// Adds a chunk to the snapshot that is being received. Returns how many bytes of that snapshot
     /// this node has.
-    fn receive_chunk(&mut self, name: SnapshotName, offset: u64, bytes: &[u8]) -> u64 {
+    fn receive_chunk(&mut self, name: SnapshotId, offset: u64, bytes: &[u8]) -> u64 {
         // The leader learns how many bytes this node has, and continues from there. If this node
         // already has the snapshot or later entries, it reports the full length, and so gets no
         // more data.
@@ -434,8 +434,8 @@ impl Node {
     }
 
     /// Decodes a received snapshot. Returns None if the digest, cluster, index or term is wrong.
-    fn verify_snapshot(&self, name: SnapshotName, bytes: Bytes) -> Option<ReceivedSnapshot> {
-        let is_intact = SnapshotName::of(name.index, name.term, &bytes) == name;
+    fn verify_snapshot(&self, name: SnapshotId, bytes: Bytes) -> Option<ReceivedSnapshot> {
+        let is_intact = SnapshotId::of(name.index, name.term, &bytes) == name;
         if !is_intact {
             return None;
         }
@@ -462,8 +462,8 @@ impl Node {
 }
 
 /// Decodes the name of a snapshot from a Raft message, which contains it instead of the data.
-fn decode_name(data: &[u8]) -> Option<SnapshotName> {
-    SnapshotName::read(&mut Reader::new(Bytes::copy_from_slice(data))).ok()
+fn decode_name(data: &[u8]) -> Option<SnapshotId> {
+    SnapshotId::read(&mut Reader::new(Bytes::copy_from_slice(data))).ok()
 }
 
 /// Number of groups into which the members are divided, so that they take snapshots at different

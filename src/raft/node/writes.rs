@@ -16,8 +16,10 @@ use super::Node;
 use crate::error::Outcome;
 use crate::kv::decode_command;
 use crate::limits::RAFT_REQUESTS_MAX;
-use crate::raft::message::{Body, Decline};
-use crate::raft::request::{Answer, Failure, FailureReason, MemberChange, Origin, RequestId};
+use crate::raft::message::{Body, ForwardRejection};
+use crate::raft::request::{
+    Failure, FailureReason, MemberChange, RequestId, RequestOrigin, Success,
+};
 use crate::raft::{Now, RaftId};
 
 /// Requests that wait until this node applies them.
@@ -153,7 +155,7 @@ impl Node {
         let proposal = write.proposal.clone();
         // The log entry contains the origin. This node responds to the client when it applies the
         // entry, even if another node has proposed it.
-        let origin = Origin { node: self.id, start: self.start, request: id };
+        let origin = RequestOrigin { node: self.id, start: self.start, request: id };
 
         // Only the leader can add entries to the log. Without a leader, the request waits. If it is
         // declined, a later tick sends it again. If it is lost, this applies only to commands.
@@ -189,11 +191,11 @@ impl Node {
     }
 
     /// Handles the leader's response that it did not propose a request.
-    pub(super) fn process_decline(&mut self, id: RequestId, why: Decline, now: Now) {
+    pub(super) fn process_decline(&mut self, id: RequestId, why: ForwardRejection, now: Now) {
         match why {
-            Decline::Refused(why) => self.fail_refused_write(id, why),
+            ForwardRejection::Refused(why) => self.fail_refused_write(id, why),
             // Another attempt may succeed soon, for example after an election.
-            Decline::Busy | Decline::NotLeader(_) => {
+            ForwardRejection::Busy | ForwardRejection::NotLeader(_) => {
                 if let Some(write) = self.writes.waiting.get_mut(&id) {
                     write.next_attempt_ms = Some(now.monotonic_ms + self.options.tick_ms);
                 }
@@ -211,10 +213,10 @@ impl Node {
     /// Adds a request to the log if this node is the leader.
     fn propose_write(
         &mut self,
-        origin: Origin,
+        origin: RequestOrigin,
         proposal: &Proposal,
         now: Now,
-    ) -> Result<ProposedEntry, Decline> {
+    ) -> Result<ProposedEntry, ForwardRejection> {
         match proposal {
             Proposal::Command(command) => self.propose(Some(origin), command, now),
             Proposal::Change(changes) => self.propose_change(origin, changes),
@@ -222,7 +224,12 @@ impl Node {
     }
 
     /// Proposes a request that another member has forwarded to this node.
-    pub(super) fn propose_forwarded(&mut self, origin: Origin, proposal: &Proposal, now: Now) {
+    pub(super) fn propose_forwarded(
+        &mut self,
+        origin: RequestOrigin,
+        proposal: &Proposal,
+        now: Now,
+    ) {
         // A command in the log that cannot be decoded would stop all members.
         if let Proposal::Command(command) = proposal
             && decode_command(command.clone()).is_err()
@@ -233,7 +240,7 @@ impl Node {
         // The sender also receives the new log entry, and then responds to its client. It needs a
         // message only if there is no entry. `start` shows whether it has restarted since.
         if let Err(why) = self.propose_write(origin, proposal, now) {
-            let Origin { node, start, request } = origin;
+            let RequestOrigin { node, start, request } = origin;
             self.transmit(node, Body::Decline { start, request, why }, now);
         }
     }
@@ -272,7 +279,7 @@ impl Node {
         } else {
             // On a follower, raft-rs forwards the transfer to the leader.
             self.raw_node.transfer_leader(new_leader.0);
-            Ok(Answer::TransferStarted)
+            Ok(Success::TransferStarted)
         };
         self.respond(id, result);
     }

@@ -29,7 +29,7 @@ use super::writer::Written;
 use super::{SqliteDatabase, SqliteFile, SqliteOptions};
 use crate::clock::UnixMillis;
 use crate::error::{Error, Result};
-use crate::kv_api::{Answer, Backend, Batch, Range, Record};
+use crate::kv_api::{Backend, BackendFuture, Batch, Range, Record};
 use crate::private_files::folder_builder;
 use crate::sql::schema::is_schema_mismatch;
 
@@ -147,7 +147,7 @@ impl Backend for SqliteNamespaces {
         namespace: &'a [u8],
         key: &'a [u8],
         now: UnixMillis,
-    ) -> Answer<'a, Option<Record>> {
+    ) -> BackendFuture<'a, Option<Record>> {
         Box::pin(self.read_record(namespace, key, now))
     }
 
@@ -157,7 +157,7 @@ impl Backend for SqliteNamespaces {
         key: &'a [u8],
         record: Record,
         now: UnixMillis,
-    ) -> Answer<'a, ()> {
+    ) -> BackendFuture<'a, ()> {
         Box::pin(async move {
             self.create_missing_table().await?;
             let key = NamespaceKey::new(namespace, key);
@@ -165,7 +165,7 @@ impl Backend for SqliteNamespaces {
         })
     }
 
-    fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> BackendFuture<'a, ()> {
         Box::pin(async move {
             if !self.has_table().await? {
                 return Ok(());
@@ -180,7 +180,7 @@ impl Backend for SqliteNamespaces {
         namespace: &'a [u8],
         range: &'a Range,
         now: UnixMillis,
-    ) -> Answer<'a, Batch> {
+    ) -> BackendFuture<'a, Batch> {
         Box::pin(self.scan_rows(namespace, range, now))
     }
 

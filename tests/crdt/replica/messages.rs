@@ -51,7 +51,7 @@ fn messages() -> Vec<Envelope> {
     }
     one.delete(&key(3), NOW).unwrap();
     one.put(&key(4), value("again"), None, NOW).unwrap();
-    let pushes: Vec<Pushed> = one.poll_push().unwrap();
+    let pushes: Vec<PushedWrite> = one.poll_push().unwrap();
     let ask = other.start_exchange(MemberId(1), NOW);
     let answer = one.handle(ask.clone(), NOW).reply.unwrap();
     let digest = one.digest(MemberId(2), NOW).unwrap();
@@ -150,7 +150,7 @@ fn encoded_messages_match_the_documented_bytes() {
     let answer = one.handle(ask.clone(), NOW).reply.unwrap();
     let mut nodes = ask.clone();
     let Body::Ask(step) = &mut nodes.body else { panic!("it is one") };
-    step.question = Question::Nodes(TrieComparison::new().next_nodes(other.map().trie(), 1));
+    step.question = ExchangeQuery::Nodes(TrieComparison::new().next_nodes(other.map().trie(), 1));
     let found = one.handle(nodes.clone(), NOW).reply.unwrap();
     for (name, envelope) in [
         ("push", push),

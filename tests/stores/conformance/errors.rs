@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use plimsoll::entry::{Condition, Key, Ttl, Version};
 use plimsoll::error::{Error, ErrorKind, Outcome};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{Action, Command, Reply, SessionId, SessionStamp, StateMachine, Write};
+use plimsoll::kv::{Action, Command, CommandResult, SessionId, SessionStamp, StateMachine, Write};
 use plimsoll::limits::{KEY_BYTES_MAX, SESSION_REPLIES_MAX, VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 use plimsoll::value::{Table, Value};
 
@@ -150,7 +150,7 @@ fn too_far_ahead() -> Error {
         action: Action::Write { write, make_room: false },
     };
     match machine.apply(2, Default::default(), &command).reply {
-        Reply::Refused(refusal) => refusal.to_error("k"),
+        CommandResult::Refused(refusal) => refusal.to_error("k"),
         reply => panic!("{reply:?}"),
     }
 }

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{Incarnation, MemberId, MemberList, Options, Replica, SavedState, Start};
+use plimsoll::crdt::{
+    Incarnation, MemberId, MemberList, Options, Replica, SavedState, StartOptions,
+};
 
 /// Largest accepted difference between two clocks, in milliseconds.
 pub const BOUND_MS: u64 = 4_000;
@@ -64,9 +66,9 @@ fn start(
     members: MemberList,
     reserved: UnixMillis,
     is_durable: bool,
-) -> Start {
+) -> StartOptions {
     let member = member(number);
-    Start { member, number: start, members, reserved, is_durable, options: OPTIONS }
+    StartOptions { member, number: start, members, reserved, is_durable, options: OPTIONS }
 }
 
 /// Returns true if the deliberate bug `restarted replica uses an old member list` is active.

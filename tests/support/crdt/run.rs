@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use plimsoll::crdt::{Body, Envelope, MemberId, MemberList, Refusal, Stamp, WriteId, Written};
+use plimsoll::crdt::{
+    Body, Envelope, MemberId, MemberList, ReplicaRejection, Stamp, WriteId, WriteResult,
+};
 use plimsoll::entry::{Key, Ttl};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
@@ -290,7 +292,7 @@ impl World {
         self.mark("a member hears that it is removed");
         let now = self.nodes[one].now(self.ms);
         let replica = &mut self.nodes[one].replica;
-        let is_silent = replica.get(&key(0), now.wall) == Err(Refusal::Removed)
+        let is_silent = replica.get(&key(0), now.wall) == Err(ReplicaRejection::Removed)
             && replica.digest(member(0), now).is_none()
             && replica.poll_push().is_none();
         if is_silent { Ok(()) } else { Err(format!("n{one} is removed and goes on")) }
@@ -361,11 +363,11 @@ impl World {
         &mut self,
         one: usize,
         key: &QualifiedKey,
-        written: Written,
+        written: WriteResult,
         is_delete: bool,
     ) -> Result<(), String> {
         let what = if is_delete { "deletes" } else { "puts" };
-        let Written { stamp, dot, deadline, .. } = written;
+        let WriteResult { stamp, dot, deadline, .. } = written;
         let replica = &self.nodes[one].replica;
         self.trace.push(format!("n{one} {what} {key:?} {stamp:?} {deadline:?}"));
         for before in &self.promises.writes {
@@ -694,7 +696,7 @@ impl World {
     }
 }
 
-fn fingerprint(node: &Node) -> (Bytes, plimsoll::crdt::Coverage, bool, bool, Vec<MemberId>) {
+fn fingerprint(node: &Node) -> (Bytes, plimsoll::crdt::WriteIdSet, bool, bool, Vec<MemberId>) {
     let status = node.replica.status();
     let replica = &node.replica;
     (

@@ -10,7 +10,9 @@
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{Body, Entry, Envelope, LwwMap, Pushed, Refusal, SavedState, Written};
+use plimsoll::crdt::{
+    Body, Entry, Envelope, LwwMap, PushedWrite, ReplicaRejection, SavedState, WriteResult,
+};
 use plimsoll::entry::Ttl;
 use plimsoll::limits::CRDT_CHUNK_BYTES;
 use plimsoll::value::{Encoded, Value};
@@ -351,7 +353,10 @@ fn an_entry_from_the_future() -> Result<(), String> {
     // key.
     world.nodes[1].replica.reserve(UnixMillis(far + 9_000));
     let refused = world.nodes[1].replica.put(&key(0), value(3), None, ours);
-    ensure(matches!(refused, Err(Refusal::Clock(_))), "a clock that is far off was followed")
+    ensure(
+        matches!(refused, Err(ReplicaRejection::Clock(_))),
+        "a clock that is far off was followed",
+    )
 }
 
 /// A replica requests a rejected entry again as soon as a response shows that its time has come,
@@ -386,7 +391,7 @@ fn an_entry_whose_time_comes_without_a_tick() -> Result<(), String> {
 
 /// Returns a state in which n0 has written with a clock that is far ahead, and n1 has rejected the
 /// entry.
-fn refused() -> Result<(World, u64, Written), String> {
+fn refused() -> Result<(World, u64, WriteResult), String> {
     let mut world = settled()?;
     let far = 1_000_000 + 10 * BOUND_MS;
     let written = write_ahead(&mut world, far)?;
@@ -399,7 +404,7 @@ fn refused() -> Result<(World, u64, Written), String> {
 
 /// Lets n0 write with its own clock, which is far ahead. It has not received the time of another
 /// node for long.
-fn write_ahead(world: &mut World, far: u64) -> Result<Written, String> {
+fn write_ahead(world: &mut World, far: u64) -> Result<WriteResult, String> {
     let replica = &mut world.nodes[0].replica;
     replica.reserve(UnixMillis(far + 1_000));
     replica.put(&key(0), value(1), None, late(far)).map_err(|it| format!("{it:?}"))
@@ -417,7 +422,7 @@ fn finish(server: &mut Node, asker: &mut Node, mut next: Option<Envelope>, now: 
     }
 }
 
-fn is_taken(node: &Node, Written { stamp, dot, .. }: Written) -> Result<(), String> {
+fn is_taken(node: &Node, WriteResult { stamp, dot, .. }: WriteResult) -> Result<(), String> {
     ensure(node.replica.coverage().covers(dot), "it was not taken in time")?;
     let held = node.replica.map().entry(&key(0)).map(|entry| entry.stamp());
     ensure(held == Some(stamp), "it is covered and not held: lost")
@@ -499,7 +504,7 @@ fn equal_stamps() -> Result<(), String> {
     write(&mut world, 0, false)?;
     let pushes = world.nodes[0].replica.poll_push().unwrap();
     let mut forged = pushes.clone();
-    let Pushed { entry, .. } = &mut forged[0];
+    let PushedWrite { entry, .. } = &mut forged[0];
     let (stamp, counter) = (entry.stamp(), entry.write_id().counter);
     *entry = Entry::put(&entry.key(), stamp, counter, &value(2), None);
     let now = world.nodes[0].now(world.ms);

@@ -9,8 +9,8 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Condition, EventKind, Key, ListQuery, Operation, Version};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{
-    Action, Command, Execution, KeyRef, Outcome, Reason, Refusal, Reply, SessionId, SessionStamp,
-    StateMachine, Written,
+    Action, ApplyResult, Command, CommandResult, Execution, KeyRef, Rejection, RejectionReason,
+    SessionId, SessionStamp, StateMachine, WriteResult,
 };
 use plimsoll::limits::{CLIENT_SESSIONS_MAX, HISTORY_REVISIONS_MAX, REMOVALS_MAX};
 
@@ -29,7 +29,7 @@ pub struct Pair {
     twin: StateMachine,
     spec: Spec,
     /// Replies of each session, with the log position of their first execution.
-    sessions: Sessions<(Reply, Execution)>,
+    sessions: Sessions<(CommandResult, Execution)>,
     /// Log index of the last command.
     index: u64,
     stamp: u64,
@@ -159,7 +159,7 @@ impl Pair {
                 self.transact(&keyspace, &operations, *make_room, call, recorder)
             }
             ActionStep::Advance => self.apply(Action::Advance, call, recorder, |pair, now| {
-                Reply::Advanced(pair.spec.advance(now))
+                CommandResult::Advanced(pair.spec.advance(now))
             }),
             ActionStep::OpenSession => self.open_session(call, recorder),
         }
@@ -177,8 +177,8 @@ impl Pair {
         let operations = std::slice::from_ref(operation);
         self.apply(action, call, recorder, |pair, now| {
             match pair.commit(now, keyspace, operations, make_room) {
-                Ok(written) => Reply::Written(written[0]),
-                Err(refusal) => Reply::Refused(Refusal { index: None, ..refusal }),
+                Ok(written) => CommandResult::Written(written[0]),
+                Err(refusal) => CommandResult::Refused(Rejection { index: None, ..refusal }),
             }
         })
     }
@@ -194,8 +194,8 @@ impl Pair {
         let writes = operations.iter().map(|operation| to_write(keyspace, operation)).collect();
         self.apply(Action::Transact { writes, make_room }, call, recorder, |pair, now| {
             match pair.commit(now, keyspace, operations, make_room) {
-                Ok(written) => Reply::Transacted(written),
-                Err(refusal) => Reply::Refused(refusal),
+                Ok(written) => CommandResult::Transacted(written),
+                Err(refusal) => CommandResult::Refused(refusal),
             }
         })
     }
@@ -205,7 +205,7 @@ impl Pair {
             let session = SessionId { epoch: pair.spec.epoch(), index: pair.index };
             pair.sessions.open((session.epoch, session.index));
             pair.clients.push(Client { session, next: 1, low: 0 });
-            Reply::SessionOpened(session)
+            CommandResult::SessionOpened(session)
         })
     }
 
@@ -215,7 +215,7 @@ impl Pair {
         action: Action,
         call: Option<SessionStamp>,
         recorder: &mut Recorder,
-        execute: impl FnOnce(&mut Self, UnixMillis) -> Reply,
+        execute: impl FnOnce(&mut Self, UnixMillis) -> CommandResult,
     ) -> Verdict {
         self.index += 1;
         let command = Command { session: call, action };
@@ -263,11 +263,11 @@ impl Pair {
         keyspace: &Keyspace,
         operations: &[Operation],
         make_room: bool,
-    ) -> Result<Vec<Written>, Refusal> {
+    ) -> Result<Vec<WriteResult>, Rejection> {
         let results = self.spec.commit(now, keyspace, operations, make_room).map_err(to_refusal)?;
         let written: Vec<_> = results.iter().map(to_written).collect();
         for (operation, written) in operations.iter().zip(&written) {
-            if let Written::Put { version, .. } = written {
+            if let WriteResult::Put { version, .. } = written {
                 self.versions.learn((keyspace.clone(), operation.key().clone()), *version);
             }
         }
@@ -443,15 +443,15 @@ fn refuse_damaged(snapshot: Bytes, damage: usize) -> Verdict {
     }
 }
 
-fn mark(command: &Command, outcome: &Outcome, recorder: &mut Recorder) {
-    if let Reply::Refused(refusal) = &outcome.reply {
+fn mark(command: &Command, outcome: &ApplyResult, recorder: &mut Recorder) {
+    if let CommandResult::Refused(refusal) = &outcome.reply {
         recorder.mark(match refusal.reason {
-            Reason::Exists(_) => "refused: the key exists",
-            Reason::Absent => "refused: the key is absent",
-            Reason::OtherVersion(_) => "refused: another version",
-            Reason::SessionExpired => "refused: the session is unknown",
-            Reason::SequenceTooLow => "refused: the number is too low",
-            Reason::SequenceTooHigh => "refused: the number is too high",
+            RejectionReason::Exists(_) => "refused: the key exists",
+            RejectionReason::Absent => "refused: the key is absent",
+            RejectionReason::OtherVersion(_) => "refused: another version",
+            RejectionReason::SessionExpired => "refused: the session is unknown",
+            RejectionReason::SequenceTooLow => "refused: the number is too low",
+            RejectionReason::SequenceTooHigh => "refused: the number is too high",
         });
         if refusal.index.is_some_and(|index| index > 1) {
             recorder.mark("a transaction fails after its first operation");

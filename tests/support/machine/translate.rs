@@ -2,12 +2,14 @@
 
 use std::sync::LazyLock;
 
-use plimsoll::check::session::Refused;
-use plimsoll::check::spec::{self, Name};
+use plimsoll::check::session::SessionRejection;
+use plimsoll::check::spec::{self, FullKey};
 use plimsoll::entry::{Event, Operation, OperationResult};
 use plimsoll::error::ErrorKind;
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{QualifiedKey, Reason, Refusal, Reply, RevisionChange, Write, Written};
+use plimsoll::kv::{
+    CommandResult, QualifiedKey, Rejection, RejectionReason, RevisionChange, Write, WriteResult,
+};
 use plimsoll::value::Encoded;
 
 use super::steps::KEYSPACES;
@@ -18,7 +20,7 @@ pub fn keyspace(index: usize) -> Keyspace {
 }
 
 /// All keys that steps write to, with their keyspaces.
-pub static NAMES: LazyLock<Vec<Name>> = LazyLock::new(|| {
+pub static NAMES: LazyLock<Vec<FullKey>> = LazyLock::new(|| {
     let keys = |space| (0..KEYS.len()).map(move |index| (keyspace(space), key(index)));
     (0..KEYSPACES.len()).flat_map(keys).collect()
 });
@@ -37,33 +39,33 @@ pub fn to_write(keyspace: &Keyspace, operation: &Operation) -> Write {
     }
 }
 
-pub fn to_written(result: &OperationResult) -> Written {
+pub fn to_written(result: &OperationResult) -> WriteResult {
     match result {
         OperationResult::Put(entry) => {
-            Written::Put { version: entry.version, deadline: entry.expires_at }
+            WriteResult::Put { version: entry.version, deadline: entry.expires_at }
         }
-        OperationResult::Deleted(was_present) => Written::Deleted(*was_present),
-        OperationResult::Checked => Written::Checked,
+        OperationResult::Deleted(was_present) => WriteResult::Deleted(*was_present),
+        OperationResult::Checked => WriteResult::Checked,
     }
 }
 
-pub fn to_refusal(refusal: spec::Refusal) -> Refusal {
+pub fn to_refusal(refusal: spec::Rejection) -> Rejection {
     let reason = match (refusal.kind, refusal.current) {
-        (ErrorKind::AlreadyExists, Some(version)) => Reason::Exists(version),
-        (ErrorKind::NotFound, None) => Reason::Absent,
-        (ErrorKind::Conflict, Some(version)) => Reason::OtherVersion(version),
+        (ErrorKind::AlreadyExists, Some(version)) => RejectionReason::Exists(version),
+        (ErrorKind::NotFound, None) => RejectionReason::Absent,
+        (ErrorKind::Conflict, Some(version)) => RejectionReason::OtherVersion(version),
         other => panic!("a condition is not refused like this: {other:?}"),
     };
-    Refusal { reason, index: refusal.index }
+    Rejection { reason, index: refusal.index }
 }
 
-pub fn to_reply(refused: Refused) -> Reply {
+pub fn to_reply(refused: SessionRejection) -> CommandResult {
     let reason = match refused {
-        Refused::UnknownSession => Reason::SessionExpired,
-        Refused::TooLow => Reason::SequenceTooLow,
-        Refused::TooHigh => Reason::SequenceTooHigh,
+        SessionRejection::UnknownSession => RejectionReason::SessionExpired,
+        SessionRejection::TooLow => RejectionReason::SequenceTooLow,
+        SessionRejection::TooHigh => RejectionReason::SequenceTooHigh,
     };
-    Reply::Refused(Refusal { reason, index: None })
+    CommandResult::Refused(Rejection { reason, index: None })
 }
 
 /// Converts a change of the state machine to the type of the specification.

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::Stamp;
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 
 use super::links::Place;
 
@@ -91,7 +91,7 @@ pub enum Told {
 /// Recorded event, with the time of the clock that the nodes share.
 #[derive(Clone, Debug)]
 enum Note {
-    Asked { call: usize, node: Place, space: Space, ask: Ask, at: UnixMillis },
+    Asked { call: usize, node: Place, space: ReplicaKind, ask: Ask, at: UnixMillis },
     Told { call: usize, told: Told, at: UnixMillis },
     Ended { node: Place, has_disk: bool },
 }
@@ -117,7 +117,7 @@ pub struct Judged {
 
 impl Book {
     /// Records the start of a call and returns its number.
-    pub fn ask(&mut self, node: Place, space: Space, ask: Ask, at: UnixMillis) -> usize {
+    pub fn ask(&mut self, node: Place, space: ReplicaKind, ask: Ask, at: UnixMillis) -> usize {
         let call = self.calls;
         self.calls += 1;
         self.notes.push(Note::Asked { call, node, space, ask, at });
@@ -200,7 +200,7 @@ impl Promise {
 /// Write, with everything that any event reveals about it.
 #[derive(Clone, Debug)]
 struct Write<'a> {
-    space: Space,
+    space: ReplicaKind,
     key: &'a str,
     is_delete: bool,
     ttl_ms: Option<u64>,
@@ -216,9 +216,9 @@ struct Write<'a> {
 struct Writes<'a> {
     by_call: BTreeMap<usize, Write<'a>>,
     /// Writes with known stamps.
-    stamped: BTreeMap<(Space, &'a str), BTreeMap<Stamp, usize>>,
+    stamped: BTreeMap<(ReplicaKind, &'a str), BTreeMap<Stamp, usize>>,
     /// Writes that may have happened, but that no read has returned.
-    unseen: BTreeMap<(Space, &'a str), Vec<usize>>,
+    unseen: BTreeMap<(ReplicaKind, &'a str), Vec<usize>>,
 }
 
 impl<'a> Writes<'a> {
@@ -306,7 +306,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Returns all keys of a space that were ever written.
-    fn keys(&self, space: Space) -> impl Iterator<Item = &'a str> {
+    fn keys(&self, space: ReplicaKind) -> impl Iterator<Item = &'a str> {
         let of_space = self.stamped.keys().filter(move |(of, _)| *of == space);
         of_space.map(|(_, key)| *key)
     }
@@ -314,7 +314,7 @@ impl<'a> Writes<'a> {
     /// Returns the earliest write, from the floor on, that explains why a read returned no value.
     fn explains(
         &self,
-        of: (Space, &str),
+        of: (ReplicaKind, &str),
         floor: Stamp,
         read: (usize, UnixMillis),
     ) -> Option<Stamp> {
@@ -357,7 +357,7 @@ struct Replica<'a> {
 /// Call without a response, and what clients had seen at its replica before.
 struct Asked<'a> {
     node: Place,
-    space: Space,
+    space: ReplicaKind,
     ask: &'a Ask,
     at: UnixMillis,
     floors: Replica<'a>,
@@ -366,7 +366,7 @@ struct Asked<'a> {
 /// State of the check, which processes the events in order.
 #[derive(Default)]
 struct Sweep<'a> {
-    replicas: BTreeMap<(Place, Space), Replica<'a>>,
+    replicas: BTreeMap<(Place, ReplicaKind), Replica<'a>>,
     open: BTreeMap<usize, Asked<'a>>,
     judged: Judged,
 }
@@ -375,8 +375,8 @@ impl<'a> Sweep<'a> {
     /// Handles the loss of a node's state. Open calls are dropped: the node may have answered them
     /// before or after the loss.
     fn lose(&mut self, node: Place, has_disk: bool) {
-        for space in [Space::Volatile, Space::Durable] {
-            if space == Space::Durable && has_disk {
+        for space in [ReplicaKind::Volatile, ReplicaKind::Durable] {
+            if space == ReplicaKind::Durable && has_disk {
                 continue;
             }
             let replica = self.replicas.entry((node, space)).or_default();

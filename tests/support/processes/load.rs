@@ -12,16 +12,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use plimsoll::check::history::{Answer, Delivery, Observation, Outcome as Ended, Request as Asked};
-use plimsoll::check::spec::Refusal;
+use plimsoll::check::history::{
+    CallResult as Ended, Delivery, Observation, Request as Asked, ReturnValue,
+};
+use plimsoll::check::spec::Rejection;
 use plimsoll::check::verdict::{Verdict, judge};
-use plimsoll::client::{Client, ClientOptions, ClientProbe, LatestPlace, Place};
-use plimsoll::cluster::{Access, Session};
+use plimsoll::client::{
+    Client, ClientObserver, ClientOptions, OperationPosition, PositionRecorder,
+};
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::entry::{Change, Condition, Entry, Key, ListQuery, Operation, PutOptions, Version};
 use plimsoll::error::{Error, ErrorKind, Outcome};
 use plimsoll::history::recorder::{Recorder, answers};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::store::{RaftStore, Resolved, StoreHandle, WatchQuery};
+use plimsoll::store::{RaftStore, ResolvedWrite, StoreHandle, WatchQuery};
 use plimsoll::value::Value;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -124,7 +128,7 @@ impl Followed {
 /// Client that makes random calls.
 struct Worker {
     store: StoreHandle,
-    latest: Arc<LatestPlace>,
+    latest: Arc<PositionRecorder>,
     recorder: Shared,
     number: u8,
     draw: Draw,
@@ -137,9 +141,9 @@ struct Worker {
 
 impl Worker {
     fn new(options: ClientOptions, recorder: Shared, number: u8) -> Self {
-        let latest = Arc::new(LatestPlace::default());
-        let client = Client::with_probe(options, Arc::clone(&latest) as Arc<dyn ClientProbe>);
-        let session = Session::new(Access::Client(client));
+        let latest = Arc::new(PositionRecorder::default());
+        let client = Client::with_probe(options, Arc::clone(&latest) as Arc<dyn ClientObserver>);
+        let session = ClusterSession::new(ClusterAccess::Client(client));
         let store = Arc::new(RaftStore::new(Arc::new(session), keyspace()));
         Self {
             store: StoreHandle::new("load", store),
@@ -210,21 +214,21 @@ impl Worker {
         let key = self.key();
         let call = self.begin(Asked::Has(key.clone()));
         let has = self.store.has(key.as_str()).await;
-        self.end_read(call, has.map(|has| Ended::Ok(Answer::Present(has))));
+        self.end_read(call, has.map(|has| Ended::Ok(ReturnValue::Present(has))));
     }
 
     async fn list(&mut self) {
         let query = ListQuery::new().prefix("k").limit(3);
         let call = self.begin(Asked::list(query.clone()));
         let page = self.store.list(&query).await;
-        self.end_read(call, page.map(|page| Ended::Ok(Answer::page(page))));
+        self.end_read(call, page.map(|page| Ended::Ok(ReturnValue::page(page))));
     }
 
     async fn delete(&mut self) {
         let key = self.key();
         let call = self.begin(Asked::delete(key.clone(), None));
         let deleted = self.store.delete(key.as_str(), None).await;
-        self.end_write(call, deleted.map(Answer::Present));
+        self.end_write(call, deleted.map(ReturnValue::Present));
     }
 
     async fn put(&mut self) {
@@ -251,7 +255,7 @@ impl Worker {
         ];
         let call = self.begin(Asked::transact(operations.clone()));
         let results = self.store.transact(&operations).await;
-        self.end_write(call, results.map(Answer::transacted));
+        self.end_write(call, results.map(ReturnValue::transacted));
     }
 
     fn begin(&self, request: Asked) -> u32 {
@@ -265,7 +269,7 @@ impl Worker {
         if let Some(stamp) = place.and_then(|place| place.stamp) {
             recorder.stamp(call, stamp);
         }
-        recorder.end(call, ended, place.map(|Place { label, .. }| label));
+        recorder.end(call, ended, place.map(|OperationPosition { label, .. }| label));
     }
 
     fn end_read(&mut self, call: u32, read: Result<Ended, Error>) {
@@ -274,7 +278,7 @@ impl Worker {
         self.end(call, read.unwrap_or_else(|error| answers::failed(error.kind())));
     }
 
-    fn end_write(&mut self, call: u32, answer: Result<Answer, Error>) {
+    fn end_write(&mut self, call: u32, answer: Result<ReturnValue, Error>) {
         self.did.done += 1;
         match answer {
             Ok(answer) => self.end(call, Ended::Ok(answer)),
@@ -299,10 +303,10 @@ impl Worker {
         let Some((call, error)) = self.unknown.pop_front() else { return };
         self.latest.take();
         let ended = match self.store.resolve(&error).await {
-            Ok(Resolved::Put(entry)) => Ended::Ok(observed(&entry)),
-            Ok(Resolved::Deleted(was)) => Ended::Ok(Answer::Present(was)),
-            Ok(Resolved::Transacted(results)) => Ended::Ok(Answer::transacted(results)),
-            Ok(Resolved::Set) => unreachable!("nothing is set here"),
+            Ok(ResolvedWrite::Put(entry)) => Ended::Ok(observed(&entry)),
+            Ok(ResolvedWrite::Deleted(was)) => Ended::Ok(ReturnValue::Present(was)),
+            Ok(ResolvedWrite::Transacted(results)) => Ended::Ok(ReturnValue::transacted(results)),
+            Ok(ResolvedWrite::Set) => unreachable!("nothing is set here"),
             Err(again) if again.outcome() == Some(Outcome::Unknown) => {
                 return self.unknown.push_back((call, error));
             }
@@ -383,10 +387,10 @@ fn keyspace() -> Keyspace {
     Keyspace::new("load").unwrap()
 }
 
-fn observed(entry: &Entry) -> Answer {
+fn observed(entry: &Entry) -> ReturnValue {
     let value = Arc::new(entry.value.clone());
     let (version, expires_at) = (entry.version, entry.expires_at);
-    Answer::entry(Observation { value, version, expires_at })
+    ReturnValue::entry(Observation { value, version, expires_at })
 }
 
 /// Returns the outcome of a rejected write, with the version and the position from the error.
@@ -395,7 +399,7 @@ fn refused(error: &Error) -> Ended {
     let current = current.map(|version| Version::parse(version).unwrap());
     let index = error.detail("index").and_then(Value::as_integer);
     let index = index.map(|index| usize::try_from(index).unwrap());
-    Ended::failed(Refusal { kind: error.kind(), current, index })
+    Ended::failed(Rejection { kind: error.kind(), current, index })
 }
 
 /// Placeholder for the node of a call, because a client may be connected to any node.

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::clock::Clock as _;
-use plimsoll::cluster::{Access, Replicas};
+use plimsoll::cluster::{ClusterAccess, Replicas};
 use plimsoll::entry::{Key, ListQuery, Ttl};
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{KeyPage, QualifiedKey};
 use plimsoll::limits::GOSSIP_PUSHED_BYTES_MAX;
@@ -26,7 +26,7 @@ use super::Draw;
 use super::book::{Ask, Book, Item, Promise, Shown, Told};
 use super::links::Place;
 
-pub const SPACES: [Space; 2] = [Space::Volatile, Space::Durable];
+pub const SPACES: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 
 /// Records and clock that all clients share. Clones share the same state.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ pub struct Resident {
 
 impl Resident {
     pub fn new(node: Place, options: ClientOptions, notes: Notes) -> Self {
-        let access = Access::Client(Client::new(options));
+        let access = ClusterAccess::Client(Client::new(options));
         let replicas = SPACES.map(|space| Replicas::new(access.clone(), space, keyspace()));
         Self { node, replicas, notes }
     }
@@ -87,7 +87,13 @@ impl Resident {
     }
 
     /// Writes a value that no other call writes. Returns true if the write was acknowledged.
-    pub async fn put(&self, space: Space, key: &str, value: String, ttl_ms: Option<u64>) -> bool {
+    pub async fn put(
+        &self,
+        space: ReplicaKind,
+        key: &str,
+        value: String,
+        ttl_ms: Option<u64>,
+    ) -> bool {
         let encoded = Encoded::new(&Value::from(value.as_str())).unwrap();
         let ttl = ttl_ms.and_then(|ttl_ms| Ttl::from_ms(ttl_ms).unwrap());
         let write = self.replicas(space).put(qualified(key), encoded, ttl, TIMEOUT);
@@ -95,13 +101,13 @@ impl Resident {
         self.call(space, ask, write, |it| Told::Written(it.stamp, it.deadline)).await.is_some()
     }
 
-    async fn delete(&self, space: Space, key: &str) -> bool {
+    async fn delete(&self, space: ReplicaKind, key: &str) -> bool {
         let write = self.replicas(space).delete(qualified(key), TIMEOUT);
         let ask = Ask::Write { key: key.to_owned(), value: None, ttl_ms: None };
         self.call(space, ask, write, |it| Told::Written(it.stamp, it.deadline)).await.is_some()
     }
 
-    async fn get(&self, space: Space, key: &str) -> bool {
+    async fn get(&self, space: ReplicaKind, key: &str) -> bool {
         let read = self.replicas(space).get(qualified(key), TIMEOUT);
         let told = |it: &Option<_>| {
             Told::Shown(it.iter().map(|shown| (key.to_owned(), item(shown))).collect())
@@ -110,7 +116,7 @@ impl Resident {
     }
 
     /// Returns all entries that the node shows, or None if it does not serve.
-    pub async fn list(&self, space: Space) -> Option<Shown> {
+    pub async fn list(&self, space: ReplicaKind) -> Option<Shown> {
         let query = ListQuery::new();
         let read = self.replicas(space).page(&query, None::<fn(&str) -> bool>, TIMEOUT);
         let shown = |page: &KeyPage<_>| {
@@ -121,14 +127,14 @@ impl Resident {
         page.as_ref().map(shown)
     }
 
-    fn replicas(&self, space: Space) -> &Replicas {
+    fn replicas(&self, space: ReplicaKind) -> &Replicas {
         &self.replicas[usize::from(space == SPACES[1])]
     }
 
     /// Makes a call and records its result.
     async fn call<T>(
         &self,
-        space: Space,
+        space: ReplicaKind,
         ask: Ask,
         answer: impl Future<Output = Result<T>>,
         told: impl FnOnce(&T) -> Told,
@@ -199,7 +205,7 @@ fn failed(error: &Error) -> Told {
     }
 }
 
-fn item(shown: &plimsoll::crdt::Shown) -> Item {
+fn item(shown: &plimsoll::crdt::VisibleValue) -> Item {
     let value = shown.value.decode().as_str().unwrap().to_owned();
     Item { value, stamp: shown.stamp, deadline: shown.deadline }
 }

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::raft::{
-    ClusterId, Envelope, Identity, Member, Node, Now, Options, Persist, Progress, RaftId, Request,
-    RequestId, Response, SavedSnapshot, SnapshotJob, first_snapshot,
+    ClusterId, DiskWrite, Envelope, Identity, Member, Node, Now, Options, RaftId, Request,
+    RequestId, Response, SavedSnapshot, SnapshotJob, StateChange, first_snapshot,
 };
 use plimsoll::storage::{MemDisk, Recovered, Storage, StorageOptions};
 
@@ -40,14 +40,14 @@ pub struct Host {
     storage: Option<Storage<MemDisk>>,
     /// True if the host persists data immediately, without waiting for the test.
     pub persists_at_once: bool,
-    pub unsynced: VecDeque<Persist>,
+    pub unsynced: VecDeque<DiskWrite>,
     /// True if the host saves snapshots immediately.
     pub saves_at_once: bool,
     /// Snapshot that is not saved yet.
     unsaved: Option<SnapshotJob>,
     pub wall_offset_ms: i64,
     pub responses: Vec<Response>,
-    pub progress: Vec<Progress>,
+    pub progress: Vec<StateChange>,
 }
 
 impl Host {
@@ -69,7 +69,7 @@ impl Host {
 }
 
 /// Writes and syncs the data that a node wants to persist.
-pub fn persist_to(storage: &mut Storage<MemDisk>, persist: &Persist) {
+pub fn persist_to(storage: &mut Storage<MemDisk>, persist: &DiskWrite) {
     if let Some((meta, bytes)) = &persist.snapshot {
         storage.save_snapshot(*meta, bytes).unwrap();
     }

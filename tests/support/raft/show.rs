@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use plimsoll::entry::EventKind;
-use plimsoll::kv::{Action, KeyRef, LogEntry, Reply, SessionId, Write, Written};
+use plimsoll::kv::{Action, CommandResult, KeyRef, LogEntry, SessionId, Write, WriteResult};
 use plimsoll::raft::{
-    Answer, Applied, Failure, FailureReason, Node, Progress, RaftId, RequestId, Response, Role,
+    AppliedCommand, Failure, FailureReason, Node, RaftId, RequestId, Response, Role, StateChange,
+    Success,
 };
 use raft::eraftpb::{Entry, EntryType};
 
@@ -47,8 +48,9 @@ impl Watcher {
             self.role(*id, &name, node, output);
             progress.iter().for_each(|progress| self.progress(&name, progress, output));
             for response in responses {
-                if let Ok(Answer::Applied { reply: Reply::SessionOpened(session), .. }) =
-                    &response.result
+                if let Ok(Success::Applied {
+                    reply: CommandResult::SessionOpened(session), ..
+                }) = &response.result
                 {
                     opened.push((response.request, *session));
                 }
@@ -81,12 +83,12 @@ impl Watcher {
         }
     }
 
-    fn progress(&mut self, name: &str, progress: &Progress, output: &mut String) {
+    fn progress(&mut self, name: &str, progress: &StateChange, output: &mut String) {
         match progress {
-            Progress::Installed { index } => {
+            StateChange::Installed { index } => {
                 writeln!(output, "{name} takes the snapshot of {index}").unwrap();
             }
-            Progress::Applied(applied) => {
+            StateChange::Applied(applied) => {
                 let expired = expired_keys(applied);
                 if !expired.is_empty() && self.expired.insert(applied.index) {
                     let (keys, time) = (expired.join(", "), since(applied.log_time));
@@ -103,8 +105,10 @@ impl Watcher {
             return;
         }
         let end = match &response.result {
-            Ok(Answer::Applied { index, reply, .. }) => format!("{} at {index}", show_reply(reply)),
-            Ok(Answer::Read { index }) => {
+            Ok(Success::Applied { index, reply, .. }) => {
+                format!("{} at {index}", show_reply(reply))
+            }
+            Ok(Success::Read { index }) => {
                 let key = label.trim_start_matches("get ").as_bytes();
                 let machine = node.machine();
                 let record = machine.get(KeyRef { keyspace: KEYSPACE, key }, machine.log_time());
@@ -112,8 +116,8 @@ impl Watcher {
                     record.map_or("absent".to_owned(), |r| format!("{:?}", r.value.decode()));
                 format!("{value} as of {index}")
             }
-            Ok(Answer::Changed { index }) => format!("changed at {index}"),
-            Ok(Answer::TransferStarted) => "begun".to_owned(),
+            Ok(Success::Changed { index }) => format!("changed at {index}"),
+            Ok(Success::TransferStarted) => "begun".to_owned(),
             Err(failure) => show_failure(failure),
         };
         writeln!(output, "{name} {label}: {end}").unwrap();
@@ -197,11 +201,11 @@ pub fn digests(cluster: &Cluster) -> String {
     format!("{verdict} at {}", indices.join(", "))
 }
 
-fn place(applied: &Applied) -> String {
+fn place(applied: &AppliedCommand) -> String {
     format!("{}@{}", applied.index, applied.term)
 }
 
-fn expired_keys(applied: &Applied) -> Vec<String> {
+fn expired_keys(applied: &AppliedCommand) -> Vec<String> {
     let events = applied.outcome.change.iter().flat_map(|change| change.events.iter());
     events
         .filter(|event| event.kind == EventKind::Expire)
@@ -209,14 +213,14 @@ fn expired_keys(applied: &Applied) -> Vec<String> {
         .collect()
 }
 
-fn show_reply(reply: &Reply) -> String {
+fn show_reply(reply: &CommandResult) -> String {
     match reply {
-        Reply::Written(Written::Put { version, deadline }) => {
+        CommandResult::Written(WriteResult::Put { version, deadline }) => {
             let deadline = deadline.map_or(String::new(), |d| format!(" until {}", since(d)));
             format!("version {version}{deadline}")
         }
-        Reply::SessionOpened(session) => format!("session {}", session.index),
-        Reply::Refused(refusal) => format!("refused, {:?}", refusal.reason),
+        CommandResult::SessionOpened(session) => format!("session {}", session.index),
+        CommandResult::Refused(refusal) => format!("refused, {:?}", refusal.reason),
         other => format!("{other:?}"),
     }
 }

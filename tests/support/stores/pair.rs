@@ -6,7 +6,7 @@ use std::future::{Future as _, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 
-use plimsoll::check::spec::{Profile, Refusal, Spec};
+use plimsoll::check::spec::{Profile, Rejection, Spec};
 use plimsoll::clock::{Clock as _, UnixMillis};
 use plimsoll::entry::{
     Change, Event, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version,
@@ -241,7 +241,7 @@ impl Pair {
             handle.watch(&WatchQuery::default()).await.map(drop),
             handle.info().map(drop),
         ];
-        let invalid = Refusal { kind: ErrorKind::Invalid, current: None, index: None };
+        let invalid = Rejection { kind: ErrorKind::Invalid, current: None, index: None };
         for write in writes {
             compare_write("a write after release", write, Err(invalid), recorder)?;
         }
@@ -327,7 +327,7 @@ async fn drained(watch: &mut Watch) -> std::result::Result<Vec<Change>, String> 
 fn compare_write<T: PartialEq + Debug>(
     what: &str,
     found: Result<T>,
-    expected: std::result::Result<T, Refusal>,
+    expected: std::result::Result<T, Rejection>,
     recorder: &mut Recorder,
 ) -> Verdict {
     recorder.note(|| format!("{found:?}"));
@@ -344,7 +344,7 @@ fn compare_write<T: PartialEq + Debug>(
 }
 
 /// Compares the kind, outcome, details and advice of a write's error with the specification.
-fn compare_error(error: &Error, refusal: &Refusal) -> Verdict {
+fn compare_error(error: &Error, refusal: &Rejection) -> Verdict {
     same("kind", &error.kind(), &refusal.kind)?;
     same("outcome", &error.outcome(), &Some(Outcome::None))?;
     let is_transient = matches!(refusal.kind, ErrorKind::Conflict | ErrorKind::Unavailable);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use plimsoll::entry::{Condition, Key, ListQuery, PutOptions, Version};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::cluster::{Access, Session};
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::protocol::Phase;
 use plimsoll::policy::Rights;
@@ -25,7 +25,7 @@ impl Link {
     pub fn new(address: &str, secret: Secret) -> Self {
         let addresses = vec![address.to_owned()];
         let client = Client::new(ClientOptions { addresses, secret, name: "peers".to_owned() });
-        let session = Arc::new(Session::new(Access::Client(client.clone())));
+        let session = Arc::new(ClusterSession::new(ClusterAccess::Client(client.clone())));
         let keyspace = Keyspace::new("bench").expect("the name is one of a keyspace");
         Self { client, store: Arc::new(RaftStore::new(session, keyspace)) }
     }

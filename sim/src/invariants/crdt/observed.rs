@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::crdt::{Author, Coverage, Replica, Stamp, WriteId};
+use plimsoll::crdt::{Author, Replica, Stamp, WriteId, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
 /// Last observed state of a replica. While its node is down, the state from which the replica will
@@ -17,7 +17,7 @@ pub(super) struct ObservedReplica {
     /// True if the replica has fetched the data of other members, and serves clients.
     pub has_joined: bool,
     /// All writes that the replica has received, including those that newer ones have replaced.
-    pub coverage: Coverage,
+    pub coverage: WriteIdSet,
     /// Root hash of the replica's hash trie, which changes with every change of an entry.
     pub trie_root: u128,
     /// Newest write of each key that the replica has received.

@@ -1,7 +1,7 @@
 //! Checks of the values that replicas return to clients.
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Replica, Shown, Stamp, WriteId};
+use plimsoll::crdt::{Replica, Stamp, VisibleValue, WriteId};
 use plimsoll::kv::QualifiedKey;
 
 use super::promises::{READS_OWN_WRITES, READS_THE_NEWEST, READS_WHAT_WAS_WRITTEN};
@@ -18,7 +18,7 @@ impl WriteLog {
     pub fn check_read(
         &self,
         key: &QualifiedKey,
-        result: Option<&Shown>,
+        result: Option<&VisibleValue>,
         last_seen: Option<Stamp>,
         latest: UnixMillis,
     ) -> Result<(), Violation> {
@@ -93,7 +93,7 @@ impl WriteLog {
         &self,
         (node, replica): (u8, &Replica),
         key: &QualifiedKey,
-        result: Option<&Shown>,
+        result: Option<&VisibleValue>,
         clocks: ClockReadings,
     ) -> Result<bool, Violation> {
         // A client has read a key from a replica. The simulator has recorded all writes, and knows

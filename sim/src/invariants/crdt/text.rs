@@ -1,6 +1,6 @@
 //! Describes recorded writes for the details of a violation: who made them, and when.
 
-use plimsoll::crdt::{Coverage, Stamp, WriteId};
+use plimsoll::crdt::{Stamp, WriteId, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
 use super::{Write, WriteLog, WriteState};
@@ -32,7 +32,7 @@ impl WriteLog {
     }
 
     /// Describes the first writes of a set, and counts the others.
-    pub(super) fn writes_text(&self, writes: &Coverage) -> String {
+    pub(super) fn writes_text(&self, writes: &WriteIdSet) -> String {
         // This text is part of a failure report. Each author numbers its writes consecutively, so
         // the set consists of ranges of numbers.
         let mut texts = Vec::new();

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use plimsoll::crdt::{MemberId, Replica};
-use plimsoll::gossip::Space;
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::limits::CLOCK_RESERVE_MS;
 use plimsoll::node::CrdtHandle;
-use plimsoll::protocol::CrdtFigures;
+use plimsoll::protocol::CrdtStatus;
 
 use super::Run;
 use crate::crdt::SPACES;
@@ -27,7 +27,7 @@ struct NodeReplicas {
     index: u8,
     /// Volatile and durable replica.
     replicas: [Replica; 2],
-    figures: CrdtFigures,
+    figures: CrdtStatus,
 }
 
 impl Run {
@@ -136,8 +136,8 @@ impl Run {
 impl NodeReplicas {
     /// Reads the replicas of a node. Returns None if the node does not serve them.
     async fn read(index: u8, crdt: &CrdtHandle) -> Option<Self> {
-        let volatile = crdt.replica(Space::Volatile).await.ok()?;
-        let durable = crdt.replica(Space::Durable).await.ok()?;
+        let volatile = crdt.replica(ReplicaKind::Volatile).await.ok()?;
+        let durable = crdt.replica(ReplicaKind::Durable).await.ok()?;
         Some(Self { index, replicas: [volatile, durable], figures: crdt.figures().await? })
     }
 

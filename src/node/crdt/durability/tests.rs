@@ -1,6 +1,6 @@
 //! Tests of the decisions whether CRDT namespaces are durable or volatile.
 
-use super::Space::{Durable, Volatile};
+use super::ReplicaKind::{Durable, Volatile};
 use super::*;
 use Expected::{Final, Preliminary};
 use TestedNode::{Founder, Newcomer};
@@ -9,18 +9,18 @@ const OWN_ID: MemberId = MemberId(1);
 const NAMESPACE: &str = "orders";
 
 // Settings of a member for the namespace: durable, and volatile.
-const D: Option<Space> = Some(Durable);
-const V: Option<Space> = Some(Volatile);
+const D: Option<ReplicaKind> = Some(Durable);
+const V: Option<ReplicaKind> = Some(Volatile);
 
 /// Cluster whose members have configured a namespace as durable or as volatile.
 #[derive(Clone, Copy, Debug)]
 struct Cluster<'a> {
     /// Setting of the tested node. None if its configuration lacks the namespace.
-    own: Option<Space>,
+    own: Option<ReplicaKind>,
     /// Settings of the other members. None if a setting has not arrived at the tested node.
-    others: &'a [Option<Space>],
+    others: &'a [Option<ReplicaKind>],
     /// Decision that the tested node has saved before. None if there is none.
-    earlier_decision: Option<Space>,
+    earlier_decision: Option<ReplicaKind>,
 }
 
 /// How the tested node became a member of its cluster.
@@ -36,13 +36,13 @@ enum TestedNode {
 #[derive(Clone, Copy)]
 enum Expected {
     /// The node saves this decision.
-    Final(Space),
+    Final(ReplicaKind),
     /// The node does not save the decision, because settings of further members may change it.
-    Preliminary(Space),
+    Preliminary(ReplicaKind),
 }
 
 /// Returns the configuration of a node with these CRDT namespaces.
-fn configuration(namespaces: &[(&str, Space)]) -> BTreeMap<Keyspace, Space> {
+fn configuration(namespaces: &[(&str, ReplicaKind)]) -> BTreeMap<Keyspace, ReplicaKind> {
     let keyspace = |name| Keyspace::new(name).expect("a valid name");
     namespaces.iter().map(|(name, space)| (keyspace(name), *space)).collect()
 }
@@ -141,7 +141,7 @@ fn added_node_follows_the_other_members() {
     // An existing cluster may have data in the namespace. A node that joins it therefore follows
     // the other members if most of them have configured the opposite of its own setting.
     for (own, opposite) in [(Volatile, Durable), (Durable, Volatile)] {
-        let decides_for = |space, others: &[Option<Space>]| {
+        let decides_for = |space, others: &[Option<ReplicaKind>]| {
             let cluster = Cluster { own: Some(own), others, earlier_decision: None };
             decide(cluster, Newcomer).check(space, NAMESPACE).is_ok()
         };
@@ -159,7 +159,7 @@ fn node_without_a_namespace_follows_the_majority() {
     // The namespace is missing in the configuration of the tested node. A program may still use it
     // there, as durable or as volatile. The node rejects this only if a majority of the members has
     // configured the opposite.
-    let rejects_volatile_use = |others: &[Option<Space>]| {
+    let rejects_volatile_use = |others: &[Option<ReplicaKind>]| {
         let cluster = Cluster { own: None, others, earlier_decision: None };
         let decisions = decide(cluster, Founder);
         assert!(decisions.check(Durable, NAMESPACE).is_ok());
@@ -179,8 +179,8 @@ fn node_without_a_namespace_follows_the_majority() {
 
 /// Lets a node decide in a cluster of two. The arguments are the configurations of both.
 fn decide_with_peer(
-    own_settings: &BTreeMap<Keyspace, Space>,
-    peer_settings: &BTreeMap<Keyspace, Space>,
+    own_settings: &BTreeMap<Keyspace, ReplicaKind>,
+    peer_settings: &BTreeMap<Keyspace, ReplicaKind>,
 ) -> DurabilityDecisions {
     let peer_settings = published_settings(peer_settings);
     let settings = MemberSettings {

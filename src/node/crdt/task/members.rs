@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::Task;
 use crate::clock::Now;
-use crate::crdt::{Incarnation, MemberList, Replica, Start};
-use crate::gossip::Space;
+use crate::crdt::{Incarnation, MemberList, Replica, StartOptions};
+use crate::gossip::ReplicaKind;
 
 impl Task {
     /// Handles a change of the cluster's members or their addresses, which Raft has reported.
@@ -55,7 +55,7 @@ impl Task {
         // Each namespace is either on disk or only in memory, so the node has two replicas. New
         // writes get only timestamps after `reserved`, so that none repeats after a restart.
         let Some(persister) = &mut self.persister else { return };
-        let parameters = |is_durable| Start {
+        let parameters = |is_durable| StartOptions {
             member: self.context.own_id,
             number: self.context.start_number,
             members: list.clone(),
@@ -67,12 +67,12 @@ impl Task {
 
         // The volatile replica always starts empty, and gets its data from other members.
         let volatile = Replica::begin(volatile, None, Incarnation(0));
-        self.node.start(Space::Volatile, volatile, now);
+        self.node.start(ReplicaKind::Volatile, volatile, now);
 
         // The durable replica joins gossip now if the disk has all of its data. Otherwise, it
         // begins a new log, and joins only when the start of this log is on disk.
         if let Some(replica) = persister.start(durable) {
-            self.node.start(Space::Durable, replica, now);
+            self.node.start(ReplicaKind::Durable, replica, now);
         }
     }
 

@@ -8,8 +8,8 @@ use crate::clock::{Now, UnixMillis};
 use crate::crdt::MemberId;
 use crate::node::crdt::SPACES;
 use crate::node::crdt::durability::MemberSettings;
-use crate::node::metadata::{GossipView, PeerStatus, PublishedMetadata};
-use crate::protocol::{CrdtFigures, SightFigures, SpaceFigures};
+use crate::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
+use crate::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
 use crate::raft::RaftId;
 
 impl Task {
@@ -19,7 +19,7 @@ impl Task {
         // the metadata that it publishes about itself.
         let mut nodes = BTreeMap::new();
         for node in self.node.peers() {
-            let status = PeerStatus {
+            let status = GossipPeer {
                 address: Arc::clone(&node.peer.address),
                 is_up: node.is_up,
                 since_ms: node.since_ms,
@@ -87,21 +87,21 @@ impl Task {
     }
 
     /// Returns the status of the replicas and of gossip, for clients and monitoring.
-    pub(super) fn status(&self, now: Now) -> CrdtFigures {
+    pub(super) fn status(&self, now: Now) -> CrdtStatus {
         // A node has two CRDT replicas, a durable and a volatile one. `lags` compares a replica
         // with those of the other members: how many writes are missing, and for how long.
         let mut replicas = BTreeMap::new();
         for space in SPACES {
             if let Some(replica) = self.node.replica(space) {
                 let lags = self.node.lags(space, now);
-                replicas.insert(space, SpaceFigures::of(replica, lags));
+                replicas.insert(space, ReplicaStatus::of(replica, lags));
             }
         }
 
         // Gossip knows for each other node whether it responds.
-        let sights = self.node.peers().map(|sight| SightFigures::of(sight, now.monotonic_ms));
+        let sights = self.node.peers().map(|sight| PeerStatus::of(sight, now.monotonic_ms));
         let metadata = self.persister.as_ref().map(|persister| &persister.durable_metadata);
-        CrdtFigures {
+        CrdtStatus {
             spaces: replicas,
             sights: sights.collect(),
             // Namespaces that some members have configured as durable, and others as volatile.

@@ -1,8 +1,8 @@
 //! Cases for [`MemberMonitor`]: for how long a leader considers another member unreachable.
 
 use crate::node::membership::watch::{Configuration, MemberMonitor};
-use crate::node::metadata::{GossipView, PeerStatus};
-use crate::raft::{RaftId, Reached};
+use crate::node::metadata::{GossipPeer, GossipView};
+use crate::raft::{MemberActivity, RaftId};
 
 /// Result of the monitor after a scenario, and the expected result.
 ///
@@ -37,13 +37,13 @@ impl Observation {
 
     /// Sets whether gossip reaches the other member, and since when.
     fn set_gossip_status(&mut self, is_up: bool, since_ms: u64) {
-        let status = PeerStatus { address: "".into(), is_up, since_ms, metadata: None };
+        let status = GossipPeer { address: "".into(), is_up, since_ms, metadata: None };
         self.gossip = Some(GossipView { since_ms: 500, nodes: [(OTHER_MEMBER, status)].into() });
     }
 
     /// Lets time pass while the other member responds to the leader, or does not.
     fn observe(&mut self, duration_ms: u64, is_responding: bool) {
-        let progress = Reached { is_active: is_responding, is_caught_up: is_responding };
+        let progress = MemberActivity { is_active: is_responding, is_caught_up: is_responding };
         let progress = [(OTHER_MEMBER, progress)].into();
         for _ in 0..duration_ms / UPDATE_INTERVAL_MS {
             self.now_ms += UPDATE_INTERVAL_MS;

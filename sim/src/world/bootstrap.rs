@@ -12,7 +12,7 @@
 //! may then pledge to different lists. As the manual asks, a simulated operator removes the surplus
 //! node and empties the data directories of nodes whose pledges conflict.
 
-use plimsoll::raft::{ClusterId, Founding, Hello, Identity, Now};
+use plimsoll::raft::{Bootstrap, ClusterId, Hello, Identity, Now};
 use plimsoll::storage::{MemDisk, Storage};
 
 use super::disk::{DOWN_MIN_MS, end_process, set_fault};
@@ -90,7 +90,7 @@ impl World {
     }
 
     /// Creates the bootstrap algorithm of the engine for a node that has just started.
-    fn create_founding(&self, index: u8, identity: Identity) -> Founding {
+    fn create_founding(&self, index: u8, identity: Identity) -> Bootstrap {
         // One of the nodes will propose the new cluster, with a random id and a random epoch.
         let host = &self.hosts[usize::from(index)];
         let mut rng = self.run.rng_for(Subject::Start { node: index, n: host.starts });
@@ -100,7 +100,7 @@ impl World {
         // nodes, and in some runs there is one more.
         let expected = usize::try_from(self.run.plan.nodes).expect("a world has few nodes");
         let mut founding =
-            Founding::new(host.member(), identity, expected, new_cluster, HELLO_VALID_MS);
+            Bootstrap::new(host.member(), identity, expected, new_cluster, HELLO_VALID_MS);
         for peer in &self.hosts[..self.founder_count()] {
             founding.handle_peer(peer.member());
         }
@@ -112,7 +112,7 @@ impl World {
     pub(super) fn call_founder(
         &mut self,
         index: u8,
-        input: impl FnOnce(&mut Founding, Now),
+        input: impl FnOnce(&mut Bootstrap, Now),
     ) -> Result<(), Violation> {
         // A founder belongs to no cluster yet. It looks for others with which to start one.
         let host = &mut self.hosts[usize::from(index)];
@@ -194,7 +194,7 @@ impl World {
                 let pledged_cluster = identity.pledge.map_or(0, |pledge| pledge.cluster.0);
                 let event = EventKind::Word("has saved its pledge");
                 self.run.record_and_hash(Some(index), event, pledged_cluster);
-                self.call_founder(index, Founding::handle_saved)
+                self.call_founder(index, Bootstrap::handle_saved)
             }
             FounderState::InNewCluster(identity, ..) => {
                 let event = EventKind::Word("starts the new cluster");

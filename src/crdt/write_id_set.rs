@@ -27,7 +27,7 @@ const RANGE_BYTES_MIN: usize = 2;
 /// Each author numbers its writes, so the set is stored as ranges of numbers for each author. Comparing two
 /// sets skips the parts that they share in memory, as clones do.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub struct Coverage {
+pub struct WriteIdSet {
     authors: OrdMap<Author, Counters>,
 }
 
@@ -37,7 +37,7 @@ pub struct Coverage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Counters(Vec<(u64, u64)>);
 
-impl Coverage {
+impl WriteIdSet {
     /// Adds a write. Returns false if the set already contains it.
     pub fn insert(&mut self, write: WriteId) -> bool {
         debug_assert!(write.counter > 0, "writes are numbered from 1");
@@ -173,7 +173,7 @@ impl Coverage {
         }
     }
 
-    /// Reads the bytes that [`Coverage::encode`] wrote.
+    /// Reads the bytes that [`WriteIdSet::encode`] wrote.
     ///
     /// # Errors
     /// If the bytes are invalid.
@@ -248,7 +248,7 @@ impl Counters {
         Self(missing)
     }
 
-    /// Reads the numbers of an author's writes, which [`Coverage::encode`] wrote as ranges.
+    /// Reads the numbers of an author's writes, which [`WriteIdSet::encode`] wrote as ranges.
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         // An author numbers its writes from 1. The set of numbers is encoded as ranges: for each one, how
         // many numbers are missing before it, and how many follow its first number. At least one number is
@@ -276,7 +276,7 @@ impl Counters {
     }
 }
 
-impl FromIterator<WriteId> for Coverage {
+impl FromIterator<WriteId> for WriteIdSet {
     fn from_iter<I: IntoIterator<Item = WriteId>>(writes: I) -> Self {
         let mut coverage = Self::default();
         for write in writes {
@@ -286,7 +286,7 @@ impl FromIterator<WriteId> for Coverage {
     }
 }
 
-impl fmt::Debug for Coverage {
+impl fmt::Debug for WriteIdSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map()
             .entries(self.authors.iter().map(|(author, counters)| (author, &counters.0)))

@@ -19,21 +19,21 @@
 //!    cluster instead.
 //!
 //! If nodes see different sets of nodes, they may make different pledges. They then wait forever
-//! and report this in [`Founding::status`]. To resolve it, empty their data directories.
+//! and report this in [`Bootstrap::status`]. To resolve it, empty their data directories.
 //!
 //! # Duties of the driver
-//! 1. Pass the nodes that may be reachable to [`Founding::handle_peer`], and call `handle_tick`
+//! 1. Pass the nodes that may be reachable to [`Bootstrap::handle_peer`], and call `handle_tick`
 //!    regularly.
-//! 2. Make the identity from [`Founding::poll_save`] durable, then call [`Founding::handle_saved`].
-//! 3. When [`Founding::founded`] returns a snapshot, save the snapshot first and then the identity.
+//! 2. Make the identity from [`Bootstrap::poll_save`] durable, then call [`Bootstrap::handle_saved`].
+//! 3. When [`Bootstrap::founded`] returns a snapshot, save the snapshot first and then the identity.
 //!    Then create the node with [`Node::new`](super::Node::new). If the node must join an existing
-//!    cluster instead, [`Founding::status`] returns `Join`.
+//!    cluster instead, [`Bootstrap::status`] returns `Join`.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::identity::{Identity, Pledge};
+use super::identity::{BootstrapAgreement, Identity};
 use super::state::first_snapshot;
 use super::{ClusterId, Member, Now, RaftId};
 use crate::clock::UnixMillis;
@@ -42,7 +42,7 @@ use crate::storage::SnapshotMeta;
 
 /// Node that belongs to no cluster yet, and starts or joins one.
 #[derive(Clone, Debug)]
-pub struct Founding {
+pub struct Bootstrap {
     own: Member,
     identity: Identity,
     /// Number of nodes that start the cluster, or 0 if this node only joins an existing one.
@@ -56,7 +56,7 @@ pub struct Founding {
     peers: BTreeMap<RaftId, Peer>,
     /// Agreement of this node to start a certain cluster, while it is not durable yet. Until then,
     /// the node must not send it.
-    unsaved_pledge: Option<Pledge>,
+    unsaved_pledge: Option<BootstrapAgreement>,
     /// Identity that the driver must make durable next, or None.
     unsaved_identity: Option<Identity>,
     /// Messages that the driver must send next, each with its receiver.
@@ -88,7 +88,7 @@ pub struct Hello {
     pub cluster: Option<ClusterId>,
     /// Cluster that the sender has agreed to start together with others, or None. The agreement is
     /// durable and final.
-    pub pledge: Option<Pledge>,
+    pub pledge: Option<BootstrapAgreement>,
     /// Sender's wall clock at the time of sending.
     pub wall: UnixMillis,
     /// True if the sender takes part in starting a cluster. False if it only joins an existing one.
@@ -97,7 +97,7 @@ pub struct Hello {
 
 /// Progress of the bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FoundingStatus {
+pub enum BootstrapStatus {
     /// The node waits until it sees all expected nodes.
     Waiting {
         /// Number of nodes seen, including this one.
@@ -120,7 +120,7 @@ pub enum FoundingStatus {
     },
 }
 
-impl Founding {
+impl Bootstrap {
     /// Creates a node that starts a cluster of `founder_count` nodes, including itself.
     ///
     /// `new_cluster_and_epoch` are random numbers. Nodes that were silent for `peer_timeout_ms` do
@@ -197,7 +197,7 @@ impl Founding {
         }
     }
 
-    /// Reports that the identity from [`Founding::poll_save`] is durable.
+    /// Reports that the identity from [`Bootstrap::poll_save`] is durable.
     pub fn handle_saved(&mut self, now: Now) {
         if let Some(pledge) = self.unsaved_pledge.take() {
             self.identity.pledge = Some(pledge);
@@ -208,7 +208,7 @@ impl Founding {
     /// Returns the message with which this node introduces itself to others (its *hello*).
     ///
     /// The caller sends it to addresses at which no node has responded yet. Hellos to known nodes
-    /// come from [`Founding::poll_transmit`].
+    /// come from [`Bootstrap::poll_transmit`].
     #[must_use]
     pub fn hello(&self, now: Now) -> Hello {
         let (member, pledge) = (self.own.clone(), self.identity.pledge.clone());
@@ -257,14 +257,14 @@ impl Founding {
 
     /// Returns the progress of the bootstrap.
     #[must_use]
-    pub fn status(&self, now: Now) -> FoundingStatus {
+    pub fn status(&self, now: Now) -> BootstrapStatus {
         // Several nodes start a cluster together. Each of them first makes a *pledge*: the durable
         // agreement to start one particular cluster with certain members, the founders. Without a
         // pledge, the node waits for the others or joins an existing cluster.
         let Some(pledge) = &self.identity.pledge else {
             return match self.existing_cluster(now) {
-                Some((cluster, member)) => FoundingStatus::Join { cluster, via: member },
-                None => FoundingStatus::Waiting { seen: self.present_founders(now).len() },
+                Some((cluster, member)) => BootstrapStatus::Join { cluster, via: member },
+                None => BootstrapStatus::Waiting { seen: self.present_founders(now).len() },
             };
         };
 
@@ -272,9 +272,9 @@ impl Founding {
         // these are equal. Nodes never change them, so the start has failed if two differ.
         let mut pledges = self.peers.keys().filter_map(|id| self.last_hello(*id)?.pledge.as_ref());
         if pledges.any(|other| other != pledge) {
-            return FoundingStatus::Split;
+            return BootstrapStatus::Split;
         }
-        FoundingStatus::Pledged { agreed: self.pledge_count(pledge) }
+        BootstrapStatus::Pledged { agreed: self.pledge_count(pledge) }
     }
 
     /// Makes a pledge: the durable agreement of this node to start one particular cluster.
@@ -302,21 +302,21 @@ impl Founding {
     }
 
     /// Returns the new cluster that another node has agreed to start with this node, or None.
-    fn received_pledge(&self, now: Now) -> Option<Pledge> {
+    fn received_pledge(&self, now: Now) -> Option<BootstrapAgreement> {
         let mut pledges =
             self.recent_hellos(now).filter_map(|received| received.hello.pledge.as_ref());
         pledges.find(|pledge| pledge.founders.contains(&self.own)).cloned()
     }
 
     /// Proposes a new cluster if this node sees exactly the expected nodes and has the lowest id.
-    fn create_pledge(&self, now: Now) -> Option<Pledge> {
+    fn create_pledge(&self, now: Now) -> Option<BootstrapAgreement> {
         let mut founders = self.present_founders(now);
         founders.sort_unstable();
         if founders.len() != self.founder_count || founders.first() != Some(&self.own) {
             return None;
         }
         let at = self.median_clock(now);
-        Some(Pledge { cluster: self.new_cluster, epoch: self.new_epoch, at, founders })
+        Some(BootstrapAgreement { cluster: self.new_cluster, epoch: self.new_epoch, at, founders })
     }
 
     /// Returns the median clock of the nodes that are present. Of two middle values, the lower one
@@ -375,7 +375,7 @@ impl Founding {
     }
 
     /// Returns how many founding members have agreed to start this cluster, as far as known here.
-    fn pledge_count(&self, pledge: &Pledge) -> usize {
+    fn pledge_count(&self, pledge: &BootstrapAgreement) -> usize {
         // Old messages count too, because a node never changes its pledge.
         let has_pledged = |founder: &&Member| {
             let sent_pledge = self.last_hello(founder.id).and_then(|hello| hello.pledge.as_ref());
@@ -385,7 +385,7 @@ impl Founding {
     }
 
     /// Returns true if another founding member has already started in the new cluster.
-    fn has_member_started(&self, pledge: &Pledge) -> bool {
+    fn has_member_started(&self, pledge: &BootstrapAgreement) -> bool {
         let mut hellos = pledge.founders.iter().filter_map(|founder| self.last_hello(founder.id));
         hellos.any(|hello| hello.cluster == Some(pledge.cluster))
     }
@@ -409,7 +409,7 @@ mod tests {
 
     /// Simulated nodes during bootstrap. They restart at random, and messages are lost.
     struct Founders {
-        nodes: BTreeMap<RaftId, Founding>,
+        nodes: BTreeMap<RaftId, Bootstrap>,
         /// Identity of each node on its disk.
         saved_identities: BTreeMap<RaftId, Identity>,
         /// Cluster of each node that has completed the bootstrap.
@@ -444,7 +444,7 @@ mod tests {
             let random = (ClusterId(self.draw(u64::MAX)), self.draw(u64::MAX));
             let identity = self.saved_identities[&id].clone();
             let mut node =
-                Founding::new(member(number), identity, self.expected, random, PEER_TIMEOUT_MS);
+                Bootstrap::new(member(number), identity, self.expected, random, PEER_TIMEOUT_MS);
             for peer in 1..=count {
                 node.handle_peer(member(peer));
             }
@@ -523,7 +523,7 @@ mod tests {
     #[cfg(feature = "mutants")]
     #[test]
     fn every_mutant_is_caught() {
-        for mutant in crate::mutant::FOUNDING {
+        for mutant in crate::mutant::BOOTSTRAP {
             crate::mutant::set(Some(mutant));
             let is_caught = (1..200).any(|seed| !three_nodes_start_one_cluster(seed));
             crate::mutant::set(None);
@@ -562,7 +562,7 @@ mod tests {
         let (node_count, expected, seed) = (4, 3, 7);
         let mut founders = Founders::new(node_count, expected, seed);
         let identity = founders.saved_identities[&RaftId(1)].clone();
-        let mut joining = Founding::joining(member(1), identity, PEER_TIMEOUT_MS);
+        let mut joining = Bootstrap::joining(member(1), identity, PEER_TIMEOUT_MS);
         for peer in 2..=4 {
             joining.handle_peer(member(peer));
         }
@@ -577,7 +577,7 @@ mod tests {
         let ids: Vec<_> = founders.cluster_by_node.keys().map(|id| id.0).collect();
         assert_eq!(ids, [2, 3, 4]);
         let status = founders.nodes[&RaftId(1)].status(now(20 * TICK_MS));
-        assert!(matches!(status, FoundingStatus::Join { .. }), "{status:?}");
+        assert!(matches!(status, BootstrapStatus::Join { .. }), "{status:?}");
     }
 
     /// Returns the hello of a node without a cluster that takes part in starting one.
@@ -592,9 +592,9 @@ mod tests {
     }
 
     /// Returns node 1, which starts a cluster of `expected` nodes.
-    fn first_node(expected: usize) -> Founding {
+    fn first_node(expected: usize) -> Bootstrap {
         let identity = Identity::new(RaftId(1));
-        Founding::new(member(1), identity, expected, (ClusterId(7), 8), PEER_TIMEOUT_MS)
+        Bootstrap::new(member(1), identity, expected, (ClusterId(7), 8), PEER_TIMEOUT_MS)
     }
 
     #[test]
@@ -629,7 +629,7 @@ mod tests {
 
         // Before a node starts a cluster, it saves its decision. This node has decided nothing.
         assert_eq!(node.poll_save(), None);
-        assert_eq!(node.status(now(100)), FoundingStatus::Join { cluster, via: member(2) });
+        assert_eq!(node.status(now(100)), BootstrapStatus::Join { cluster, via: member(2) });
 
         // The member of the cluster has been silent for too long, so this node starts its own.
         node.handle_tick(now(2_000));

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use plimsoll::raft::{ClusterId, Hello, Identity, Pledge, RaftId};
+use plimsoll::raft::{BootstrapAgreement, ClusterId, Hello, Identity, RaftId};
 
 use super::{Promise, Violation};
 use crate::names::{MemberName, member_names};
@@ -35,7 +35,7 @@ pub(crate) const FOUNDED_AFTER_HEALING: Promise = Promise {
 #[derive(Debug, Default)]
 pub(crate) struct Bootstraps {
     /// The pledge that each node has saved: the id of a new cluster, and the nodes that start it together.
-    pledges: BTreeMap<RaftId, Pledge>,
+    pledges: BTreeMap<RaftId, BootstrapAgreement>,
     /// Nodes that have started each cluster together.
     clusters: BTreeMap<ClusterId, BTreeSet<RaftId>>,
 }
@@ -115,7 +115,8 @@ impl Bootstraps {
 
     /// Returns true if any node has agreed (made a *pledge*) to start a cluster with this one.
     pub fn is_in_any_pledge(&self, id: RaftId) -> bool {
-        let lists_node = |pledge: &Pledge| pledge.founders.iter().any(|founder| founder.id == id);
+        let lists_node =
+            |pledge: &BootstrapAgreement| pledge.founders.iter().any(|founder| founder.id == id);
         self.pledges.values().any(lists_node)
     }
 
@@ -169,7 +170,7 @@ impl Bootstraps {
 
 /// Describes the cluster that a node has agreed to start: its id, the nodes that start it together, and the
 /// time at which its clock begins.
-fn pledge_text(pledge: Option<&Pledge>) -> String {
+fn pledge_text(pledge: Option<&BootstrapAgreement>) -> String {
     let Some(pledge) = pledge else { return "no cluster".to_owned() };
     let founders = member_names(pledge.founders.iter().map(|member| member.id.0));
     format!("cluster {} of {founders} (pledge of {:?})", pledge.cluster, pledge.at)
@@ -188,7 +189,12 @@ mod tests {
         let member =
             |id: &u64| Member { id: RaftId(*id), name: String::new(), address: String::new() };
         let founders = founders.iter().map(member).collect();
-        let pledge = Pledge { cluster: ClusterId(cluster), epoch: 1, at: UnixMillis(0), founders };
+        let pledge = BootstrapAgreement {
+            cluster: ClusterId(cluster),
+            epoch: 1,
+            at: UnixMillis(0),
+            founders,
+        };
         Identity { pledge: Some(pledge), ..Identity::new(RaftId(id)) }
     }
 

@@ -1,6 +1,4 @@
-//! Former names of modules, for programs that still use them.
-//!
-//! Former names of the items of a module are in its own `old_names.rs`.
+//! Former names of whole modules.
 
 pub use crate::kv_api as namespaces;
 

@@ -1,0 +1,3 @@
+//! Former names in `hlc`.
+
+pub use crate::hlc::ClockRejection as ClockRefusal;

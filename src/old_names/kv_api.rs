@@ -1,0 +1,5 @@
+//! Former names in `kv_api`.
+
+/// Former name of [`crate::kv_api::BackendFuture`].
+#[deprecated(note = "renamed to `BackendFuture`")]
+pub type Answer<'a, T> = crate::kv_api::BackendFuture<'a, T>;
