@@ -15,9 +15,9 @@ use crate::kv::{Command, StateMachine};
 use crate::protocol::{AppliedWrite, NodeStatus};
 use crate::raft::{Failure, FailureReason, Request, Success};
 
-use super::crdt::CrdtHandle;
 use super::driver_inbox::{DetailedStatus, Input};
 use super::metrics::Metrics;
+use super::replica_driver::CrdtHandle;
 
 /// Handle of a running node. Clones refer to the same node.
 #[derive(Clone)]

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-use super::crdt::ClusterMembers;
+use super::client_connections::serve;
 use super::driver_inbox::Input;
 use super::events::NET;
 use super::frames::Frame;
@@ -22,7 +22,7 @@ use super::handle::NodeHandle;
 use super::links::KEEPALIVE_INTERVAL;
 use super::metrics::{ConnectionKind, ConnectionRejection};
 use super::owned_task::OwnedTask;
-use super::serve::serve;
+use super::replica_driver::ClusterMembers;
 use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX};
 use crate::transport::{FrameReceiver, Greeting, Role, Secret, accept, turn_away};
 

@@ -12,11 +12,10 @@
 //! - `membership`: rules by which the leader adds, promotes and demotes members.
 //! - `driver_inbox` and `frames`: messages to the driver, and messages to other nodes.
 //! - `links`: tasks that send frames to other nodes.
-//! - `disk`: task that writes the Raft log and the snapshots.
-//! - `crdt`: task that runs gossip and the CRDT replicas, independently of the driver.
+//! - `replica_driver`: task that runs gossip and the CRDT replicas, independently of the driver.
 //! - `handle`: access to the running tasks, for clients and for the same process.
-//! - `driver`: task that runs the Raft node. It first creates a cluster or finds one to join.
-//! - `serve`: tasks that handle the requests of clients.
+//! - `raft_driver`: task that runs the Raft node. It first creates a cluster or finds one to join.
+//! - `client_connections`: tasks that handle the requests of clients.
 //! - `listen`: tasks that accept connections of nodes and clients.
 //!
 //! # How the node fulfills the duties of a Raft driver ([`crate::raft`])
@@ -37,9 +36,7 @@
 
 mod async_storage;
 mod backup;
-mod crdt;
-mod disk;
-mod driver;
+mod client_connections;
 mod driver_inbox;
 mod events;
 mod frames;
@@ -52,9 +49,10 @@ mod metrics;
 mod namespace_settings;
 mod options;
 mod owned_task;
+mod raft_driver;
+mod replica_driver;
 pub(crate) mod replica_requests;
 mod saved;
-mod serve;
 mod unanswered;
 
 use std::sync::Arc;
@@ -73,11 +71,6 @@ use crate::storage::{DiskErrorKind, Recovered, SharedDisk, Storage, StorageError
 use crate::transport::{Greeting, Role};
 
 pub use backup::{BACKUP_HEAD, read_backup, recover_alone, restore_to};
-use crdt::ClusterMembers;
-pub use crdt::CrdtHandle;
-#[cfg(feature = "store")]
-pub(crate) use crdt::refusal_error;
-use driver::Driver;
 pub use driver_inbox::DetailedStatus;
 use driver_inbox::Input;
 use events::NODE;
@@ -90,6 +83,11 @@ pub use metrics::{
     Metrics, RequestKind, RequestResult,
 };
 pub use options::{NetworkOptions, NodeObserver, NodeOptions};
+use raft_driver::Driver;
+use replica_driver::ClusterMembers;
+pub use replica_driver::CrdtHandle;
+#[cfg(feature = "store")]
+pub(crate) use replica_driver::refusal_error;
 pub use saved::{SavedMachine, read_machine, read_replica};
 
 pub use crate::old_names::node::*;
@@ -179,7 +177,7 @@ impl ClusterNode {
         let (storage, recovered, identity) = open_storage(raft, options.storage, drawn.id).await?;
         let own_id = MemberId(identity.id.0);
         let replica_disk = match crdt {
-            Some(disk) => Some(crdt::open_disk(disk, &options, own_id).await?),
+            Some(disk) => Some(replica_driver::open_disk(disk, &options, own_id).await?),
             None => None,
         };
 
@@ -188,7 +186,7 @@ impl ClusterNode {
         let machine = StateMachine::new(0);
         let published = PublishedState { machine, applied: 0, installs: 0, stopped: None };
         let published = watch::Sender::new(published);
-        let (crdt, channels) = crdt::channels(&options, replica_disk.is_some());
+        let (crdt, channels) = replica_driver::channels(&options, replica_disk.is_some());
         let handle = NodeHandle {
             inbox,
             crdt,
@@ -206,7 +204,7 @@ impl ClusterNode {
 
         log_start(&options, &identity);
         let listeners = listen(&options, &identity, &handle, &members_receiver).await?;
-        let context = crdt::Context {
+        let context = replica_driver::Context {
             options: options.clone(),
             own_id,
             start_number: identity.start,
@@ -228,7 +226,7 @@ impl ClusterNode {
             gossip,
             members,
         };
-        let replicas = crdt::start(context, channels, replica_disk);
+        let replicas = replica_driver::start(context, channels, replica_disk);
         let driver = tokio::spawn(driver.run(storage, recovered, (drawn.cluster, drawn.epoch)));
         Ok(Self { handle, driver, listeners, replicas })
     }

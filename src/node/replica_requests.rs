@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-use super::crdt::{CrdtHandle, refusal_error};
+use super::replica_driver::{CrdtHandle, refusal_error};
 use crate::crdt::{VisibleValue, WriteResult};
 use crate::entry::ListQuery;
 use crate::error::{Error, ErrorKind, Outcome, Result};

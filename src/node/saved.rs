@@ -3,7 +3,7 @@
 //! The reader replays the log into its own state machine or CRDT replica. Another process may run
 //! the node at the same time.
 
-use super::crdt::read_durable_replica;
+use super::replica_driver::read_durable_replica;
 use super::storage_error;
 use crate::crdt::{self, Incarnation, Replica, StartOptions};
 use crate::error::{Error, Result};

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use plimsoll::client::{Client, ClientOptions};
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::entry::{Condition, Key, ListQuery, PutOptions, Version};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::cluster::{ClusterAccess, ClusterSession};
-use plimsoll::client::{Client, ClientOptions};
-use plimsoll::protocol::Phase;
 use plimsoll::policy::Rights;
+use plimsoll::protocol::Phase;
 use plimsoll::store::{RaftStore, Store as _};
 use plimsoll::transport::Secret;
 use plimsoll::value::Value;

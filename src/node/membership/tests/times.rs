@@ -1,6 +1,6 @@
 //! Cases for [`MemberMonitor`]: for how long a leader considers another member unreachable.
 
-use crate::node::membership::watch::{Configuration, MemberMonitor};
+use crate::node::membership::monitor::{Configuration, MemberMonitor};
 use crate::node::metadata::{GossipPeer, GossipView};
 use crate::raft::{MemberActivity, RaftId};
 

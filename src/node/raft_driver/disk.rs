@@ -16,9 +16,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::async_storage::{AsyncStorage, run_blocking};
-use super::metrics::Metrics;
-use super::options::NodeObserver;
+use crate::node::async_storage::{AsyncStorage, run_blocking};
+use crate::node::metrics::Metrics;
+use crate::node::options::NodeObserver;
 use crate::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
 use crate::storage::{Disk, SharedDisk, SnapshotSaver, Storage, StorageError};
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use tracing::info;
 
 use super::RunningMember;
+use super::disk::Work;
 use crate::crdt::{MemberId, MemberList};
-use crate::node::crdt::ClusterMembers;
-use crate::node::disk::Work;
 use crate::node::events::SNAPSHOT;
 use crate::node::handle::PublishedState;
+use crate::node::replica_driver::ClusterMembers;
 use crate::raft::{Envelope, StateChange};
 
 impl RunningMember {

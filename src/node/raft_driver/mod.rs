@@ -15,6 +15,7 @@
 //! 3. The loop never waits for a member, a client or the disk.
 
 mod bootstrap;
+mod disk;
 mod membership;
 mod output;
 mod status;
@@ -27,8 +28,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{debug, error, info};
 
-use super::crdt::ClusterMembers;
-use super::disk::{DiskEvent, DiskTask, Work};
 use super::driver_inbox::{Input, ResponseSender};
 use super::events::{DISK, NET, NODE, RaftEvents, SNAPSHOT};
 use super::handle::PublishedState;
@@ -37,6 +36,7 @@ use super::membership::MembershipController;
 use super::metadata::GossipView;
 use super::metrics::Metrics;
 use super::options::NodeOptions;
+use super::replica_driver::ClusterMembers;
 use super::unanswered::Unanswered;
 use crate::error::Outcome;
 use crate::raft::{
@@ -44,6 +44,7 @@ use crate::raft::{
 };
 use crate::storage::{Recovered, SharedDisk, Storage};
 use bootstrap::BootstrapResult;
+use disk::{DiskEvent, DiskTask, Work};
 
 /// Reason that callers see after the node was stopped on request, not by a failure.
 const STOPPED_ON_REQUEST: &str = "it was closed";

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::Task;
 use crate::clock::{Now, UnixMillis};
 use crate::crdt::MemberId;
-use crate::node::crdt::SPACES;
-use crate::node::crdt::durability::MemberSettings;
 use crate::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
+use crate::node::replica_driver::SPACES;
+use crate::node::replica_driver::durability::MemberSettings;
 use crate::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
 use crate::raft::RaftId;
 
