@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::value::Value;
+use crate::value_types::Value;
 
 /// A result with the error type of the engine.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -56,6 +56,7 @@ cfg_if::cfg_if! {
         #[cfg(feature = "node")]
         mod quote;
         pub mod value;
+        mod value_types;
 
         // Layer 1: the state machine, its specification, permissions and storage.
         pub mod check;

@@ -15,7 +15,8 @@ use super::call_error::CallError;
 use crate::entry::Entry;
 use crate::error::Error;
 use crate::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::value::{Table, TableKey, Value, join_path};
+use crate::value::{Table, TableKey, Value};
+use crate::value_types::join_path;
 
 /// Purpose of a copy, with its limits.
 #[derive(Clone, Copy)]

@@ -16,10 +16,10 @@
 
 use bytes::Bytes;
 
-use super::{Table, TableKey, Value, canonical_bits};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::error::{Error, Result};
 use crate::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::value_types::{Table, TableKey, Value, canonical_bits};
 
 const TAG_FALSE: u8 = 1;
 const TAG_TRUE: u8 = 2;

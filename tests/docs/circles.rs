@@ -10,10 +10,6 @@ use std::path::Path;
 /// Path of a module below the crate, such as `["raft", "log"]`.
 type Module = Vec<String>;
 
-/// Siblings that may import each other: an [`Error`](plimsoll::error::Error) has details, which are values, and the
-/// functions of values return errors.
-const EXCEPTIONS: &[(&str, &str)] = &[("error", "value")];
-
 #[test]
 fn sibling_modules_import_each_other_one_way_only() {
     let mut sources = BTreeMap::new();
@@ -98,10 +94,8 @@ fn sibling_imports(
             let (Some(own), Some(other)) = (module.get(common), imported.get(common)) else {
                 continue;
             };
-            if !EXCEPTIONS.contains(&(own, other)) {
-                let siblings = imports.entry(module[..common].join("::")).or_default();
-                siblings.entry(own.clone()).or_default().insert(other.clone());
-            }
+            let siblings = imports.entry(module[..common].join("::")).or_default();
+            siblings.entry(own.clone()).or_default().insert(other.clone());
         }
     }
     imports

@@ -17,6 +17,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("limits", 0),
     ("quote", 0),
     ("value", 0),
+    ("value_types", 0),
     ("check", 1),
     ("kv", 1),
     ("policy", 1),

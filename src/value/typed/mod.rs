@@ -15,9 +15,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{TableKey, Value, join_path};
 use crate::error::{Error, Result};
 use crate::limits::VALUE_DEPTH_MAX;
+use crate::value_types::{TableKey, Value, join_path};
 
 /// The error for `None` where a value must exist.
 const NO_VALUE: &str = "None is not a value; omit the key instead";
