@@ -40,8 +40,8 @@ pub(crate) type Decoded<T> = Result<T, DecodeError>;
 
 /// Approximate encoded size of a message without its keys and values, in bytes.
 const OVERHEAD_BYTES: usize = 48;
-/// Frame type of a keepalive. Clients and nodes use the same.
-const ALIVE: u8 = 0;
+/// Frame type of a keepalive, in both directions.
+const KEEPALIVE: u8 = 0;
 
 /// Returns the reason why nodes reject a command from a client, or None if they accept it.
 ///
@@ -52,16 +52,14 @@ pub(crate) fn rejection_for(command: &Command) -> Option<Failure> {
 }
 
 fn rejection_reason(command: &Command) -> Option<String> {
-    // The client may send several copies of a command. The stamp of a client session ensures that
-    // the cluster executes a write only once. Only the command that opens a session must have no
-    // stamp. Each message states the rule that the command breaks.
     let has_session = command.session.is_some();
     match &command.action {
         Action::OpenSession if has_session => {
-            Some("a session is opened without the stamp of another session".to_owned())
+            Some("a command that opens a session must not have a session stamp".to_owned())
         }
         Action::OpenSession => None,
         Action::Advance => Some("only the leader advances the log time".to_owned()),
+        // Without a session, the cluster could execute a retried write twice.
         Action::Write { .. } | Action::Transact { .. } if !has_session => {
             Some("a write needs the stamp of a client session".to_owned())
         }
@@ -103,7 +101,7 @@ fn transaction_rejection(writes: &[Write]) -> Option<String> {
 }
 
 fn read_keyspace(reader: &mut Reader) -> Decoded<Keyspace> {
-    let name = read_text(reader, "a keyspace")?;
+    let name = reader.text("a keyspace")?;
     Keyspace::new(&name).map_err(|_| reader.expected("a keyspace"))
 }
 
@@ -120,11 +118,12 @@ fn read_page_query(reader: &mut Reader) -> Decoded<(Keyspace, ListQuery)> {
     let keyspace = read_keyspace(reader)?;
     let prefix = reader.bytes("a prefix")?;
     let after = reader.bytes("a cursor")?;
-    let limit = read_size(reader)?;
+    let limit = read_count(reader)?;
 
-    // Clients send no limit that is out of range. `ListQuery::limit` would change such a value.
+    // The builder clamps the limit to the valid range. Reject a limit that was clamped.
     let query = ListQuery::new().prefix(prefix).after(after).limit(limit);
-    if query.items_max() != limit {
+    let was_clamped = query.items_max() != limit;
+    if was_clamped {
         return Err(reader.expected("a limit"));
     }
     Ok((keyspace, query))
@@ -132,8 +131,7 @@ fn read_page_query(reader: &mut Reader) -> Decoded<(Keyspace, ListQuery)> {
 
 /// Reads a UTF-8 text. `what` describes it in the error.
 pub(crate) fn read_text(reader: &mut Reader, what: &'static str) -> Decoded<String> {
-    let bytes = reader.bytes(what)?;
-    String::from_utf8(bytes.into()).map_err(|_| reader.expected(what))
+    reader.text(what)
 }
 
 /// Reads a boolean: the byte 0 or 1.
@@ -146,7 +144,7 @@ pub(crate) fn read_flag(reader: &mut Reader) -> Decoded<bool> {
 }
 
 /// Reads a count, such as the number of keys.
-fn read_size(reader: &mut Reader) -> Decoded<usize> {
+fn read_count(reader: &mut Reader) -> Decoded<usize> {
     let number = reader.unsigned("a number")?;
     usize::try_from(number).map_err(|_| reader.expected("a number"))
 }
@@ -162,9 +160,9 @@ fn read_map<K: Ord, V>(
 ) -> Decoded<BTreeMap<K, V>> {
     let mut map = BTreeMap::new();
     for _ in 0..reader.count(entry_bytes_min, what)? {
-        // Each map has only one valid encoding: with its keys in ascending order.
         let (key, value) = read_entry(reader)?;
-        if map.last_key_value().is_some_and(|(last, _)| *last >= key) {
+        let is_out_of_order = map.last_key_value().is_some_and(|(last_key, _)| *last_key >= key);
+        if is_out_of_order {
             return Err(reader.expected(what));
         }
         map.insert(key, value);

@@ -11,18 +11,18 @@ use crate::kv::wire::{decode_key, encode_key};
 use crate::kv::{KeyPage, QualifiedKey};
 use crate::value::Encoded;
 
-// Replicas of a node.
+// Kinds of replicas.
 const VOLATILE: u8 = 0;
 const DURABLE: u8 = 1;
 
 // Request types.
 const GET: u8 = 0;
-const HAS: u8 = 1;
+const HAS_KEY: u8 = 1;
 const PAGE: u8 = 2;
 const PUT: u8 = 3;
 const DELETE: u8 = 4;
 
-/// Minimum encoded size of an entry of a page, in bytes.
+/// Minimum encoded size of a key with its value, in bytes.
 const ENTRY_BYTES_MIN: usize = 17;
 
 /// Request to a CRDT replica of the node.
@@ -43,11 +43,12 @@ pub enum ReplicaRequest {
 /// Result of a write to a CRDT replica: the version and the deadline of the new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaWriteResult {
-    /// Stamp of the write. It is the version of the entry.
+    /// Timestamp and author of the write. They serve as the version of the entry.
     pub stamp: Stamp,
     /// Time at which the entry expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
-    /// True if the key was present and not expired before the write.
+    /// True if a read would have shown the key before the write, that is, if the key existed and
+    /// had not expired.
     pub was_shown: bool,
 }
 
@@ -56,17 +57,19 @@ impl ReplicaRequest {
         matches!(self, Self::Put { .. } | Self::Delete(_))
     }
 
-    /// Encodes the request. The first byte says whether it is for the durable or the volatile
-    /// replica.
-    pub(super) fn write(&self, space: ReplicaKind, writer: &mut Writer) {
-        writer.byte(if space == ReplicaKind::Durable { DURABLE } else { VOLATILE });
+    /// Encodes the request, preceded by the kind of replica that it addresses.
+    pub(super) fn encode_into(&self, kind: ReplicaKind, writer: &mut Writer) {
+        writer.byte(match kind {
+            ReplicaKind::Volatile => VOLATILE,
+            ReplicaKind::Durable => DURABLE,
+        });
         match self {
             Self::Get(key) => {
                 writer.byte(GET);
                 encode_key(writer, key);
             }
             Self::Has(key) => {
-                writer.byte(HAS);
+                writer.byte(HAS_KEY);
                 encode_key(writer, key);
             }
             Self::Page(keyspace, query) => {
@@ -86,16 +89,16 @@ impl ReplicaRequest {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Decoded<(ReplicaKind, Self)> {
-        let space = match reader.byte("a replica")? {
+    pub(super) fn decode_from(reader: &mut Reader) -> Decoded<(ReplicaKind, Self)> {
+        let kind = match reader.byte("a kind of replica")? {
             VOLATILE => ReplicaKind::Volatile,
             DURABLE => ReplicaKind::Durable,
-            _ => return Err(reader.expected("a replica")),
+            _ => return Err(reader.expected("a kind of replica")),
         };
 
         let request = match reader.byte("a request type")? {
             GET => Self::Get(decode_key(reader)?),
-            HAS => Self::Has(decode_key(reader)?),
+            HAS_KEY => Self::Has(decode_key(reader)?),
             PAGE => {
                 let (keyspace, query) = read_page_query(reader)?;
                 Self::Page(keyspace, query)
@@ -109,34 +112,32 @@ impl ReplicaRequest {
             DELETE => Self::Delete(decode_key(reader)?),
             _ => return Err(reader.expected("a request type")),
         };
-        Ok((space, request))
+        Ok((kind, request))
     }
 }
 
 impl ReplicaWriteResult {
-    pub(super) fn write(&self, writer: &mut Writer) {
-        self.stamp.encode(writer);
-        writer.optional(self.deadline.map(|deadline| deadline.0));
-        writer.byte(u8::from(self.was_shown));
+    pub(super) fn encode_into(&self, writer: &mut Writer) {
+        let Self { stamp, deadline, was_shown: key_existed } = *self;
+        stamp.encode(writer);
+        writer.optional(deadline.map(|deadline| deadline.0));
+        writer.byte(u8::from(key_existed));
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Decoded<Self> {
+    pub(super) fn decode_from(reader: &mut Reader) -> Decoded<Self> {
         let stamp = Stamp::decode(reader)?;
         let deadline = reader.optional("a deadline")?.map(UnixMillis);
-        Ok(Self { stamp, deadline, was_shown: read_flag(reader)? })
+        let key_existed = read_flag(reader)?;
+        Ok(Self { stamp, deadline, was_shown: key_existed })
     }
 }
 
-pub(super) fn write_entry(writer: &mut Writer, entry: Option<&VisibleValue>) {
-    writer.byte(u8::from(entry.is_some()));
-    if let Some(entry) = entry {
-        entry.encode(writer);
-    }
+pub(super) fn write_optional_value(writer: &mut Writer, value: Option<&VisibleValue>) {
+    writer.optional_with(value, |writer, value| value.encode(writer));
 }
 
-pub(super) fn read_entry(reader: &mut Reader) -> Decoded<Option<VisibleValue>> {
-    let is_present = read_flag(reader)?;
-    if is_present { VisibleValue::decode(reader).map(Some) } else { Ok(None) }
+pub(super) fn read_optional_value(reader: &mut Reader) -> Decoded<Option<VisibleValue>> {
+    reader.optional_with("a flag", VisibleValue::decode)
 }
 
 pub(super) fn write_page(writer: &mut Writer, page: &KeyPage<VisibleValue>) {
@@ -158,8 +159,7 @@ pub(super) fn read_page(reader: &mut Reader) -> Decoded<KeyPage<VisibleValue>> {
     Ok(KeyPage { items, has_more })
 }
 
-/// Returns the approximate encoded size of an entry in bytes. `key` is None if the message does not
-/// contain the key.
+/// Returns the approximate encoded size of a value and its key, if any, in bytes.
 pub(super) fn entry_bytes(key: Option<&QualifiedKey>, entry: &VisibleValue) -> usize {
     let key_bytes = key.map_or(0, |key| key.as_bytes().len());
     OVERHEAD_BYTES + key_bytes + entry.value.len()

@@ -12,33 +12,36 @@
 //!     namespace, flags: byte (1 durable, 2 rejected), other members: count, each: fixed
 //! reserved clock time, clock refusals, malformed messages, dropped messages
 //! ```
+//!
+//! [`Status`] and [`Lag`] explain the counters of a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{read_flag, read_map, read_set, read_size, read_text};
+use super::{Decoded, read_count, read_flag, read_keyspace, read_map, read_set};
 use crate::clock::UnixMillis;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{Reader, Writer};
 use crate::crdt::{Author, Incarnation, MemberId, Replica, Status};
 use crate::gossip::{KnownPeer, Lag, ReplicaKind};
 use crate::keyspace::Keyspace;
 
 // Minimum encoded sizes, in bytes.
-const SPACE_BYTES_MIN: usize = 31;
-const SIGHT_BYTES_MIN: usize = 10;
-const DISPUTE_BYTES_MIN: usize = 3;
+const REPLICA_BYTES_MIN: usize = 31;
+const PEER_BYTES_MIN: usize = 10;
+const CONFLICT_BYTES_MIN: usize = 3;
 const LAG_BYTES_MIN: usize = 12;
 
 /// Status of a node's replicas and of gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrdtStatus {
-    /// Replicas that have started.
+    /// Status of each running replica, by its kind (its *space*): durable or volatile.
     pub spaces: BTreeMap<ReplicaKind, ReplicaStatus>,
-    /// Other nodes that gossip has found since the start, ordered by id.
+    /// Status of each peer that gossip has sighted since this node started, ordered by id.
     pub sights: Vec<PeerStatus>,
     /// Namespaces for which nodes have different values of `durable`.
     pub disputes: Vec<DurabilityConflict>,
-    /// End of the timestamps that this node has reserved for its writes. This is saved on disk, and
-    /// the clock continues there after a restart, so that no timestamp repeats.
+    /// Upper bound for the timestamps of this node's writes, saved on disk.
+    ///
+    /// After a restart, the node's clock starts at this bound, so that no timestamp is used twice.
     pub reserved: UnixMillis,
     /// Number of writes rejected because clocks differ too much.
     pub clock_refusals: u64,
@@ -55,15 +58,15 @@ pub struct ReplicaStatus {
     pub status: Status,
     /// Hash of all keys and values. Replicas with equal content have equal hashes.
     pub digest: u128,
-    /// Number of ranges into which the received writes fall. Each member numbers its writes, and
-    /// every missing write splits a range, so the number is small if nothing is missing.
+    /// Number of gapless runs in the sequence numbers of the received writes.
+    ///
+    /// Each member numbers its writes. A missing write splits a run in two.
     pub coverage_runs: usize,
-    /// Comparison of this replica with those of the other members: how many writes one of the two
-    /// lacks, and for how long. Contains only members that have reported their writes.
+    /// Replication lag between this replica and each member that has reported its writes.
     pub lags: BTreeMap<MemberId, Lag>,
 }
 
-/// Status of another node, as gossip last saw it.
+/// Status of a peer, as gossip last saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     /// Id of the node.
@@ -72,7 +75,7 @@ pub struct PeerStatus {
     pub address: String,
     /// False if the node has not responded for some seconds.
     pub is_up: bool,
-    /// Time since the last change of `is_up`, in milliseconds.
+    /// For how many milliseconds the peer has been up, or down.
     pub for_ms: u64,
 }
 
@@ -84,17 +87,19 @@ pub struct DurabilityConflict {
     pub keyspace: Keyspace,
     /// True if this node has configured the namespace as durable, false if as volatile.
     pub durable: bool,
-    /// Members that have configured the opposite of this node: volatile instead of durable, or
-    /// durable instead of volatile.
+    /// Members that disagree with this node on whether the namespace is durable.
     pub others: BTreeSet<MemberId>,
-    /// True if this node rejects calls on the namespace, because the majority of the members has
-    /// configured the opposite.
+    /// True if this node refuses calls on the namespace, because most members disagree with its
+    /// `durable` setting.
     pub is_refused: bool,
 }
 
 impl ReplicaStatus {
-    /// Returns the status of a replica. `lags` compares it with each other member.
-    pub(crate) fn of(replica: &Replica, lags: impl Iterator<Item = (MemberId, Lag)>) -> Self {
+    /// Returns the current status of a replica, with the given replication lag for each member.
+    pub(crate) fn from_replica(
+        replica: &Replica,
+        lags: impl Iterator<Item = (MemberId, Lag)>,
+    ) -> Self {
         Self {
             status: replica.status(),
             digest: replica.map().trie().root(),
@@ -103,113 +108,63 @@ impl ReplicaStatus {
         }
     }
 
-    fn write(&self, space: ReplicaKind, writer: &mut Writer) {
-        // A node has two CRDT replicas, a durable and a volatile one. A replica has joined when it
-        // accepts reads and writes. It is whole when it has fetched missing data from all members.
-        let status = &self.status;
-        writer.byte(u8::from(space == ReplicaKind::Durable));
-        writer.fixed(status.author.member.0);
-        writer.unsigned(status.author.incarnation.0);
-        writer.unsigned(status.epoch);
-        write_flags(writer, status.has_joined, status.is_whole);
+    #[deprecated(note = "renamed to `from_replica`")] // TEMPORARY
+    pub(crate) fn of(replica: &Replica, lags: impl Iterator<Item = (MemberId, Lag)>) -> Self {
+        Self::from_replica(replica, lags)
+    }
 
-        // The blocking members may not know of all deletes yet. Until they do, deleted keys stay in
-        // memory.
-        write_members(writer, status.blocking.iter());
-
-        // Numbers of all keys and of deleted keys in memory, and of deleted keys that were removed.
-        writer.count(status.registers);
-        writer.count(status.tombstones);
-        writer.unsigned(status.dropped);
-        // Merges of different values with the same timestamp.
-        writer.unsigned(status.faults);
-        // Rejected writes whose timestamp is in the future.
-        writer.unsigned(status.from_future);
-        // Comparisons with a replica that had the same writes, but other values.
-        writer.unsigned(status.divergences);
-
-        // A hash of the content, and the number of ranges into which the received writes fall. This
-        // number is small if no write is missing.
+    fn encode_into(&self, kind: ReplicaKind, writer: &mut Writer) {
+        let is_durable = kind == ReplicaKind::Durable;
+        writer.byte(u8::from(is_durable));
+        write_replica_state(writer, &self.status);
         writer.raw(&self.digest.to_be_bytes());
         writer.count(self.coverage_runs);
 
-        // Comparison with each other member.
         writer.count(self.lags.len());
         for (member, lag) in &self.lags {
-            writer.fixed(member.0);
-            // Numbers of writes that only the other member has, and that only this node has.
-            writer.unsigned(lag.missing);
-            writer.unsigned(lag.unconfirmed);
-            // Time since both had the same writes, and since the last report of the other member.
-            writer.unsigned(lag.apart_ms);
-            writer.unsigned(lag.told_ms);
+            write_lag(writer, *member, lag);
         }
     }
 
-    fn read(reader: &mut Reader) -> Result<(ReplicaKind, Self), DecodeError> {
-        // A node has two CRDT replicas, a durable and a volatile one. A replica has joined when it
-        // accepts reads and writes. It is whole when it has fetched missing data from all members.
+    fn decode_from(reader: &mut Reader) -> Decoded<(ReplicaKind, Self)> {
         let is_durable = read_flag(reader)?;
-        let space = if is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
-        let member = read_member(reader)?;
-        // The incarnation increases when the member restarts after losing data, the epoch when the
-        // member list changes.
-        let incarnation = Incarnation(reader.unsigned("an incarnation")?);
-        let epoch = reader.unsigned("an epoch")?;
-        let (has_joined, is_whole) = read_flags(reader, "flags of a replica")?;
-
-        let status = Status {
-            author: Author { member, incarnation },
-            epoch,
-            has_joined,
-            is_whole,
-            // Members that may not know of all deletes yet, so that deleted keys stay in memory.
-            blocking: read_members(reader)?,
-            // Numbers of all keys and of deleted keys in memory.
-            registers: read_size(reader)?,
-            tombstones: read_size(reader)?,
-            // Number of deleted keys that were removed from memory.
-            dropped: reader.unsigned("a number")?,
-            // Number of merges of different values with the same timestamp.
-            faults: reader.unsigned("a number")?,
-            // Number of rejected writes from the future.
-            from_future: reader.unsigned("a number")?,
-            // Number of times that another replica had the same writes, but other values.
-            divergences: reader.unsigned("a number")?,
-        };
-
-        // The digest is a hash of the content. `lags` compares the replica with the other members.
-        let digest = reader.raw(16, "a digest")?;
+        let kind = if is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
+        let status = read_replica_state(reader)?;
+        let digest = reader.raw(size_of::<u128>(), "a digest")?;
         let digest = u128::from_be_bytes(digest[..].try_into().expect("16 bytes were read"));
-        // Number of ranges into which the received writes fall. Missing writes split them.
-        let coverage_runs = read_size(reader)?;
-        let lags = read_map(reader, LAG_BYTES_MIN, "members in order", read_lag)?;
-        Ok((space, Self { status, digest, coverage_runs, lags }))
+        let coverage_runs = read_count(reader)?;
+        let lags = read_map(reader, LAG_BYTES_MIN, "members sorted by id", read_lag)?;
+        Ok((kind, Self { status, digest, coverage_runs, lags }))
     }
 }
 
 impl PeerStatus {
-    /// Returns the status of another node. `now_ms` is the current time of the monotonic clock.
-    pub(crate) fn of(sight: &KnownPeer, now_ms: u64) -> Self {
+    /// Returns the current status of a peer. `now_ms` is the time of the monotonic clock.
+    pub(crate) fn from_peer(known_peer: &KnownPeer, now_ms: u64) -> Self {
         Self {
-            member: sight.peer.id,
-            address: sight.peer.address.to_string(),
-            is_up: sight.is_up,
-            for_ms: now_ms.saturating_sub(sight.since_ms),
+            member: known_peer.peer.id,
+            address: known_peer.peer.address.to_string(),
+            is_up: known_peer.is_up,
+            for_ms: now_ms.saturating_sub(known_peer.since_ms),
         }
     }
 
-    fn write(&self, writer: &mut Writer) {
+    #[deprecated(note = "renamed to `from_peer`")] // TEMPORARY
+    pub(crate) fn of(known_peer: &KnownPeer, now_ms: u64) -> Self {
+        Self::from_peer(known_peer, now_ms)
+    }
+
+    fn encode_into(&self, writer: &mut Writer) {
         writer.fixed(self.member.0);
         writer.bytes(self.address.as_bytes());
         writer.byte(u8::from(self.is_up));
         writer.unsigned(self.for_ms);
     }
 
-    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+    fn decode_from(reader: &mut Reader) -> Decoded<Self> {
         Ok(Self {
             member: read_member(reader)?,
-            address: read_text(reader, "an address")?,
+            address: reader.text("an address")?,
             is_up: read_flag(reader)?,
             for_ms: reader.unsigned("a time")?,
         })
@@ -217,88 +172,162 @@ impl PeerStatus {
 }
 
 impl CrdtStatus {
-    /// Encodes the status of a node's CRDT replicas and of gossip, for a response to a client.
-    pub(super) fn write(&self, writer: &mut Writer) {
-        writer.count(self.spaces.len());
-        for (space, figures) in &self.spaces {
-            figures.write(*space, writer);
+    pub(super) fn encode_into(&self, writer: &mut Writer) {
+        let Self {
+            spaces: replicas,
+            sights: peers,
+            disputes: durability_conflicts,
+            reserved: timestamp_bound,
+            clock_refusals: clock_skew_rejections,
+            malformed: malformed_messages,
+            lost: dropped_messages,
+        } = self;
+
+        writer.count(replicas.len());
+        for (kind, replica) in replicas {
+            replica.encode_into(*kind, writer);
         }
-        // The other nodes that gossip has found.
-        writer.count(self.sights.len());
-        for node in &self.sights {
-            node.write(writer);
+        writer.count(peers.len());
+        for peer in peers {
+            peer.encode_into(writer);
         }
-        // CRDT namespaces that some nodes have configured as durable and others as volatile.
-        writer.count(self.disputes.len());
-        for dispute in &self.disputes {
-            write_dispute(writer, dispute);
+        writer.count(durability_conflicts.len());
+        for conflict in durability_conflicts {
+            write_conflict(writer, conflict);
         }
 
-        // The time up to which this node may create timestamps for its writes.
-        writer.unsigned(self.reserved.0);
-        // Numbers of writes rejected because of wrong clocks, and of gossip messages that could not
-        // be decoded, or were dropped from a full queue.
-        writer.unsigned(self.clock_refusals);
-        writer.unsigned(self.malformed);
-        writer.unsigned(self.lost);
+        writer.unsigned(timestamp_bound.0);
+        writer.unsigned(*clock_skew_rejections);
+        writer.unsigned(*malformed_messages);
+        writer.unsigned(*dropped_messages);
     }
 
-    /// Decodes the status of a node's CRDT replicas and of gossip. Rejects every encoding that
-    /// [`CrdtStatus::write`] would not create.
-    pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let spaces = read_map(reader, SPACE_BYTES_MIN, "replicas in order", ReplicaStatus::read)?;
-        let mut other_nodes = Vec::new();
-        for _ in 0..reader.count(SIGHT_BYTES_MIN, "the number of nodes")? {
-            other_nodes.push(PeerStatus::read(reader)?);
-        }
-        // CRDT namespaces that some nodes have configured as durable and others as volatile.
-        let mut disputes = Vec::new();
-        for _ in 0..reader.count(DISPUTE_BYTES_MIN, "the number of namespaces")? {
-            disputes.push(read_dispute(reader)?);
-        }
+    pub(super) fn decode_from(reader: &mut Reader) -> Decoded<Self> {
+        let replicas = read_map(
+            reader,
+            REPLICA_BYTES_MIN,
+            "replicas sorted by kind",
+            ReplicaStatus::decode_from,
+        )?;
+        let peers =
+            read_list(reader, PEER_BYTES_MIN, "the number of nodes", PeerStatus::decode_from)?;
+        let durability_conflicts =
+            read_list(reader, CONFLICT_BYTES_MIN, "the number of namespaces", read_conflict)?;
 
+        let timestamp_bound = UnixMillis(reader.unsigned("a time")?);
+        let clock_skew_rejections = reader.unsigned("a number")?;
+        let malformed_messages = reader.unsigned("a number")?;
+        let dropped_messages = reader.unsigned("a number")?;
         Ok(Self {
-            spaces,
-            sights: other_nodes,
-            disputes,
-            // The time up to which this node may create timestamps for its writes.
-            reserved: UnixMillis(reader.unsigned("a time")?),
-            // Numbers of writes rejected because of wrong clocks, and of gossip messages that could
-            // not be decoded, or were dropped from a full queue.
-            clock_refusals: reader.unsigned("a number")?,
-            malformed: reader.unsigned("a number")?,
-            lost: reader.unsigned("a number")?,
+            spaces: replicas,
+            sights: peers,
+            disputes: durability_conflicts,
+            reserved: timestamp_bound,
+            clock_refusals: clock_skew_rejections,
+            malformed: malformed_messages,
+            lost: dropped_messages,
         })
     }
 }
 
-fn write_dispute(writer: &mut Writer, dispute: &DurabilityConflict) {
-    writer.bytes(dispute.keyspace.as_str().as_bytes());
-    write_flags(writer, dispute.durable, dispute.is_refused);
-    write_members(writer, dispute.others.iter());
+fn write_replica_state(writer: &mut Writer, status: &Status) {
+    let Status {
+        author,
+        epoch: member_list_epoch,
+        has_joined,
+        is_whole: has_synced_with_all,
+        blocking: members_blocking_gc,
+        registers: key_count,
+        tombstones: tombstone_count,
+        dropped: collected_tombstones,
+        faults: timestamp_collisions,
+        from_future: rejected_future_writes,
+        divergences,
+    } = status;
+
+    writer.fixed(author.member.0);
+    writer.unsigned(author.incarnation.0);
+    writer.unsigned(*member_list_epoch);
+    write_flags(writer, *has_joined, *has_synced_with_all);
+    write_members(writer, members_blocking_gc.iter());
+
+    writer.count(*key_count);
+    writer.count(*tombstone_count);
+    writer.unsigned(*collected_tombstones);
+    writer.unsigned(*timestamp_collisions);
+    writer.unsigned(*rejected_future_writes);
+    writer.unsigned(*divergences);
 }
 
-fn read_dispute(reader: &mut Reader) -> Result<DurabilityConflict, DecodeError> {
-    // In a dispute, this node has configured a CRDT namespace as durable and the other members as
-    // volatile, or the other way round. The majority decides. If it is against this node, the node
-    // refuses all calls on the namespace.
-    let name = read_text(reader, "a namespace")?;
-    let keyspace = Keyspace::new(&name).map_err(|_| reader.expected("a namespace"))?;
-    let (durable, is_refused) = read_flags(reader, "flags of a namespace")?;
-    let others = read_set(reader, "members in order", read_member)?;
-    Ok(DurabilityConflict { keyspace, durable, others, is_refused })
-}
-
-/// Reads the id of another member, with the comparison of its replica and that of this node.
-fn read_lag(reader: &mut Reader) -> Result<(MemberId, Lag), DecodeError> {
+fn read_replica_state(reader: &mut Reader) -> Decoded<Status> {
     let member = read_member(reader)?;
+    let incarnation = Incarnation(reader.unsigned("an incarnation")?);
+    let member_list_epoch = reader.unsigned("an epoch")?;
+    let (has_joined, has_synced_with_all) = read_flags(reader, "flags of a replica")?;
+    let members_blocking_gc =
+        read_list(reader, size_of::<u64>(), "the number of members", read_member)?;
+
+    let key_count = read_count(reader)?;
+    let tombstone_count = read_count(reader)?;
+    let collected_tombstones = reader.unsigned("a number")?;
+    let timestamp_collisions = reader.unsigned("a number")?;
+    let rejected_future_writes = reader.unsigned("a number")?;
+    let divergences = reader.unsigned("a number")?;
+    Ok(Status {
+        author: Author { member, incarnation },
+        epoch: member_list_epoch,
+        has_joined,
+        is_whole: has_synced_with_all,
+        blocking: members_blocking_gc,
+        registers: key_count,
+        tombstones: tombstone_count,
+        dropped: collected_tombstones,
+        faults: timestamp_collisions,
+        from_future: rejected_future_writes,
+        divergences,
+    })
+}
+
+fn write_conflict(writer: &mut Writer, conflict: &DurabilityConflict) {
+    let DurabilityConflict { keyspace, durable, others: disagreeing_members, is_refused } =
+        conflict;
+    writer.bytes(keyspace.as_str().as_bytes());
+    write_flags(writer, *durable, *is_refused);
+    write_members(writer, disagreeing_members.iter());
+}
+
+fn read_conflict(reader: &mut Reader) -> Decoded<DurabilityConflict> {
+    let keyspace = read_keyspace(reader)?;
+    let (durable, is_refused) = read_flags(reader, "flags of a namespace")?;
+    let disagreeing_members = read_set(reader, "members sorted by id", read_member)?;
+    Ok(DurabilityConflict { keyspace, durable, others: disagreeing_members, is_refused })
+}
+
+fn write_lag(writer: &mut Writer, member: MemberId, lag: &Lag) {
+    let Lag {
+        missing: writes_missing_locally,
+        unconfirmed: writes_missing_remotely,
+        apart_ms: out_of_sync_ms,
+        told_ms: report_age_ms,
+    } = *lag;
+    writer.fixed(member.0);
+    writer.unsigned(writes_missing_locally);
+    writer.unsigned(writes_missing_remotely);
+    writer.unsigned(out_of_sync_ms);
+    writer.unsigned(report_age_ms);
+}
+
+fn read_lag(reader: &mut Reader) -> Decoded<(MemberId, Lag)> {
+    let member = read_member(reader)?;
+    let writes_missing_locally = reader.unsigned("a number")?;
+    let writes_missing_remotely = reader.unsigned("a number")?;
+    let out_of_sync_ms = reader.unsigned("a time")?;
+    let report_age_ms = reader.unsigned("a time")?;
     let lag = Lag {
-        // Numbers of writes that only the other member has, and that only this node has.
-        missing: reader.unsigned("a number")?,
-        unconfirmed: reader.unsigned("a number")?,
-        // Time since both had the same writes, and since the last report of the other member.
-        apart_ms: reader.unsigned("a time")?,
-        told_ms: reader.unsigned("a time")?,
+        missing: writes_missing_locally,
+        unconfirmed: writes_missing_remotely,
+        apart_ms: out_of_sync_ms,
+        told_ms: report_age_ms,
     };
     Ok((member, lag))
 }
@@ -310,28 +339,32 @@ fn write_members<'a>(writer: &mut Writer, members: impl ExactSizeIterator<Item =
     }
 }
 
-fn read_members(reader: &mut Reader) -> Result<Vec<MemberId>, DecodeError> {
-    let mut members = Vec::new();
-    for _ in 0..reader.count(size_of::<u64>(), "the number of members")? {
-        members.push(read_member(reader)?);
-    }
-    Ok(members)
+/// Reads a count and that many items, each of at least `item_bytes_min` bytes. `what` describes the
+/// count in the error.
+fn read_list<T>(
+    reader: &mut Reader,
+    item_bytes_min: usize,
+    what: &'static str,
+    read_item: impl Fn(&mut Reader) -> Decoded<T>,
+) -> Decoded<Vec<T>> {
+    let count = reader.count(item_bytes_min, what)?;
+    (0..count).map(|_| read_item(reader)).collect()
 }
 
-fn read_member(reader: &mut Reader) -> Result<MemberId, DecodeError> {
+fn read_member(reader: &mut Reader) -> Decoded<MemberId> {
     reader.fixed("a member").map(MemberId)
 }
 
 /// Writes two flags into one byte, the first one into the lowest bit.
 fn write_flags(writer: &mut Writer, first: bool, second: bool) {
-    writer.byte(u8::from(first) + 2 * u8::from(second));
+    writer.byte(u8::from(first) | (u8::from(second) << 1));
 }
 
 /// Reads two flags from one byte. `what` describes them in the error.
-fn read_flags(reader: &mut Reader, what: &'static str) -> Result<(bool, bool), DecodeError> {
+fn read_flags(reader: &mut Reader, what: &'static str) -> Decoded<(bool, bool)> {
     let flags = reader.byte(what)?;
-    if flags > 3 {
+    if flags > 0b11 {
         return Err(reader.expected(what));
     }
-    Ok((flags & 1 != 0, flags & 2 != 0))
+    Ok((flags & 0b01 != 0, flags & 0b10 != 0))
 }

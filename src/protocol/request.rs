@@ -3,9 +3,7 @@
 use bytes::Bytes;
 
 use super::replica::ReplicaRequest;
-use super::{
-    ALIVE, Decoded, OVERHEAD_BYTES, read_flag, read_keyspace, read_page_query, write_page_query,
-};
+use super::{Decoded, KEEPALIVE, OVERHEAD_BYTES, read_keyspace, read_page_query, write_page_query};
 use crate::codec::{Reader, Writer};
 use crate::entry::{ListQuery, Version};
 use crate::gossip::ReplicaKind;
@@ -15,19 +13,19 @@ use crate::kv::{Command, QualifiedKey, decode_command, encode_command};
 use crate::limits::{KEY_BYTES_MAX, RAFT_MEMBERS_MAX};
 use crate::raft::{MemberChange, RaftId, read_change, write_change};
 
-// Frame types. Type 0 is `ALIVE`.
+// Frame types other than `KEEPALIVE`.
 const REQUEST: u8 = 1;
 const CANCEL: u8 = 2;
 
 // Request types.
 const WRITE: u8 = 0;
-const RECORD: u8 = 1;
-const HAS: u8 = 2;
-const PAGE: u8 = 3;
+const GET_RECORD: u8 = 1;
+const HAS_KEY: u8 = 2;
+const LIST_PAGE: u8 = 3;
 const WATCH: u8 = 4;
 const STATUS: u8 = 5;
-const CHANGE: u8 = 6;
-const TRANSFER: u8 = 7;
+const CHANGE_MEMBERS: u8 = 6;
+const TRANSFER_LEADERSHIP: u8 = 7;
 const BACKUP: u8 = 8;
 const READ_WITH_POSITION: u8 = 9;
 const REPLICA: u8 = 10;
@@ -50,34 +48,34 @@ pub enum ClientFrame {
 /// Request from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientRequest {
-    /// Execute a command.
+    /// Request to execute a command.
     Write(Command),
-    /// Read from the state machine.
+    /// Request to read a key or a page of keys from the state machine.
     Read(Read),
-    /// Read from the state machine, and also return the log position of the state that was read.
+    /// Request like `Read`, which also asks for the log position at which the node serves the read.
     ReadWithPosition(Read),
-    /// Send the changes of a keyspace after a version, or from now on.
+    /// Request for the changes of a keyspace after a version, or from now on.
     Watch { keyspace: Keyspace, prefix: Bytes, after: Option<Version> },
-    /// Return the status of the node.
+    /// Request for the status of the node.
     Status,
-    /// Change the membership of the cluster.
+    /// Request to change the membership of the cluster.
     Change(Vec<MemberChange>),
-    /// Transfer leadership to a voter.
+    /// Request to transfer leadership to a voter.
     Transfer(RaftId),
-    /// Send a snapshot of the state machine.
+    /// Request for a backup: a snapshot of the state machine.
     Backup,
-    /// Read or write a CRDT replica.
+    /// Request to read or write a CRDT replica.
     Replica(ReplicaKind, ReplicaRequest),
 }
 
 /// Kind of read from the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
-    /// Return the record of a key.
+    /// Asks for the record of a key: its value, version and deadline.
     Record(QualifiedKey),
-    /// Return whether a key is present.
+    /// Asks whether a key is present.
     Has(QualifiedKey),
-    /// Return one page of a keyspace.
+    /// Asks for one page of the entries of a keyspace.
     Page(Keyspace, ListQuery),
 }
 
@@ -85,12 +83,12 @@ impl ClientFrame {
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(OVERHEAD_BYTES);
         match self {
-            Self::Alive => writer.byte(ALIVE),
+            Self::Alive => writer.byte(KEEPALIVE),
             Self::Request { id, timeout_ms, request } => {
                 writer.byte(REQUEST);
                 writer.unsigned(*id);
                 writer.unsigned(*timeout_ms);
-                request.write(&mut writer);
+                request.encode_into(&mut writer);
             }
             Self::Cancel(id) => {
                 writer.byte(CANCEL);
@@ -103,11 +101,11 @@ impl ClientFrame {
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
         let mut reader = Reader::new(bytes);
         let frame = match reader.byte("a frame type")? {
-            ALIVE => Self::Alive,
+            KEEPALIVE => Self::Alive,
             REQUEST => Self::Request {
                 id: reader.unsigned("an id")?,
                 timeout_ms: reader.unsigned("a timeout")?,
-                request: ClientRequest::read(&mut reader)?,
+                request: ClientRequest::decode_from(&mut reader)?,
             },
             CANCEL => Self::Cancel(reader.unsigned("an id")?),
             _ => return Err(reader.expected("a frame type")),
@@ -120,124 +118,122 @@ impl ClientFrame {
 impl ClientRequest {
     /// Returns true if the client may send the request again, for example to another node.
     ///
-    /// Only a write to a CRDT replica is not repeatable. It has no number in a client session, so a
-    /// second copy would be a second write.
+    /// Only a write to a CRDT replica is unsafe to repeat: nodes deduplicate Raft writes, but would
+    /// execute a CRDT write twice.
     pub const fn is_repeatable(&self) -> bool {
         !matches!(self, Self::Replica(_, request) if request.is_write())
     }
 
-    fn write(&self, writer: &mut Writer) {
+    fn encode_into(&self, writer: &mut Writer) {
         match self {
             Self::Write(command) => {
                 writer.byte(WRITE);
                 writer.raw(&encode_command(command));
             }
-            Self::Read(read) => read.write(writer),
+            Self::Read(read) => read.encode_into(writer),
             Self::ReadWithPosition(read) => {
                 writer.byte(READ_WITH_POSITION);
-                read.write(writer);
+                read.encode_into(writer);
             }
             Self::Watch { keyspace, prefix, after } => {
                 writer.byte(WATCH);
                 writer.bytes(keyspace.as_str().as_bytes());
                 writer.bytes(prefix);
-                writer.byte(u8::from(after.is_some()));
-                if let Some(after) = after {
-                    encode_version(writer, *after);
-                }
+                writer.optional_with(*after, encode_version);
             }
             Self::Status => writer.byte(STATUS),
             Self::Change(changes) => {
-                writer.byte(CHANGE);
+                writer.byte(CHANGE_MEMBERS);
                 writer.count(changes.len());
                 for change in changes {
                     write_change(writer, change);
                 }
             }
-            Self::Transfer(to) => {
-                writer.byte(TRANSFER);
-                writer.fixed(to.0);
+            Self::Transfer(new_leader) => {
+                writer.byte(TRANSFER_LEADERSHIP);
+                writer.fixed(new_leader.0);
             }
             Self::Backup => writer.byte(BACKUP),
-            Self::Replica(space, request) => {
+            Self::Replica(kind, request) => {
                 writer.byte(REPLICA);
-                request.write(*space, writer);
+                request.encode_into(*kind, writer);
             }
         }
     }
 
-    fn read(reader: &mut Reader) -> Decoded<Self> {
+    fn decode_from(reader: &mut Reader) -> Decoded<Self> {
         Ok(match reader.byte("a request type")? {
             WRITE => {
                 let command = reader.raw(reader.remaining(), "a command")?;
                 Self::Write(decode_command(command)?)
             }
-            read_type @ (RECORD | HAS | PAGE) => Self::Read(Read::decode(read_type, reader)?),
-            // The node also returns the log position of the state that it has read.
+            type_byte @ (GET_RECORD | HAS_KEY | LIST_PAGE) => {
+                Self::Read(Read::decode(type_byte, reader)?)
+            }
             READ_WITH_POSITION => {
-                let read_type = reader.byte("a request type")?;
-                Self::ReadWithPosition(Read::decode(read_type, reader)?)
+                let type_byte = reader.byte("a request type")?;
+                Self::ReadWithPosition(Read::decode(type_byte, reader)?)
             }
-            WATCH => Self::read_watch(reader)?,
+            WATCH => Self::decode_watch(reader)?,
             STATUS => Self::Status,
-            CHANGE => {
-                let count = reader.count(CHANGE_BYTES_MIN, "the number of changes")?;
-                if count > RAFT_MEMBERS_MAX {
-                    return Err(reader.expected("the number of changes"));
-                }
-                Self::Change((0..count).map(|_| read_change(reader)).collect::<Decoded<_>>()?)
-            }
-            TRANSFER => Self::Transfer(RaftId::read(reader)?),
+            CHANGE_MEMBERS => Self::Change(decode_member_changes(reader)?),
+            TRANSFER_LEADERSHIP => Self::Transfer(RaftId::read(reader)?),
             BACKUP => Self::Backup,
-            // A read or write of one of the node's CRDT replicas: the durable or the volatile one.
             REPLICA => {
-                let (space, request) = ReplicaRequest::read(reader)?;
-                Self::Replica(space, request)
+                let (kind, request) = ReplicaRequest::decode_from(reader)?;
+                Self::Replica(kind, request)
             }
             _ => return Err(reader.expected("a request type")),
         })
     }
 
-    fn read_watch(reader: &mut Reader) -> Decoded<Self> {
+    fn decode_watch(reader: &mut Reader) -> Decoded<Self> {
         let keyspace = read_keyspace(reader)?;
         let prefix = reader.bytes("a prefix")?;
         if prefix.len() > KEY_BYTES_MAX {
             return Err(reader.expected("a prefix"));
         }
-        let has_start = read_flag(reader)?;
-        let after = if has_start { Some(decode_version(reader)?) } else { None };
+        let after = reader.optional_with("a flag", decode_version)?;
         Ok(Self::Watch { keyspace, prefix, after })
     }
 }
 
 impl Read {
-    fn write(&self, writer: &mut Writer) {
+    fn encode_into(&self, writer: &mut Writer) {
         match self {
             Self::Record(key) => {
-                writer.byte(RECORD);
+                writer.byte(GET_RECORD);
                 encode_key(writer, key);
             }
             Self::Has(key) => {
-                writer.byte(HAS);
+                writer.byte(HAS_KEY);
                 encode_key(writer, key);
             }
             Self::Page(keyspace, query) => {
-                writer.byte(PAGE);
+                writer.byte(LIST_PAGE);
                 write_page_query(writer, keyspace, query);
             }
         }
     }
 
-    /// Decodes a read. `read_type` is its first byte, which the caller has taken from the reader.
-    fn decode(read_type: u8, reader: &mut Reader) -> Decoded<Self> {
-        match read_type {
-            RECORD => Ok(Self::Record(decode_key(reader)?)),
-            HAS => Ok(Self::Has(decode_key(reader)?)),
-            PAGE => {
+    /// Decodes a read request. The caller has already consumed its first byte, `type_byte`.
+    fn decode(type_byte: u8, reader: &mut Reader) -> Decoded<Self> {
+        match type_byte {
+            GET_RECORD => Ok(Self::Record(decode_key(reader)?)),
+            HAS_KEY => Ok(Self::Has(decode_key(reader)?)),
+            LIST_PAGE => {
                 let (keyspace, query) = read_page_query(reader)?;
                 Ok(Self::Page(keyspace, query))
             }
             _ => Err(reader.expected("a request type")),
         }
     }
+}
+
+fn decode_member_changes(reader: &mut Reader) -> Decoded<Vec<MemberChange>> {
+    let count = reader.count(CHANGE_BYTES_MIN, "the number of changes")?;
+    if count > RAFT_MEMBERS_MAX {
+        return Err(reader.expected("the number of changes"));
+    }
+    (0..count).map(|_| read_change(reader)).collect()
 }

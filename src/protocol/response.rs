@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::replica::{self, ReplicaWriteResult};
-use super::{ALIVE, Decoded, NodeStatus, OVERHEAD_BYTES, read_flag, read_text, status};
+use super::{Decoded, KEEPALIVE, NodeStatus, OVERHEAD_BYTES, read_flag, status};
 use crate::clock::UnixMillis;
 use crate::codec::{Reader, Writer};
 use crate::crdt::VisibleValue;
@@ -18,20 +18,20 @@ use crate::kv::{CommandResult, KeyPage, MachinePage, QualifiedKey, Record, Revis
 use crate::raft::{Failure, FailureReason};
 use crate::value::Value;
 
-/// Frame type of a response. Type 0 is `ALIVE`.
+/// Frame type of a response.
 const RESPONSE: u8 = 1;
 
 // Response types.
 const APPLIED: u8 = 0;
 const RECORD: u8 = 1;
-const HAS: u8 = 2;
+const HAS_KEY: u8 = 2;
 const PAGE: u8 = 3;
-const WATCHING: u8 = 4;
-const REVISION: u8 = 5;
+const WATCH_STARTED: u8 = 4;
+const WATCH_CHANGE: u8 = 5;
 const STATUS: u8 = 6;
-const CHANGED: u8 = 7;
+const MEMBERS_CHANGED: u8 = 7;
 const TRANSFER_STARTED: u8 = 8;
-const CHUNK: u8 = 9;
+const BACKUP_CHUNK: u8 = 9;
 const BACKUP_END: u8 = 10;
 const FAILED: u8 = 11;
 const ERROR: u8 = 12;
@@ -48,9 +48,9 @@ const REASON_REFUSED: u8 = 3;
 const REASON_STOPPED: u8 = 4;
 const REASON_NO_NODE: u8 = 5;
 
-/// Minimum encoded size of an entry of a page, in bytes.
+/// Minimum encoded size of a key with its record, in bytes.
 const ENTRY_BYTES_MIN: usize = 12;
-/// Typical encoded size of a node's status in bytes, rounded up. That of a large cluster can be greater.
+/// Typical encoded size of a node's status in bytes, rounded up. A large cluster can exceed it.
 const STATUS_BYTES: usize = 4 << 10;
 
 /// Message from a node to a client.
@@ -65,10 +65,10 @@ pub enum NodeFrame {
 /// Response to a client's request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ClientResponse {
-    /// Result of a command. `was_repeated` is true if the cluster may have received several copies
-    /// of it.
+    /// The state machine has applied a command.
     Applied {
         applied: AppliedWrite,
+        /// True if the node may have submitted the command more than once.
         was_repeated: bool,
     },
     /// Record of a key, or None if the key is absent.
@@ -81,8 +81,8 @@ pub enum ClientResponse {
         epoch: u64,
         revision: u64,
     },
-    /// Next change of a watch. A change without events only shows that no watched key has changed
-    /// up to this revision.
+    /// Watch events of one revision. If there are no events, the response only reports progress:
+    /// the watch has reached this revision.
     Revision {
         epoch: u64,
         change: RevisionChange,
@@ -106,12 +106,12 @@ pub enum ClientResponse {
         position: ReadPosition,
         response: Box<ClientResponse>,
     },
-    /// Entry of a CRDT replica, or None if the key is absent.
+    /// Value of a key in a CRDT replica, or None if the key is absent.
     ReplicaEntry(Option<VisibleValue>),
     ReplicaPage(KeyPage<VisibleValue>),
     ReplicaWritten(ReplicaWriteResult),
-    /// The node has rejected the request. Of the error, the client receives only kind, message and
-    /// `details.reason`.
+    /// The node has rejected the request. Only the kind, the message and `details.reason` of the
+    /// error reach the client.
     Error(Error),
 }
 
@@ -120,7 +120,7 @@ pub enum ClientResponse {
 pub struct ReadPosition {
     /// Index of the last log entry that the state machine had applied.
     pub index: u64,
-    /// Greatest timestamp in the log up to this index. It decides which entries have expired.
+    /// Greatest timestamp of all applied commands. Keys expire by this time.
     pub log_time: UnixMillis,
     /// Epoch of the data. It changes when a backup is restored.
     pub epoch: u64,
@@ -132,8 +132,7 @@ pub struct AppliedWrite {
     /// Log index at which the command was executed. If the cluster received several copies, this is
     /// the index of the first one.
     pub index: u64,
-    /// Greatest timestamp of this command and all earlier ones in the log. It decides which entries
-    /// have expired.
+    /// Greatest timestamp of this command and all earlier commands. Keys expire by this time.
     pub log_time: UnixMillis,
     /// Reply of the state machine.
     pub reply: CommandResult,
@@ -142,12 +141,12 @@ pub struct AppliedWrite {
 impl NodeFrame {
     pub fn encode(&self) -> Bytes {
         match self {
-            Self::Alive => Bytes::from_static(&[ALIVE]),
+            Self::Alive => Bytes::from_static(&[KEEPALIVE]),
             Self::Response { id, response } => {
                 let mut writer = Writer::with_capacity(response.approximate_bytes());
                 writer.byte(RESPONSE);
                 writer.unsigned(*id);
-                response.write(&mut writer);
+                response.encode_into(&mut writer);
                 writer.finish()
             }
         }
@@ -156,10 +155,10 @@ impl NodeFrame {
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
         let mut reader = Reader::new(bytes);
         let frame = match reader.byte("a frame type")? {
-            ALIVE => Self::Alive,
+            KEEPALIVE => Self::Alive,
             RESPONSE => {
                 let id = reader.unsigned("an id")?;
-                Self::Response { id, response: ClientResponse::read(&mut reader)? }
+                Self::Response { id, response: ClientResponse::decode_from(&mut reader)? }
             }
             _ => return Err(reader.expected("a frame type")),
         };
@@ -179,7 +178,7 @@ impl ClientResponse {
     /// Returns the approximate encoded size of the response in bytes.
     pub fn approximate_bytes(&self) -> usize {
         // Only these responses can be large.
-        let content = match self {
+        let content_bytes = match self {
             Self::Record(Some((key, record))) => entry_bytes(key, Some(record)),
             Self::Page(page) => {
                 page.items.iter().map(|(key, record)| entry_bytes(key, Some(record))).sum()
@@ -198,10 +197,10 @@ impl ClientResponse {
             }
             _ => 0,
         };
-        OVERHEAD_BYTES + content
+        OVERHEAD_BYTES + content_bytes
     }
 
-    fn write(&self, writer: &mut Writer) {
+    fn encode_into(&self, writer: &mut Writer) {
         match self {
             Self::Applied { applied, was_repeated } => {
                 write_applied(writer, applied, *was_repeated);
@@ -210,36 +209,36 @@ impl ClientResponse {
                 writer.byte(RECORD);
                 write_optional_entry(writer, entry.as_ref());
             }
-            Self::Has(has) => {
-                writer.byte(HAS);
-                writer.byte(u8::from(*has));
+            Self::Has(is_present) => {
+                writer.byte(HAS_KEY);
+                writer.byte(u8::from(*is_present));
             }
             Self::Page(page) => {
                 writer.byte(PAGE);
                 write_page(writer, page);
             }
             Self::Watching { epoch, revision } => {
-                writer.byte(WATCHING);
+                writer.byte(WATCH_STARTED);
                 writer.fixed(*epoch);
                 writer.unsigned(*revision);
             }
             Self::Revision { epoch, change } => {
-                writer.byte(REVISION);
+                writer.byte(WATCH_CHANGE);
                 writer.fixed(*epoch);
                 writer.unsigned(change.revision);
                 encode_events(writer, &change.events);
             }
             Self::Status(node) => {
                 writer.byte(STATUS);
-                status::write(writer, node);
+                status::encode_into(writer, node);
             }
             Self::Changed(index) => {
-                writer.byte(CHANGED);
+                writer.byte(MEMBERS_CHANGED);
                 writer.unsigned(*index);
             }
             Self::TransferStarted => writer.byte(TRANSFER_STARTED),
             Self::Chunk(bytes) => {
-                writer.byte(CHUNK);
+                writer.byte(BACKUP_CHUNK);
                 writer.bytes(bytes);
             }
             Self::BackupEnd { bytes, digest } => {
@@ -256,15 +255,15 @@ impl ClientResponse {
             }
             Self::ReplicaEntry(entry) => {
                 writer.byte(REPLICA_ENTRY);
-                replica::write_entry(writer, entry.as_ref());
+                replica::write_optional_value(writer, entry.as_ref());
             }
             Self::ReplicaPage(page) => {
                 writer.byte(REPLICA_PAGE);
                 replica::write_page(writer, page);
             }
-            Self::ReplicaWritten(stamped) => {
+            Self::ReplicaWritten(written) => {
                 writer.byte(REPLICA_WRITTEN);
-                stamped.write(writer);
+                written.encode_into(writer);
             }
             Self::Error(error) => {
                 writer.byte(ERROR);
@@ -273,7 +272,7 @@ impl ClientResponse {
         }
     }
 
-    fn read(reader: &mut Reader) -> Decoded<Self> {
+    fn decode_from(reader: &mut Reader) -> Decoded<Self> {
         Ok(match reader.byte("a response type")? {
             APPLIED => {
                 let was_repeated = read_flag(reader)?;
@@ -282,50 +281,46 @@ impl ClientResponse {
                 let applied = AppliedWrite { index, log_time, reply: decode_reply(reader)? };
                 Self::Applied { applied, was_repeated }
             }
-            read_type @ (RECORD | HAS | PAGE) => Self::read_result(read_type, reader)?,
+            type_byte @ (RECORD | HAS_KEY | PAGE) => Self::decode_query_result(type_byte, reader)?,
             READ_WITH_POSITION => {
-                let position = read_position(reader)?;
-                let read_type = reader.byte("a response type")?;
-                let response = Box::new(Self::read_result(read_type, reader)?);
+                let position = decode_position(reader)?;
+                let type_byte = reader.byte("a response type")?;
+                let response = Box::new(Self::decode_query_result(type_byte, reader)?);
                 Self::ReadWithPosition { position, response }
             }
-            WATCHING => Self::Watching {
+            WATCH_STARTED => Self::Watching {
                 epoch: reader.fixed("an epoch")?,
                 revision: reader.unsigned("a revision")?,
             },
-            REVISION => {
+            WATCH_CHANGE => {
                 let epoch = reader.fixed("an epoch")?;
                 let revision = reader.unsigned("a revision")?;
                 let change = RevisionChange { revision, events: decode_events(reader)? };
                 Self::Revision { epoch, change }
             }
-            STATUS => Self::Status(Box::new(status::read(reader)?)),
-            CHANGED => Self::Changed(reader.unsigned("an index")?),
+            STATUS => Self::Status(Box::new(status::decode_from(reader)?)),
+            MEMBERS_CHANGED => Self::Changed(reader.unsigned("an index")?),
             TRANSFER_STARTED => Self::TransferStarted,
-            CHUNK => Self::Chunk(reader.bytes("a chunk")?),
+            BACKUP_CHUNK => Self::Chunk(reader.bytes("a chunk")?),
             BACKUP_END => Self::BackupEnd {
                 bytes: reader.unsigned("a length")?,
                 digest: reader.fixed("a digest")?,
             },
             FAILED => Self::Failed(read_failure(reader)?),
             ERROR => Self::Error(read_error(reader)?),
-            REPLICA_ENTRY => Self::ReplicaEntry(replica::read_entry(reader)?),
+            REPLICA_ENTRY => Self::ReplicaEntry(replica::read_optional_value(reader)?),
             REPLICA_PAGE => Self::ReplicaPage(replica::read_page(reader)?),
-            REPLICA_WRITTEN => Self::ReplicaWritten(ReplicaWriteResult::read(reader)?),
+            REPLICA_WRITTEN => Self::ReplicaWritten(ReplicaWriteResult::decode_from(reader)?),
             _ => return Err(reader.expected("a response type")),
         })
     }
 
-    /// Decodes the result of a read from the state machine. `read_type` is its first byte, which
-    /// the caller has taken from the reader.
-    fn read_result(read_type: u8, reader: &mut Reader) -> Decoded<Self> {
-        match read_type {
-            RECORD => {
-                let is_present = read_flag(reader)?;
-                let entry = if is_present { Some(read_entry(reader)?) } else { None };
-                Ok(Self::Record(entry))
-            }
-            HAS => Ok(Self::Has(read_flag(reader)?)),
+    /// Decodes the response to a query for a key or a page. The caller has already consumed its
+    /// first byte, `type_byte`.
+    fn decode_query_result(type_byte: u8, reader: &mut Reader) -> Decoded<Self> {
+        match type_byte {
+            RECORD => Ok(Self::Record(reader.optional_with("a flag", read_entry)?)),
+            HAS_KEY => Ok(Self::Has(read_flag(reader)?)),
             PAGE => {
                 let has_more = read_flag(reader)?;
                 let count = reader.count(ENTRY_BYTES_MIN, "the number of entries")?;
@@ -337,8 +332,7 @@ impl ClientResponse {
     }
 }
 
-/// Returns the approximate encoded size of an entry in bytes. `record` is None for the event of a
-/// removed key.
+/// Returns the approximate encoded size of a key and its record, if any, in bytes.
 fn entry_bytes(key: &QualifiedKey, record: Option<&Record>) -> usize {
     let value_bytes = record.map_or(0, |record| record.value.len());
     OVERHEAD_BYTES + key.as_bytes().len() + value_bytes
@@ -361,10 +355,10 @@ fn write_read_with_position(
     writer.unsigned(position.index);
     writer.unsigned(position.log_time.0);
     writer.fixed(position.epoch);
-    response.write(writer);
+    response.encode_into(writer);
 }
 
-fn read_position(reader: &mut Reader) -> Decoded<ReadPosition> {
+fn decode_position(reader: &mut Reader) -> Decoded<ReadPosition> {
     Ok(ReadPosition {
         index: reader.unsigned("an index")?,
         log_time: UnixMillis(reader.unsigned("a log time")?),
@@ -381,10 +375,7 @@ fn write_page(writer: &mut Writer, page: &MachinePage) {
 }
 
 fn write_optional_entry(writer: &mut Writer, entry: Option<&(QualifiedKey, Arc<Record>)>) {
-    writer.byte(u8::from(entry.is_some()));
-    if let Some((key, record)) = entry {
-        write_entry(writer, key, record);
-    }
+    writer.optional_with(entry, |writer, (key, record)| write_entry(writer, key, record));
 }
 
 fn write_entry(writer: &mut Writer, key: &QualifiedKey, record: &Record) {
@@ -413,7 +404,8 @@ fn write_failure(writer: &mut Writer, failure: &Failure) {
             writer.bytes(message.as_bytes());
         }
     }
-    writer.byte(u8::from(failure.outcome == Outcome::Unknown));
+    let may_have_executed = failure.outcome == Outcome::Unknown;
+    writer.byte(u8::from(may_have_executed));
 }
 
 fn read_failure(reader: &mut Reader) -> Decoded<Failure> {
@@ -421,38 +413,35 @@ fn read_failure(reader: &mut Reader) -> Decoded<Failure> {
         REASON_TIMEOUT => FailureReason::Timeout,
         REASON_NO_LEADER => FailureReason::NoLeader,
         REASON_BUSY => FailureReason::Busy,
-        REASON_REFUSED => FailureReason::Refused(read_text(reader, "a message")?),
+        REASON_REFUSED => FailureReason::Refused(reader.text("a message")?),
         REASON_STOPPED => FailureReason::Stopped,
-        REASON_NO_NODE => FailureReason::NoNode(read_text(reader, "a message")?),
+        REASON_NO_NODE => FailureReason::NoNode(reader.text("a message")?),
         _ => return Err(reader.expected("a reason")),
     };
-    let is_unknown = read_flag(reader)?;
-    let outcome = if is_unknown { Outcome::Unknown } else { Outcome::None };
+    let may_have_executed = read_flag(reader)?;
+    let outcome = if may_have_executed { Outcome::Unknown } else { Outcome::None };
     Ok(Failure { reason, outcome })
 }
 
 /// Encodes an error. Its kind is encoded as the position in `ErrorKind::ALL`. Details other than
 /// the reason are omitted.
 fn write_error(writer: &mut Writer, error: &Error) {
-    let kind = ErrorKind::ALL.iter().position(|kind| *kind == error.kind());
-    writer.byte(kind.expect("ErrorKind::ALL contains every kind") as u8);
+    let kind_index = ErrorKind::ALL.iter().position(|kind| *kind == error.kind());
+    writer.byte(kind_index.expect("ErrorKind::ALL contains every kind") as u8);
     writer.bytes(error.message().as_bytes());
 
     let reason = error.detail("reason").and_then(Value::as_str);
-    writer.byte(u8::from(reason.is_some()));
-    if let Some(reason) = reason {
-        writer.bytes(reason.as_bytes());
-    }
+    writer.optional_with(reason, |writer, reason| writer.bytes(reason.as_bytes()));
 }
 
 fn read_error(reader: &mut Reader) -> Decoded<Error> {
-    let kind = usize::from(reader.byte("a kind of error")?);
-    let kind = *ErrorKind::ALL.get(kind).ok_or(reader.expected("a kind of error"))?;
-    let error = Error::new(kind, read_text(reader, "a message")?);
+    let kind_index = usize::from(reader.byte("a kind of error")?);
+    let kind = *ErrorKind::ALL.get(kind_index).ok_or(reader.expected("a kind of error"))?;
+    let error = Error::new(kind, reader.text("a message")?);
 
     let has_reason = read_flag(reader)?;
     if !has_reason {
         return Ok(error);
     }
-    Ok(error.with_detail("reason", read_text(reader, "a reason")?))
+    Ok(error.with_detail("reason", reader.text("a reason")?))
 }

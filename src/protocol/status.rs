@@ -25,7 +25,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CrdtStatus, Decoded, read_flag, read_map, read_set, read_size, read_text};
+use super::{CrdtStatus, Decoded, read_count, read_flag, read_map, read_set};
 use crate::codec::{Reader, Writer};
 use crate::raft::{
     BootstrapStatus, ClusterId, MEMBER_BYTES_MIN, Member, RaftId, Role, Status, read_member,
@@ -33,11 +33,11 @@ use crate::raft::{
 };
 
 /// Minimum encoded size of the role and reachability of a member, in bytes.
-const STANDING_BYTES_MIN: usize = 11;
+const MEMBER_STATE_BYTES_MIN: usize = 11;
 
 const PHASE_WAITING: u8 = 0;
-const PHASE_PLEDGED: u8 = 1;
-const PHASE_SPLIT: u8 = 2;
+const PHASE_AGREED: u8 = 1;
+const PHASE_DISAGREED: u8 = 2;
 const PHASE_JOIN: u8 = 3;
 const PHASE_MEMBER: u8 = 4;
 
@@ -46,18 +46,18 @@ const ROLE_PRE_CANDIDATE: u8 = 1;
 const ROLE_CANDIDATE: u8 = 2;
 const ROLE_LEADER: u8 = 3;
 
-const PART_VOTER: u8 = 0;
-const PART_STANDBY: u8 = 1;
-const PART_LEARNER: u8 = 2;
+const MEMBER_VOTER: u8 = 0;
+const MEMBER_STANDBY: u8 = 1;
+const MEMBER_LEARNER: u8 = 2;
 
 /// Status of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// Name of the node.
     pub name: String,
-    /// Membership in a cluster.
+    /// Phase of the node: still bootstrapping, or part of a cluster.
     pub phase: Phase,
-    /// Status of the CRDT replicas and of gossip. None if their task has stopped.
+    /// Status of CRDT replication, or None if the node has stopped replicating CRDTs.
     pub crdt: Option<Box<CrdtStatus>>,
 }
 
@@ -66,7 +66,8 @@ pub struct NodeStatus {
 pub enum Phase {
     /// The node belongs to no cluster yet. It creates one together with other nodes, or joins one.
     Founding(BootstrapStatus),
-    /// The node is a member, or waits until the cluster adds it.
+    /// The node runs as a Raft member of a cluster. This includes a new node that the leader has
+    /// yet to add to the member list.
     Member(Box<MemberStatus>),
 }
 
@@ -81,26 +82,26 @@ pub struct MemberStatus {
     pub members: BTreeMap<RaftId, Member>,
     /// Digest of the state machine. Members with the same applied index have the same digest.
     pub digest: String,
-    /// Revision of the state machine.
+    /// Revision of the state machine: the number of commands that have changed its keys.
     pub revision: u64,
     /// Number of entries in the state machine.
     pub entries: usize,
     /// Wall clock of the member, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// Greatest timestamp of all applied log entries, in milliseconds since the Unix epoch. It
-    /// decides which entries of the store have expired.
+    /// Greatest timestamp of all applied commands, in milliseconds since the Unix epoch. Keys
+    /// expire by this time.
     pub log_time_ms: u64,
     /// Role and reachability of each member, as known to this one.
     pub standings: BTreeMap<RaftId, MemberState>,
-    /// Description of a problem that delays a membership change or keeps this node from joining.
-    /// None if there is no problem.
+    /// Message that explains what a membership change or the join of this node waits for. None if
+    /// nothing is blocked.
     pub waits_for: Option<String>,
 }
 
 /// Role and reachability of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberState {
-    /// Role of the member.
+    /// Part that the member plays in the cluster: voter, standby or learner.
     pub part: MemberRole,
     /// Failure domain of the member, such as its data center. None if it has none, or if this node
     /// does not know it yet.
@@ -135,20 +136,18 @@ impl MemberRole {
     }
 }
 
-pub(super) fn write(writer: &mut Writer, status: &NodeStatus) {
+pub(super) fn encode_into(writer: &mut Writer, status: &NodeStatus) {
     writer.bytes(status.name.as_bytes());
-    // Nodes that start a cluster wait until they see each other. Each then pledges to start one
-    // particular cluster. The start fails if they are split: some have pledged to start another.
     match &status.phase {
         Phase::Founding(BootstrapStatus::Waiting { seen }) => {
             writer.byte(PHASE_WAITING);
             writer.count(*seen);
         }
         Phase::Founding(BootstrapStatus::Pledged { agreed }) => {
-            writer.byte(PHASE_PLEDGED);
+            writer.byte(PHASE_AGREED);
             writer.count(*agreed);
         }
-        Phase::Founding(BootstrapStatus::Split) => writer.byte(PHASE_SPLIT),
+        Phase::Founding(BootstrapStatus::Split) => writer.byte(PHASE_DISAGREED),
         Phase::Founding(BootstrapStatus::Join { cluster, via }) => {
             writer.byte(PHASE_JOIN);
             writer.fixed(cluster.0);
@@ -160,20 +159,15 @@ pub(super) fn write(writer: &mut Writer, status: &NodeStatus) {
         }
     }
 
-    writer.byte(u8::from(status.crdt.is_some()));
-    if let Some(crdt) = &status.crdt {
-        crdt.write(writer);
-    }
+    writer.optional_with(status.crdt.as_deref(), |writer, crdt| crdt.encode_into(writer));
 }
 
-pub(super) fn read(reader: &mut Reader) -> Decoded<NodeStatus> {
-    let name = read_text(reader, "a name")?;
-    // Nodes that start a cluster wait until they see each other. Each then pledges to start one
-    // particular cluster. The start fails if they are split: some have pledged to start another.
+pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
+    let name = reader.text("a name")?;
     let phase = match reader.byte("a phase")? {
-        PHASE_WAITING => Phase::Founding(BootstrapStatus::Waiting { seen: read_size(reader)? }),
-        PHASE_PLEDGED => Phase::Founding(BootstrapStatus::Pledged { agreed: read_size(reader)? }),
-        PHASE_SPLIT => Phase::Founding(BootstrapStatus::Split),
+        PHASE_WAITING => Phase::Founding(BootstrapStatus::Waiting { seen: read_count(reader)? }),
+        PHASE_AGREED => Phase::Founding(BootstrapStatus::Pledged { agreed: read_count(reader)? }),
+        PHASE_DISAGREED => Phase::Founding(BootstrapStatus::Split),
         PHASE_JOIN => Phase::Founding(BootstrapStatus::Join {
             cluster: ClusterId(reader.fixed("a cluster id")?),
             via: read_member(reader)?,
@@ -182,14 +176,13 @@ pub(super) fn read(reader: &mut Reader) -> Decoded<NodeStatus> {
         _ => return Err(reader.expected("a phase")),
     };
 
-    let has_crdt = read_flag(reader)?;
-    let crdt = if has_crdt { Some(Box::new(CrdtStatus::read(reader)?)) } else { None };
+    let crdt = reader.optional_with("a flag", CrdtStatus::decode_from)?.map(Box::new);
     Ok(NodeStatus { name, phase, crdt })
 }
 
 fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
     writer.fixed(status.cluster.0);
-    write_raft(writer, &status.raft);
+    write_raft_status(writer, &status.raft);
     writer.count(status.members.len());
     for member in status.members.values() {
         write_member(writer, member);
@@ -202,22 +195,27 @@ fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
     writer.unsigned(status.wall_ms);
     writer.unsigned(status.log_time_ms);
 
-    // The role of each member, its failure domain, and for how long it has been unreachable.
-    writer.count(status.standings.len());
-    for (id, standing) in &status.standings {
-        writer.fixed(id.0);
-        writer.byte(match standing.part {
-            MemberRole::Voter => PART_VOTER,
-            MemberRole::Standby => PART_STANDBY,
-            MemberRole::Learner => PART_LEARNER,
-        });
-        write_optional_text(writer, standing.failure_domain.as_deref());
-        writer.optional(standing.away_ms);
+    let MemberStatus { standings: member_states, waits_for: membership_problem, .. } = status;
+    writer.count(member_states.len());
+    for (id, state) in member_states {
+        write_member_state(writer, *id, state);
     }
-    write_optional_text(writer, status.waits_for.as_deref());
+    write_optional_text(writer, membership_problem.as_deref());
 }
 
-fn write_raft(writer: &mut Writer, raft: &Status) {
+fn write_member_state(writer: &mut Writer, id: RaftId, state: &MemberState) {
+    let MemberState { part: role, failure_domain, away_ms: unreachable_ms } = state;
+    writer.fixed(id.0);
+    writer.byte(match role {
+        MemberRole::Voter => MEMBER_VOTER,
+        MemberRole::Standby => MEMBER_STANDBY,
+        MemberRole::Learner => MEMBER_LEARNER,
+    });
+    write_optional_text(writer, failure_domain.as_deref());
+    writer.optional(*unreachable_ms);
+}
+
+fn write_raft_status(writer: &mut Writer, raft: &Status) {
     writer.fixed(raft.id.0);
     writer.byte(match raft.role {
         Role::Follower => ROLE_FOLLOWER,
@@ -228,10 +226,7 @@ fn write_raft(writer: &mut Writer, raft: &Status) {
     writer.unsigned(raft.term);
 
     for id in [raft.vote, raft.leader] {
-        writer.byte(u8::from(id.is_some()));
-        if let Some(id) = id {
-            writer.fixed(id.0);
-        }
+        writer.optional_with(id, |writer, id| writer.fixed(id.0));
     }
     for index in [raft.commit, raft.applied, raft.first_index, raft.last_index] {
         writer.unsigned(index);
@@ -244,8 +239,9 @@ fn write_raft(writer: &mut Writer, raft: &Status) {
     }
 
     writer.byte(u8::from(raft.clock_unresolved));
-    writer.count(raft.unsynced);
-    writer.count(raft.waiting);
+    let Status { unsynced: unsynced_changes, waiting: pending_requests, .. } = *raft;
+    writer.count(unsynced_changes);
+    writer.count(pending_requests);
     writer.byte(u8::from(raft.is_removed));
 }
 
@@ -255,26 +251,38 @@ fn write_optional_text(writer: &mut Writer, text: Option<&str>) {
 }
 
 fn read_member_status(reader: &mut Reader) -> Decoded<MemberStatus> {
+    let cluster = ClusterId(reader.fixed("a cluster id")?);
+    let raft = read_raft_status(reader)?;
+    let members = read_map(reader, MEMBER_BYTES_MIN, "members sorted by id", |reader| {
+        let member = read_member(reader)?;
+        Ok((member.id, member))
+    })?;
+
+    // The content and the clocks of the state machine.
+    let digest = reader.text("a digest")?;
+    let revision = reader.unsigned("a revision")?;
+    let entries = read_count(reader)?;
+    let wall_ms = reader.unsigned("a wall clock")?;
+    let log_time_ms = reader.unsigned("a log time")?;
+
+    let member_states =
+        read_map(reader, MEMBER_STATE_BYTES_MIN, "member states sorted by id", read_member_state)?;
+    let membership_problem = read_optional_text(reader, "a problem")?;
     Ok(MemberStatus {
-        cluster: ClusterId(reader.fixed("a cluster id")?),
-        raft: read_raft(reader)?,
-        members: read_map(reader, MEMBER_BYTES_MIN, "members in order", |reader| {
-            let member = read_member(reader)?;
-            Ok((member.id, member))
-        })?,
-        digest: read_text(reader, "a digest")?,
-        revision: reader.unsigned("a revision")?,
-        entries: read_size(reader)?,
-        wall_ms: reader.unsigned("a wall clock")?,
-        log_time_ms: reader.unsigned("a log time")?,
-        // Role of each member, and whether it is reachable.
-        standings: read_map(reader, STANDING_BYTES_MIN, "roles in order", read_standing)?,
-        // Problem that delays a membership change.
-        waits_for: read_optional_text(reader, "a problem")?,
+        cluster,
+        raft,
+        members,
+        digest,
+        revision,
+        entries,
+        wall_ms,
+        log_time_ms,
+        standings: member_states,
+        waits_for: membership_problem,
     })
 }
 
-fn read_raft(reader: &mut Reader) -> Decoded<Status> {
+fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
     Ok(Status {
         id: RaftId::read(reader)?,
         role: match reader.byte("a role")? {
@@ -291,27 +299,27 @@ fn read_raft(reader: &mut Reader) -> Decoded<Status> {
         applied: reader.unsigned("an index")?,
         first_index: reader.unsigned("an index")?,
         last_index: reader.unsigned("an index")?,
-        voters: read_set(reader, "ids in order", RaftId::read)?,
+        voters: read_set(reader, "sorted ids", RaftId::read)?,
         // Previous voters, during a membership change.
-        outgoing: read_set(reader, "ids in order", RaftId::read)?,
-        learners: read_set(reader, "ids in order", RaftId::read)?,
-        // True for a leader that cannot determine the correct time yet.
+        outgoing: read_set(reader, "sorted ids", RaftId::read)?,
+        learners: read_set(reader, "sorted ids", RaftId::read)?,
+        // True if no majority of clocks agreed when this leader was elected.
         clock_unresolved: read_flag(reader)?,
-        // Numbers of changes that wait for the disk, and of client requests without a response.
-        unsynced: read_size(reader)?,
-        waiting: read_size(reader)?,
+        // Number of changes that wait for the disk.
+        unsynced: read_count(reader)?,
+        // Number of client requests that wait for a response.
+        waiting: read_count(reader)?,
         is_removed: read_flag(reader)?,
     })
 }
 
 /// Reads the id of a member, with its role and reachability.
-fn read_standing(reader: &mut Reader) -> Decoded<(RaftId, MemberState)> {
-    // Each node reports how it sees the members: their roles, and which of them are unreachable.
+fn read_member_state(reader: &mut Reader) -> Decoded<(RaftId, MemberState)> {
     let id = RaftId::read(reader)?;
     let role = match reader.byte("a role")? {
-        PART_VOTER => MemberRole::Voter,
-        PART_STANDBY => MemberRole::Standby,
-        PART_LEARNER => MemberRole::Learner,
+        MEMBER_VOTER => MemberRole::Voter,
+        MEMBER_STANDBY => MemberRole::Standby,
+        MEMBER_LEARNER => MemberRole::Learner,
         _ => return Err(reader.expected("a role")),
     };
     let failure_domain = read_optional_text(reader, "a failure domain")?;
@@ -321,11 +329,10 @@ fn read_standing(reader: &mut Reader) -> Decoded<(RaftId, MemberState)> {
 
 /// Reads a text, or None if the text is empty. `what` describes it in the error.
 fn read_optional_text(reader: &mut Reader, what: &'static str) -> Decoded<Option<String>> {
-    let text = read_text(reader, what)?;
+    let text = reader.text(what)?;
     Ok(if text.is_empty() { None } else { Some(text) })
 }
 
 fn read_optional_id(reader: &mut Reader) -> Decoded<Option<RaftId>> {
-    let is_present = read_flag(reader)?;
-    if is_present { RaftId::read(reader).map(Some) } else { Ok(None) }
+    reader.optional_with("a flag", RaftId::read)
 }

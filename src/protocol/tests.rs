@@ -25,6 +25,14 @@ use crate::value::{Encoded, Value};
 
 /// Page that shows the bytes of one frame of each kind.
 const DOCUMENTATION: &str = include_str!("frames.md");
+/// Name of the frames that the documentation does not show.
+const UNDOCUMENTED: &str = "";
+const EPOCH: u64 = 0xe7;
+const REQUEST_ID: u64 = 300;
+
+fn value() -> Encoded {
+    Encoded::new(&Value::from("v")).unwrap()
+}
 
 fn key(name: &str) -> QualifiedKey {
     QualifiedKey::new(&keyspace(), &Key::new(name).unwrap())
@@ -39,26 +47,24 @@ fn member(id: u64) -> Member {
 }
 
 fn put(name: &str) -> Write {
-    let value = Encoded::new(&Value::from("v")).unwrap();
-    Write::Put { key: key(name), value, ttl: None, condition: Condition::None }
+    Write::Put { key: key(name), value: value(), ttl: None, condition: Condition::None }
 }
 
 /// Returns a command with the stamp of a client session.
-fn stamped(action: Action) -> Command {
-    let session = SessionId { epoch: 0xe7, index: 9 };
+fn in_session(action: Action) -> Command {
+    let session = SessionId { epoch: EPOCH, index: 9 };
     Command { session: Some(SessionStamp { session, seq: 4, low: 3 }), action }
 }
 
 /// Returns a state machine with the keys `k`, `l` and `m`. Only `m` has a deadline.
 fn machine() -> StateMachine {
-    let mut machine = StateMachine::new(0xe7);
+    let mut machine = StateMachine::new(EPOCH);
     let writes = vec![put("k"), put("l")];
     let action = Action::Transact { writes, make_room: false };
     machine.apply(1, UnixMillis(1_000), &Command::new(action));
 
-    let value = Encoded::new(&Value::from("v")).unwrap();
     let ttl = Ttl::from_ms(500).unwrap();
-    let write = Write::Put { key: key("m"), value, ttl, condition: Condition::None };
+    let write = Write::Put { key: key("m"), value: value(), ttl, condition: Condition::None };
     let action = Action::Write { write, make_room: false };
     machine.apply(2, UnixMillis(1_000), &Command::new(action));
     machine
@@ -72,11 +78,11 @@ fn record(name: &str) -> (QualifiedKey, Arc<Record>) {
 }
 
 fn request(request: ClientRequest) -> ClientFrame {
-    ClientFrame::Request { id: 300, timeout_ms: 2_000, request }
+    ClientFrame::Request { id: REQUEST_ID, timeout_ms: 2_000, request }
 }
 
 fn response(response: ClientResponse) -> NodeFrame {
-    NodeFrame::Response { id: 300, response }
+    NodeFrame::Response { id: REQUEST_ID, response }
 }
 
 fn stamp() -> Stamp {
@@ -84,21 +90,16 @@ fn stamp() -> Stamp {
     Stamp { time, author: Author { member: MemberId(0xa1), incarnation: Incarnation(3) } }
 }
 
-/// Returns frames of a client, each with its name in the documentation. Undocumented frames have an
-/// empty name.
+/// Returns a sample of each frame that a client sends, with its name in the documentation.
 fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     let write = Action::Write { write: put("k"), make_room: false };
     let query = ListQuery::new().prefix("k").after("k1").limit(50);
-    let after = Some(Version::Numbered { epoch: 0xe7, revision: 8 });
+    let after = Some(Version::Numbered { epoch: EPOCH, revision: 8 });
     let watch =
         |after| ClientRequest::Watch { keyspace: keyspace(), prefix: Bytes::from("k"), after };
-    let of_replica =
-        |space, replica_request| request(ClientRequest::Replica(space, replica_request));
+    let to_replica = |kind, replica_request| request(ClientRequest::Replica(kind, replica_request));
     let replica_page = ReplicaRequest::Page(keyspace(), query.clone());
-    let replica_put = |ttl| {
-        let value = Encoded::new(&Value::from("v")).unwrap();
-        ReplicaRequest::Put { key: key("k"), value, ttl }
-    };
+    let replica_put = |ttl| ReplicaRequest::Put { key: key("k"), value: value(), ttl };
     let changes = vec![
         MemberChange::AddLearner(member(0xd4)),
         MemberChange::Promote(RaftId(0xe5)),
@@ -108,8 +109,8 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     ];
     vec![
         ("alive", ClientFrame::Alive),
-        ("cancel", ClientFrame::Cancel(300)),
-        ("write", request(ClientRequest::Write(stamped(write)))),
+        ("cancel", ClientFrame::Cancel(REQUEST_ID)),
+        ("write", request(ClientRequest::Write(in_session(write)))),
         ("open session", request(ClientRequest::Write(Command::new(Action::OpenSession)))),
         ("record", request(ClientRequest::Read(Read::Record(key("k"))))),
         ("has", request(ClientRequest::Read(Read::Has(key("k"))))),
@@ -121,20 +122,28 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ("change", request(ClientRequest::Change(changes))),
         ("transfer", request(ClientRequest::Transfer(RaftId(0xe5)))),
         ("backup", request(ClientRequest::Backup)),
-        ("get of replica", of_replica(ReplicaKind::Volatile, ReplicaRequest::Get(key("k")))),
-        ("has of replica", of_replica(ReplicaKind::Durable, ReplicaRequest::Has(key("k")))),
-        ("page of replica", of_replica(ReplicaKind::Volatile, replica_page)),
+        ("get of replica", to_replica(ReplicaKind::Volatile, ReplicaRequest::Get(key("k")))),
+        ("has of replica", to_replica(ReplicaKind::Durable, ReplicaRequest::Has(key("k")))),
+        ("page of replica", to_replica(ReplicaKind::Volatile, replica_page)),
         (
             "put to replica",
-            of_replica(ReplicaKind::Volatile, replica_put(Ttl::from_ms(500).unwrap())),
+            to_replica(ReplicaKind::Volatile, replica_put(Ttl::from_ms(500).unwrap())),
         ),
-        ("", of_replica(ReplicaKind::Durable, replica_put(None))),
-        ("delete in replica", of_replica(ReplicaKind::Volatile, ReplicaRequest::Delete(key("k")))),
+        (UNDOCUMENTED, to_replica(ReplicaKind::Durable, replica_put(None))),
+        ("delete in replica", to_replica(ReplicaKind::Volatile, ReplicaRequest::Delete(key("k")))),
     ]
 }
 
-fn standing(part: MemberRole, failure_domain: Option<&str>, away_ms: Option<u64>) -> MemberState {
-    MemberState { part, failure_domain: failure_domain.map(str::to_owned), away_ms }
+fn member_state(
+    role: MemberRole,
+    failure_domain: Option<&str>,
+    unreachable_ms: Option<u64>,
+) -> MemberState {
+    MemberState {
+        part: role,
+        failure_domain: failure_domain.map(str::to_owned),
+        away_ms: unreachable_ms,
+    }
 }
 
 /// Returns the status of a leader with one standby.
@@ -167,17 +176,17 @@ fn status() -> NodeStatus {
         wall_ms: 1_000,
         log_time_ms: 900,
         standings: BTreeMap::from([
-            (RaftId(0xa1), standing(MemberRole::Voter, Some("r1"), None)),
-            (RaftId(0xb2), standing(MemberRole::Standby, None, Some(300))),
+            (RaftId(0xa1), member_state(MemberRole::Voter, Some("r1"), None)),
+            (RaftId(0xb2), member_state(MemberRole::Standby, None, Some(300))),
         ]),
         waits_for: Some("w".into()),
     };
     let phase = Phase::Member(Box::new(status));
-    NodeStatus { name: "n161".into(), phase, crdt: Some(Box::new(figures())) }
+    NodeStatus { name: "n161".into(), phase, crdt: Some(Box::new(crdt_status())) }
 }
 
 /// Returns the status of CRDT replicas that wait for one other member.
-fn figures() -> CrdtStatus {
+fn crdt_status() -> CrdtStatus {
     let status = crdt::Status {
         author: crdt::Author { member: MemberId(0xa1), incarnation: Incarnation(2) },
         epoch: 5,
@@ -193,10 +202,11 @@ fn figures() -> CrdtStatus {
     };
     let lag = Lag { missing: 3, unconfirmed: 300, apart_ms: 5_000, told_ms: 700 };
     let lags = BTreeMap::from([(MemberId(0xb2), lag)]);
-    let space = ReplicaStatus { status, digest: 0xdd, coverage_runs: 2, lags };
-    let (member, address) = (MemberId(0xb2), "h:1".into());
+    let replica = ReplicaStatus { status, digest: 0xdd, coverage_runs: 2, lags };
+    let member = MemberId(0xb2);
+    let address = "h:1".into();
     CrdtStatus {
-        spaces: BTreeMap::from([(ReplicaKind::Durable, space)]),
+        spaces: BTreeMap::from([(ReplicaKind::Durable, replica)]),
         sights: vec![PeerStatus { member, address, is_up: true, for_ms: 8 }],
         disputes: vec![DurabilityConflict {
             keyspace: keyspace(),
@@ -212,19 +222,19 @@ fn figures() -> CrdtStatus {
 }
 
 /// Returns the status of a node that belongs to no cluster yet.
-fn founding(status: BootstrapStatus) -> NodeFrame {
+fn bootstrap_status(status: BootstrapStatus) -> NodeFrame {
     let phase = Phase::Founding(status);
     response(ClientResponse::Status(Box::new(NodeStatus { name: "n1".into(), phase, crdt: None })))
 }
 
 fn with_position(read_response: ClientResponse) -> NodeFrame {
-    let position = ReadPosition { index: 12, log_time: UnixMillis(1_000), epoch: 0xe7 };
+    let position = ReadPosition { index: 12, log_time: UnixMillis(1_000), epoch: EPOCH };
     response(ClientResponse::ReadWithPosition { position, response: Box::new(read_response) })
 }
 
 /// Returns a reply of the state machine of each kind.
 fn replies() -> Vec<CommandResult> {
-    let version = Version::Numbered { epoch: 0xe7, revision: 8 };
+    let version = Version::Numbered { epoch: EPOCH, revision: 8 };
     let refused = |reason, index| CommandResult::Refused(Rejection { reason, index });
     vec![
         CommandResult::Written(WriteResult::Put { version, deadline: Some(UnixMillis(1_500)) }),
@@ -234,7 +244,7 @@ fn replies() -> Vec<CommandResult> {
             WriteResult::Checked,
         ]),
         CommandResult::Advanced(3),
-        CommandResult::SessionOpened(SessionId { epoch: 0xe7, index: 12 }),
+        CommandResult::SessionOpened(SessionId { epoch: EPOCH, index: 12 }),
         refused(RejectionReason::Exists(version), None),
         refused(RejectionReason::Absent, Some(2)),
         refused(RejectionReason::OtherVersion(version), None),
@@ -244,8 +254,7 @@ fn replies() -> Vec<CommandResult> {
     ]
 }
 
-/// Returns frames of a node, each with its name in the documentation. Undocumented frames have an
-/// empty name.
+/// Returns a sample of each frame that a node sends, with its name in the documentation.
 fn node_frames() -> Vec<(&'static str, NodeFrame)> {
     let failed = |reason, outcome| response(ClientResponse::Failed(Failure { reason, outcome }));
     let applied = |reply| {
@@ -258,13 +267,11 @@ fn node_frames() -> Vec<(&'static str, NodeFrame)> {
     });
     let change = RevisionChange { revision: 1, events: events.into() };
     let page = MachinePage { items: vec![record("k"), record("m")], has_more: true };
-    let shown = |deadline| {
-        let value = Encoded::new(&Value::from("v")).unwrap();
-        VisibleValue { value, stamp: stamp(), deadline }
-    };
-    let items = vec![(key("k"), shown(Some(UnixMillis(1_500)))), (key("m"), shown(None))];
-    let shown_page = KeyPage { items, has_more: true };
-    let stamped = |deadline| {
+    let replica_value = |deadline| VisibleValue { value: value(), stamp: stamp(), deadline };
+    let items =
+        vec![(key("k"), replica_value(Some(UnixMillis(1_500)))), (key("m"), replica_value(None))];
+    let replica_page = KeyPage { items, has_more: true };
+    let replica_written = |deadline| {
         ClientResponse::ReplicaWritten(ReplicaWriteResult {
             stamp: stamp(),
             deadline,
@@ -272,40 +279,44 @@ fn node_frames() -> Vec<(&'static str, NodeFrame)> {
         })
     };
     let compacted = Error::invalid("gone").with_detail("reason", "compacted");
-    let mut frames: Vec<_> = replies().into_iter().map(|reply| ("", applied(reply))).collect();
+    let mut frames: Vec<_> =
+        replies().into_iter().map(|reply| (UNDOCUMENTED, applied(reply))).collect();
     frames[0].0 = "applied";
     frames.extend([
-        ("still there", NodeFrame::Alive),
+        ("alive", NodeFrame::Alive),
         ("record", response(ClientResponse::Record(Some(record("m"))))),
         ("no record", response(ClientResponse::Record(None))),
         ("has", response(ClientResponse::Has(true))),
         ("page", response(ClientResponse::Page(page))),
         ("has with position", with_position(ClientResponse::Has(true))),
-        ("", with_position(ClientResponse::Record(Some(record("m"))))),
-        ("watching", response(ClientResponse::Watching { epoch: 0xe7, revision: 8 })),
-        ("revision", response(ClientResponse::Revision { epoch: 0xe7, change })),
+        (UNDOCUMENTED, with_position(ClientResponse::Record(Some(record("m"))))),
+        ("watching", response(ClientResponse::Watching { epoch: EPOCH, revision: 8 })),
+        ("revision", response(ClientResponse::Revision { epoch: EPOCH, change })),
         ("status", response(ClientResponse::Status(Box::new(status())))),
-        ("", founding(BootstrapStatus::Waiting { seen: 2 })),
-        ("", founding(BootstrapStatus::Pledged { agreed: 1 })),
-        ("", founding(BootstrapStatus::Split)),
-        ("", founding(BootstrapStatus::Join { cluster: ClusterId(0xc3), via: member(2) })),
+        (UNDOCUMENTED, bootstrap_status(BootstrapStatus::Waiting { seen: 2 })),
+        (UNDOCUMENTED, bootstrap_status(BootstrapStatus::Pledged { agreed: 1 })),
+        (UNDOCUMENTED, bootstrap_status(BootstrapStatus::Split)),
+        (
+            UNDOCUMENTED,
+            bootstrap_status(BootstrapStatus::Join { cluster: ClusterId(0xc3), via: member(2) }),
+        ),
         ("changed", response(ClientResponse::Changed(13))),
         ("transfer started", response(ClientResponse::TransferStarted)),
         ("chunk", response(ClientResponse::Chunk(Bytes::from_static(&[1, 2, 3])))),
         ("backup end", response(ClientResponse::BackupEnd { bytes: 3, digest: 0xd1 })),
         ("failed", failed(FailureReason::Refused("no".into()), Outcome::Unknown)),
-        ("", failed(FailureReason::Timeout, Outcome::Unknown)),
-        ("", failed(FailureReason::NoLeader, Outcome::None)),
-        ("", failed(FailureReason::Busy, Outcome::None)),
-        ("", failed(FailureReason::Stopped, Outcome::Unknown)),
-        ("", failed(FailureReason::NoNode("why".into()), Outcome::None)),
-        ("shown", response(ClientResponse::ReplicaEntry(Some(shown(None))))),
-        ("nothing shown", response(ClientResponse::ReplicaEntry(None))),
-        ("shown page", response(ClientResponse::ReplicaPage(shown_page))),
-        ("stamped", response(stamped(Some(UnixMillis(1_500))))),
-        ("", response(stamped(None))),
+        (UNDOCUMENTED, failed(FailureReason::Timeout, Outcome::Unknown)),
+        (UNDOCUMENTED, failed(FailureReason::NoLeader, Outcome::None)),
+        (UNDOCUMENTED, failed(FailureReason::Busy, Outcome::None)),
+        (UNDOCUMENTED, failed(FailureReason::Stopped, Outcome::Unknown)),
+        (UNDOCUMENTED, failed(FailureReason::NoNode("why".into()), Outcome::None)),
+        ("replica entry", response(ClientResponse::ReplicaEntry(Some(replica_value(None))))),
+        ("no replica entry", response(ClientResponse::ReplicaEntry(None))),
+        ("replica page", response(ClientResponse::ReplicaPage(replica_page))),
+        ("replica written", response(replica_written(Some(UnixMillis(1_500))))),
+        (UNDOCUMENTED, response(replica_written(None))),
         ("error", response(ClientResponse::Error(compacted))),
-        ("", response(ClientResponse::Error(Error::internal("x")))),
+        (UNDOCUMENTED, response(ClientResponse::Error(Error::internal("x")))),
     ]);
     frames
 }
@@ -355,7 +366,8 @@ fn damaged_frames_are_rejected_or_decode_as_other_frames() {
 fn approximate_size_of_a_response_is_not_too_small() {
     for (_, frame) in node_frames() {
         let NodeFrame::Response { response, .. } = &frame else { continue };
-        let (length, approximation) = (frame.encode().len(), response.approximate_bytes());
+        let length = frame.encode().len();
+        let approximation = response.approximate_bytes();
         assert!(length <= approximation, "{length} bytes, not {approximation}: {frame:?}");
     }
 }
@@ -364,7 +376,7 @@ fn approximate_size_of_a_response_is_not_too_small() {
 fn values_are_slices_of_the_frame() {
     let value = Encoded::new(&Value::from(vec![7; 1_000])).unwrap();
     let write = Write::Put { key: key("k"), value, ttl: None, condition: Condition::None };
-    let command = stamped(Action::Write { write, make_room: false });
+    let command = in_session(Action::Write { write, make_room: false });
     let frame = request(ClientRequest::Write(command)).encode();
 
     let decoded = ClientFrame::decode(frame.clone()).unwrap();
@@ -378,7 +390,7 @@ fn values_are_slices_of_the_frame() {
 #[test]
 fn forbidden_commands_are_rejected_with_the_reason() {
     let write = || Action::Write { write: put("k"), make_room: false };
-    let transact = |writes| stamped(Action::Transact { writes, make_room: false });
+    let transact = |writes| in_session(Action::Transact { writes, make_room: false });
     let too_many = (0..=TRANSACTION_OPERATIONS_MAX).map(|n| put(&n.to_string())).collect();
     let put_half_of_the_limit = |name: &str| Write::Put {
         key: key(name),
@@ -390,8 +402,8 @@ fn forbidden_commands_are_rejected_with_the_reason() {
 
     for (command, reason) in [
         (Command::new(write()), "stamp"),
-        (stamped(Action::OpenSession), "without the stamp"),
-        (stamped(Action::Advance), "leader"),
+        (in_session(Action::OpenSession), "must not have a session stamp"),
+        (in_session(Action::Advance), "leader"),
         (Command::new(Action::Advance), "leader"),
         (transact(too_many), "129 operations"),
         (transact(vec![put("k"), put("k")]), "occurs twice"),
@@ -404,7 +416,7 @@ fn forbidden_commands_are_rejected_with_the_reason() {
     }
 
     for command in
-        [stamped(write()), transact(vec![put("k"), put("l")]), Command::new(Action::OpenSession)]
+        [in_session(write()), transact(vec![put("k"), put("l")]), Command::new(Action::OpenSession)]
     {
         assert_eq!(rejection_for(&command), None);
     }
@@ -444,9 +456,8 @@ fn frames_match_the_documented_bytes() {
         node.insert(name.to_owned(), frame.encode().to_vec());
     }
 
-    // Undocumented frames have an empty name.
-    client.remove("");
-    node.remove("");
+    client.remove(UNDOCUMENTED);
+    node.remove(UNDOCUMENTED);
     assert_eq!(documented_frames("bytes client "), client);
     assert_eq!(documented_frames("bytes node "), node);
 }
