@@ -1,13 +1,15 @@
-//! Failed attempts of a client to connect to a cluster.
+//! Backoff of a client that fails to connect to a cluster.
+//!
+//! In each *round*, the client tries all of its addresses in turn. After a round without success,
+//! the client pauses, and the pause doubles each time.
 
 use std::fmt;
 use std::time::Duration;
 
-use super::{PAUSE_MAX, PAUSE_MIN};
+use super::{BACKOFF_MAX, BACKOFF_MIN};
 use crate::transport::TransportError;
 
-/// Failed attempts to connect. A client tries all of its addresses in turn and then pauses before
-/// the next round.
+/// Failed attempts to connect to a cluster, which decide when the client tries again.
 pub struct ConnectAttempts {
     address_count: usize,
     /// Addresses that failed in the latest round, each with its error.
@@ -21,14 +23,13 @@ pub enum NextAttempt {
     Immediate,
     /// Wait for this time before the next attempt, because all addresses have failed.
     AfterPause(Duration),
-    /// Give up, because a node has rejected the client, for example for a wrong secret. Further
-    /// attempts would fail as well. Contains the errors of all addresses.
-    Pointless(String),
+    /// Stop trying, because a node has rejected the client, for example for a wrong secret.
+    GiveUp { errors: String },
 }
 
 impl ConnectAttempts {
     pub const fn new(address_count: usize) -> Self {
-        Self { address_count, failures: Vec::new(), next_pause: PAUSE_MIN }
+        Self { address_count, failures: Vec::new(), next_pause: BACKOFF_MIN }
     }
 
     /// Records a failed attempt, and returns when the client may try the next address.
@@ -42,22 +43,20 @@ impl ConnectAttempts {
             return NextAttempt::Immediate;
         }
 
-        // All addresses have failed once. If one node has rejected this client, for example because
-        // of a wrong secret, the other nodes of the cluster would reject it too. Further attempts
-        // are then pointless, even if the other nodes were only unreachable.
+        // If one node rejects the client (wrong secret or version), all nodes would.
         let was_rejected = self.failures.iter().any(|(_, error)| is_permanent(error));
         if was_rejected {
-            return NextAttempt::Pointless(self.to_string());
+            return NextAttempt::GiveUp { errors: self.to_string() };
         }
 
-        // The nodes may be reachable again later.
+        // Back off exponentially.
         let pause = self.next_pause;
-        self.next_pause = (2 * pause).min(PAUSE_MAX);
+        self.next_pause = (2 * pause).min(BACKOFF_MAX);
         NextAttempt::AfterPause(pause)
     }
 }
 
-/// Lists the addresses of the latest round with their errors.
+/// Prints the addresses that failed in the latest pass over all addresses, each with its error.
 impl fmt::Display for ConnectAttempts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (address, error)) in self.failures.iter().enumerate() {

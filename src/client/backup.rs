@@ -10,11 +10,17 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::attempts::{ConnectAttempts, NextAttempt};
-use super::{ALIVE_PERIOD, CONNECT_TIMEOUT, ClientOptions, deadline_after, read_error, unexpected};
+use super::{
+    CONNECT_TIMEOUT, ClientOptions, KEEPALIVE_PERIOD, deadline_after, failed_read_error,
+    response_to_error,
+};
 use crate::error::{Error, Result};
 use crate::protocol::time_left;
 use crate::protocol::{ClientFrame, ClientRequest, ClientResponse, NodeFrame};
 use crate::transport::{Connection, TransportError, connect};
+
+/// Id of the only request on the connection of a backup.
+const REQUEST_ID: u64 = 1;
 
 /// Backup in progress, returned by [`Client::backup`](super::Client::backup).
 pub struct Backup {
@@ -31,19 +37,19 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub(super) async fn begin(options: &ClientOptions, timeout: Duration) -> Result<Self> {
+    /// Connects to a node and requests a backup.
+    pub(super) async fn start(options: &ClientOptions, timeout: Duration) -> Result<Self> {
         let deadline = deadline_after(timeout);
         let mut connection = connect_to_any(options, deadline).await?;
 
-        // The node responds with all data. At the end, it sends the length and a digest, to compare
-        // with those of the received data.
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let frame = ClientFrame::Request { id: 1, timeout_ms, request: ClientRequest::Backup };
-        connection.sender.push(&frame.encode()).map_err(|error| interrupted(&error))?;
+        let frame =
+            ClientFrame::Request { id: REQUEST_ID, timeout_ms, request: ClientRequest::Backup };
+        connection.sender.push(&frame.encode()).map_err(|error| interrupted_error(&error))?;
         Ok(Self {
             connection,
             timeout,
-            next_keepalive_at: Instant::now() + ALIVE_PERIOD,
+            next_keepalive_at: Instant::now() + KEEPALIVE_PERIOD,
             received_bytes: 0,
             received_digest: Xxh3::new(),
             is_complete: false,
@@ -60,56 +66,20 @@ impl Backup {
     /// the connection breaks; `INTERNAL` if the data is damaged; `RATE_LIMITED` if the node is busy
     /// with other backups.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
-        let deadline = deadline_after(self.timeout);
-        while !self.is_complete {
-            // While the client waits for data, it sends keepalives, so that the node does not close
-            // the connection.
-            let Connection { sender, receiver, .. } = &mut self.connection;
-            let received = tokio::select! {
-                biased;
-                received = receiver.receive() => received.map_err(|error| interrupted(&error))?,
-                flushed = sender.flush(), if sender.buffered() > 0 => {
-                    flushed.map_err(|error| interrupted(&error))?;
-                    continue;
-                }
-                () = sleep_until(self.next_keepalive_at) => {
-                    self.next_keepalive_at = Instant::now() + ALIVE_PERIOD;
-                    let keepalive = ClientFrame::Alive.encode();
-                    sender.push(&keepalive).map_err(|error| interrupted(&error))?;
-                    continue;
-                }
-                () = sleep_until(deadline) => {
-                    return Err(Error::timeout("the node sent no data of the backup in time"));
-                }
-            };
-
-            let Some(frame) = received else {
-                return Err(interrupted(&TransportError::Cut { what: "a backup" }));
-            };
-            let frame = NodeFrame::decode(frame).map_err(|error| {
-                Error::unavailable(format!("the node sent an invalid response: {error}"))
-            })?;
-            // All other frames are keepalives of the node.
-            if let NodeFrame::Response { response, .. } = frame
-                && let Some(chunk) = self.handle_response(response)?
-            {
-                return Ok(Some(chunk));
-            }
+        if self.is_complete {
+            return Ok(None);
         }
-        Ok(None)
-    }
-
-    /// Returns the data in a response, or None if the response is the end of the backup. Then also
-    /// checks that all data has arrived undamaged.
-    fn handle_response(&mut self, response: ClientResponse) -> Result<Option<Bytes>> {
-        match response {
+        let deadline = deadline_after(self.timeout);
+        match self.receive_response(deadline).await? {
             ClientResponse::Chunk(chunk) => {
                 self.received_bytes += chunk.len() as u64;
                 self.received_digest.update(&chunk);
                 Ok(Some(chunk))
             }
             ClientResponse::BackupEnd { bytes, digest } => {
-                if (bytes, digest) != (self.received_bytes, self.received_digest.digest()) {
+                let is_intact =
+                    bytes == self.received_bytes && digest == self.received_digest.digest();
+                if !is_intact {
                     return Err(Error::internal(
                         "the backup was damaged in transit; start it again",
                     ));
@@ -117,8 +87,50 @@ impl Backup {
                 self.is_complete = true;
                 Ok(None)
             }
-            ClientResponse::Failed(failure) => Err(read_error(&failure)),
-            response => Err(unexpected(response)),
+            ClientResponse::Failed(failure) => Err(failed_read_error(&failure)),
+            response => Err(response_to_error(response)),
+        }
+    }
+
+    /// Waits for the next response from the node, and skips keepalives.
+    async fn receive_response(&mut self, deadline: Instant) -> Result<ClientResponse> {
+        loop {
+            let frame = self.receive_frame(deadline).await?;
+            match NodeFrame::decode(frame) {
+                Ok(NodeFrame::Response { response, .. }) => return Ok(response),
+                Ok(NodeFrame::Alive) => {}
+                Err(error) => {
+                    let message = format!("the node sent an invalid response: {error}");
+                    return Err(Error::unavailable(message));
+                }
+            }
+        }
+    }
+
+    /// Waits for the next frame from the node. Meanwhile, sends keepalives, so that the node keeps
+    /// the connection open.
+    async fn receive_frame(&mut self, deadline: Instant) -> Result<Bytes> {
+        let Connection { sender, receiver, .. } = &mut self.connection;
+        loop {
+            tokio::select! {
+                biased;
+                received = receiver.receive() => {
+                    let frame = received.map_err(|error| interrupted_error(&error))?;
+                    let closed_early = TransportError::Cut { what: "a backup" };
+                    return frame.ok_or_else(|| interrupted_error(&closed_early));
+                }
+                flushed = sender.flush(), if sender.buffered() > 0 => {
+                    flushed.map_err(|error| interrupted_error(&error))?;
+                }
+                () = sleep_until(self.next_keepalive_at) => {
+                    self.next_keepalive_at = Instant::now() + KEEPALIVE_PERIOD;
+                    let keepalive = ClientFrame::Alive.encode();
+                    sender.push(&keepalive).map_err(|error| interrupted_error(&error))?;
+                }
+                () = sleep_until(deadline) => {
+                    return Err(Error::timeout("the node sent no data of the backup in time"));
+                }
+            }
         }
     }
 }
@@ -142,16 +154,17 @@ async fn connect_to_any(options: &ClientOptions, deadline: Instant) -> Result<Co
         let error = match timeout(time_left(deadline), attempt).await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error,
-            Err(_) => break,
+            Err(_timed_out) => break,
         };
         match attempts.record_failure(address, error) {
             NextAttempt::Immediate => {}
             NextAttempt::AfterPause(pause) => {
-                if timeout(time_left(deadline), sleep(pause)).await.is_err() {
+                let has_timed_out = timeout(time_left(deadline), sleep(pause)).await.is_err();
+                if has_timed_out {
                     break;
                 }
             }
-            NextAttempt::Pointless(errors) => return Err(Error::unavailable(errors)),
+            NextAttempt::GiveUp { errors } => return Err(Error::unavailable(errors)),
         }
     }
 
@@ -159,6 +172,6 @@ async fn connect_to_any(options: &ClientOptions, deadline: Instant) -> Result<Co
     Err(Error::unavailable(format!("no connection to {addresses} in time: {attempts}")))
 }
 
-fn interrupted(error: &TransportError) -> Error {
+fn interrupted_error(error: &TransportError) -> Error {
     Error::unavailable(format!("the backup was interrupted: {error}; start it again"))
 }

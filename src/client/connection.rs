@@ -9,6 +9,9 @@
 //!    unknown.
 //! 3. If the connection breaks, watches end without an error. Their reader starts them again.
 //! 4. A slow connection never delays a deadline.
+//!
+//! A node that fails requests is *drained*: the client sends it no further requests, waits for the
+//! responses to those that are not safe to repeat, and then connects to the next address.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -21,8 +24,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::attempts::{ConnectAttempts, NextAttempt};
-use super::pending::{Caller, PendingRequest, PendingRequests};
-use super::{ALIVE_PERIOD, CONNECT_TIMEOUT, ClientOptions, PAUSE_MAX, PAUSE_MIN, SILENCE_MAX};
+use super::pending::{PendingRequest, PendingRequests, ResponseSender};
+use super::{
+    BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIMEOUT, ClientOptions, KEEPALIVE_PERIOD, SILENCE_MAX,
+};
 use crate::error::Outcome;
 use crate::limits::CLIENT_WATCH_BYTES_MAX;
 use crate::protocol::{ClientFrame, ClientRequest, ClientResponse, NodeFrame, time_left};
@@ -31,18 +36,21 @@ use crate::transport::{Connection, FrameSender, TransportError, connect};
 use crate::value::Value;
 
 /// Maximum size of the requests that wait in the buffer of a connection, in bytes.
-const BUFFERED_MAX: usize = 1 << 20;
+const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Time for which the client still accepts a response after the deadline of the request.
-const RESPONSE_GRACE: Duration = Duration::from_millis(100);
+const RESPONSE_GRACE_PERIOD: Duration = Duration::from_millis(100);
 /// Minimum time for which the client stays with a node that fails requests.
 ///
 /// While the cluster has no leader, all nodes fail requests, and another node would not help.
 const CONNECTION_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Message from a client to the task of its connection.
+/// Time for which the task sleeps if no request has a time limit.
+const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
+
+/// Message from a [`Client`](super::Client) to a [`ConnectionTask`].
 pub enum Message {
     /// Send this request to a node. `deadline` is the time limit for the first response.
-    Request { id: u64, request: ClientRequest, deadline: Instant, caller: Caller },
+    Request { id: u64, request: ClientRequest, deadline: Instant, response_sender: ResponseSender },
     /// The caller no longer needs the response to the request with this id.
     Cancel(u64),
 }
@@ -54,27 +62,28 @@ pub struct ConnectionTask {
     pending: PendingRequests,
     /// Ids of the pending requests that were not yet sent on the current connection, the oldest
     /// first.
-    unsent: VecDeque<u64>,
-    /// Ids of canceled requests that the node still has to stop executing.
-    canceled: Vec<u64>,
-    /// Number of failed attempts to connect and of closed connections. It selects the next address.
-    failures: usize,
+    unsent_requests: VecDeque<u64>,
+    /// Ids of requests for which the client has yet to send a cancellation to the node.
+    unsent_cancels: Vec<u64>,
+    /// Index of the address to use, modulo the number of addresses. Each failure increments it.
+    address_index: usize,
     /// Errors of the last attempts to connect, for the message of requests that time out.
-    last_errors: String,
+    connect_errors: String,
     is_connected: bool,
 }
 
-/// Whether the client should send further requests to the connected node.
+/// What the client does with its connection to a node after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NodeHealth {
-    Healthy,
-    /// The node failed a request that another one may execute. The client leaves the node soon.
-    Failing,
-    /// The node has stopped, or sends invalid data. The client closes the connection immediately.
-    Unusable,
+enum ConnectionVerdict {
+    /// Keep sending requests to the node.
+    Keep,
+    /// Stop sending requests and then switch nodes, because this node fails requests.
+    Drain,
+    /// Close the connection immediately, because the node has stopped or sends invalid data.
+    Close,
 }
 
-/// Reason for the end of a connection's task: the client and all its clones were dropped.
+/// Error that ends a [`ConnectionTask`]: the client and all its clones were dropped.
 struct ClientDropped;
 
 impl ConnectionTask {
@@ -82,30 +91,33 @@ impl ConnectionTask {
     /// task ends when all clones of the sender are dropped.
     pub fn spawn(options: ClientOptions) -> mpsc::UnboundedSender<Message> {
         let (sender, messages) = mpsc::unbounded_channel();
-        let task = Self {
-            options,
-            messages,
-            pending: PendingRequests::default(),
-            unsent: VecDeque::new(),
-            canceled: Vec::new(),
-            failures: 0,
-            last_errors: String::new(),
-            is_connected: false,
-        };
-        // `run` never returns `Ok`. It returns `ClientDropped` when the client no longer exists.
+        let task = Self::new(options, messages);
         tokio::spawn(async move {
             let Err(ClientDropped) = task.run().await;
         });
         sender
     }
 
+    fn new(options: ClientOptions, messages: mpsc::UnboundedReceiver<Message>) -> Self {
+        Self {
+            options,
+            messages,
+            pending: PendingRequests::default(),
+            unsent_requests: VecDeque::new(),
+            unsent_cancels: Vec::new(),
+            address_index: 0,
+            connect_errors: String::new(),
+            is_connected: false,
+        }
+    }
+
     async fn run(mut self) -> Result<Infallible, ClientDropped> {
-        let mut pause = PAUSE_MIN;
+        let mut pause = BACKOFF_MIN;
         loop {
             // The client connects only when it has a request to send.
             if self.pending.is_empty() {
                 let message = self.messages.recv().await.ok_or(ClientDropped)?;
-                self.handle_messages(message);
+                self.handle_message_batch(message);
                 continue;
             }
             let Some(connection) = self.connect().await? else { continue };
@@ -116,14 +128,13 @@ impl ConnectionTask {
             self.is_connected = false;
             self.handle_disconnect();
 
-            // Some nodes accept connections but cannot execute requests. The client pauses before
-            // it tries the next node, and doubles the pause each time.
+            // Back off if nodes accept connections but drop them soon.
             let was_short = connected_at.elapsed() < CONNECTION_TIME_MIN;
             if was_short {
-                pause = (2 * pause).min(PAUSE_MAX);
+                pause = (2 * pause).min(BACKOFF_MAX);
                 self.handle_messages_during(sleep(pause)).await?;
             } else {
-                pause = PAUSE_MIN;
+                pause = BACKOFF_MIN;
             }
         }
     }
@@ -131,7 +142,8 @@ impl ConnectionTask {
     /// Connects to the first node that responds. Returns None if all pending requests have ended in
     /// the meantime, so that no connection is needed.
     async fn connect(&mut self) -> Result<Option<Connection>, ClientDropped> {
-        let (options, greeting) = (self.options.clone(), self.options.greeting());
+        let options = self.options.clone();
+        let greeting = options.greeting();
         let address_count = options.addresses.len();
         if address_count == 0 {
             self.fail_all("the client has no address of a node");
@@ -140,23 +152,22 @@ impl ConnectionTask {
 
         let mut attempts = ConnectAttempts::new(address_count);
         while !self.pending.is_empty() {
-            // The client tries its addresses in turn, and changes to the next one at each failure.
-            let address = &options.addresses[self.failures % address_count];
+            let address = &options.addresses[self.address_index % address_count];
             let attempt = connect(address, &options.secret, &greeting, CONNECT_TIMEOUT);
             let error = match self.handle_messages_during(attempt).await? {
                 Ok(connection) => return Ok(Some(connection)),
                 Err(error) => error,
             };
 
-            self.failures += 1;
+            self.address_index += 1;
             let next_attempt = attempts.record_failure(address, error);
-            self.last_errors = attempts.to_string();
+            self.connect_errors = attempts.to_string();
             match next_attempt {
                 NextAttempt::Immediate => {}
                 NextAttempt::AfterPause(pause) => {
                     self.handle_messages_during(sleep(pause)).await?;
                 }
-                NextAttempt::Pointless(reason) => self.fail_all(&reason),
+                NextAttempt::GiveUp { errors } => self.fail_all(&errors),
             }
         }
         Ok(None)
@@ -167,7 +178,6 @@ impl ConnectionTask {
         &mut self,
         future: impl Future<Output = T>,
     ) -> Result<T, ClientDropped> {
-        // Connecting can take long. New requests and deadlines must not wait for it.
         let mut future = pin!(future);
         loop {
             let next_timeout = self.next_timeout();
@@ -175,7 +185,7 @@ impl ConnectionTask {
                 biased;
                 output = &mut future => return Ok(output),
                 message = self.messages.recv() => {
-                    self.handle_messages(message.ok_or(ClientDropped)?);
+                    self.handle_message_batch(message.ok_or(ClientDropped)?);
                 }
                 () = sleep_until(next_timeout) => {
                     self.expire_requests();
@@ -191,25 +201,24 @@ impl ConnectionTask {
         let Connection { mut sender, mut receiver, .. } = connection;
         let connected_at = Instant::now();
         let mut last_received = connected_at;
-        let mut next_keepalive_at = connected_at + ALIVE_PERIOD;
+        let mut next_keepalive_at = connected_at + KEEPALIVE_PERIOD;
 
-        // Requests without a response from an earlier connection are sent again on this one.
-        self.unsent = self.pending.ids().into();
-        self.canceled.clear();
-        let mut is_leaving = false;
+        // Resend the requests that the previous connection left unanswered.
+        self.unsent_requests = self.pending.ids().into();
+        self.unsent_cancels.clear();
+        let mut is_draining = false;
         loop {
-            // A client that leaves a node sends it no further requests. It only waits for the
-            // responses to requests that it must not repeat on another node.
-            if is_leaving {
+            if is_draining {
+                // Wait only for requests that the client cannot repeat on another node.
                 if !self.pending.has_sent_unrepeatable() {
                     return Ok(());
                 }
-            } else if self.send_requests(&mut sender).is_err() {
-                return Ok(());
+            } else {
+                let Ok(()) = self.send_requests(&mut sender) else { return Ok(()) };
             }
 
             let next_timeout = self.next_timeout();
-            let health = tokio::select! {
+            let verdict = tokio::select! {
                 biased;
                 received = receiver.receive() => {
                     last_received = Instant::now();
@@ -217,59 +226,57 @@ impl ConnectionTask {
                     self.handle_frame(frame)
                 }
                 flushed = sender.flush(), if sender.buffered() > 0 => {
-                    if flushed.is_err() {
-                        return Ok(());
-                    }
-                    NodeHealth::Healthy
+                    let Ok(()) = flushed else { return Ok(()) };
+                    ConnectionVerdict::Keep
                 }
                 message = self.messages.recv() => {
-                    self.handle_messages(message.ok_or(ClientDropped)?);
-                    NodeHealth::Healthy
+                    self.handle_message_batch(message.ok_or(ClientDropped)?);
+                    ConnectionVerdict::Keep
                 }
                 () = sleep_until(next_timeout) => self.expire_requests(),
                 () = sleep_until(next_keepalive_at) => {
-                    next_keepalive_at = Instant::now() + ALIVE_PERIOD;
-                    if sender.push(&ClientFrame::Alive.encode()).is_err() {
-                        return Ok(());
-                    }
-                    NodeHealth::Healthy
+                    next_keepalive_at = Instant::now() + KEEPALIVE_PERIOD;
+                    let Ok(()) = sender.push(&ClientFrame::Alive.encode()) else { return Ok(()) };
+                    ConnectionVerdict::Keep
                 }
-                () = sleep_until(last_received + SILENCE_MAX) => return Ok(()),
+                () = sleep_until(last_received + SILENCE_MAX) => ConnectionVerdict::Close,
             };
 
-            match health {
-                NodeHealth::Healthy => {}
-                NodeHealth::Failing => {
-                    is_leaving |= connected_at.elapsed() >= CONNECTION_TIME_MIN;
+            match verdict {
+                ConnectionVerdict::Keep => {}
+                ConnectionVerdict::Drain => {
+                    // Give a new connection some time, for example to outlast an election.
+                    is_draining |= connected_at.elapsed() >= CONNECTION_TIME_MIN;
                 }
-                NodeHealth::Unusable => return Ok(()),
+                ConnectionVerdict::Close => return Ok(()),
             }
         }
     }
 
-    /// Handles a message and all others that wait in the channel, so that their requests are sent
+    /// Handles a message and all messages queued behind it, so that their requests are sent
     /// together.
-    fn handle_messages(&mut self, first: Message) {
-        let mut next_message = Some(first);
-        while let Some(message) = next_message {
-            match message {
-                Message::Request { id, request, deadline, caller } => {
-                    // `unsent` is the send queue of the open connection. Without a connection, the
-                    // request only waits in `pending`: the next connection sends all of these.
-                    if self.is_connected {
-                        self.unsent.push_back(id);
-                    }
-                    self.pending.insert(id, PendingRequest::new(request, deadline, caller));
+    fn handle_message_batch(&mut self, first: Message) {
+        self.handle_message(first);
+        while let Ok(message) = self.messages.try_recv() {
+            self.handle_message(message);
+        }
+    }
+
+    fn handle_message(&mut self, message: Message) {
+        match message {
+            Message::Request { id, request, deadline, response_sender } => {
+                // While disconnected, skip the queue: a new connection sends all pending requests.
+                if self.is_connected {
+                    self.unsent_requests.push_back(id);
                 }
-                Message::Cancel(id) => {
-                    // The node need not learn about a request that it never received.
-                    let canceled = self.pending.remove(id);
-                    if canceled.is_some_and(|pending| pending.was_sent()) {
-                        self.canceled.push(id);
-                    }
+                self.pending.insert(id, PendingRequest::new(request, deadline, response_sender));
+            }
+            Message::Cancel(id) => {
+                let Some(canceled) = self.pending.remove(id) else { return };
+                if canceled.was_sent() {
+                    self.unsent_cancels.push(id);
                 }
             }
-            next_message = self.messages.try_recv().ok();
         }
     }
 
@@ -278,18 +285,18 @@ impl ConnectionTask {
     fn next_timeout(&self) -> Instant {
         match self.pending.next_timeout() {
             Some((timeout_at, _)) => timeout_at,
-            None => Instant::now() + Duration::from_secs(3_600),
+            None => Instant::now() + IDLE_SLEEP,
         }
     }
 
     /// Moves cancellations and unsent requests into the buffer of the connection until it is full.
     fn send_requests(&mut self, sender: &mut FrameSender) -> Result<(), TransportError> {
-        for id in self.canceled.drain(..) {
+        for id in self.unsent_cancels.drain(..) {
             sender.push(&ClientFrame::Cancel(id).encode())?;
         }
 
-        while sender.buffered() < BUFFERED_MAX
-            && let Some(id) = self.unsent.pop_front()
+        while sender.buffered() < SEND_BUFFER_BYTES_MAX
+            && let Some(id) = self.unsent_requests.pop_front()
         {
             // The request may have been canceled, or may have timed out.
             let Some(pending) = self.pending.get_mut(id) else { continue };
@@ -300,7 +307,7 @@ impl ConnectionTask {
                 Ok(()) => {
                     pending.copies_sent += 1;
                     // The node responds by the deadline, but the response takes time to arrive.
-                    let timeout_at = pending.deadline + RESPONSE_GRACE;
+                    let timeout_at = pending.deadline + RESPONSE_GRACE_PERIOD;
                     self.pending.set_timeout(id, Some(timeout_at));
                 }
                 Err(error @ TransportError::FrameTooLong { .. }) => {
@@ -312,88 +319,87 @@ impl ConnectionTask {
         Ok(())
     }
 
-    fn handle_frame(&mut self, frame: Bytes) -> NodeHealth {
+    fn handle_frame(&mut self, frame: Bytes) -> ConnectionVerdict {
         match NodeFrame::decode(frame) {
-            Ok(NodeFrame::Alive) => NodeHealth::Healthy,
+            Ok(NodeFrame::Alive) => ConnectionVerdict::Keep,
             Ok(NodeFrame::Response { id, response }) => self.handle_response(id, response),
-            Err(_) => NodeHealth::Unusable,
+            Err(_invalid_frame) => ConnectionVerdict::Close,
         }
     }
 
-    fn handle_response(&mut self, id: u64, response: ClientResponse) -> NodeHealth {
+    fn handle_response(&mut self, id: u64, response: ClientResponse) -> ConnectionVerdict {
         let Some(pending) = self.pending.get(id) else {
             // The request was canceled or has timed out.
-            return NodeHealth::Healthy;
+            return ConnectionVerdict::Keep;
         };
-        let health = self.health_after(&pending.request, &response);
-        if health == NodeHealth::Unusable {
-            // The request remains pending, so the client sends it to another node.
-            return health;
+        let verdict = self.verdict_for(&pending.request, &response);
+        if verdict == ConnectionVerdict::Close {
+            // Keep the request pending, to resend it to another node.
+            return verdict;
         }
 
-        // A watch receives many responses. Every other request ends with its only response.
+        // Only a watch has responses before its last one.
         if !response.is_last() {
-            self.pass_to_reader(id, response);
+            self.forward_to_watch(id, response);
         } else if let Some(pending) = self.pending.remove(id) {
             pending.complete(response);
         }
-        health
+        verdict
     }
 
-    /// Returns how suitable the node is for further requests, judged by its response to this one.
-    fn health_after(&self, request: &ClientRequest, response: &ClientResponse) -> NodeHealth {
+    /// Decides from a response whether the client keeps using the node that sent it.
+    fn verdict_for(&self, request: &ClientRequest, response: &ClientResponse) -> ConnectionVerdict {
         if let ClientResponse::Failed(failure) = response {
             return match failure.reason {
-                // The client leaves an unusable node at once, and repeats the request on another
-                // one. If this could execute it twice, the client stays and reports the failure.
-                FailureReason::Stopped if request.is_repeatable() => NodeHealth::Unusable,
-                FailureReason::Stopped => NodeHealth::Healthy,
-                FailureReason::Timeout | FailureReason::NoLeader => NodeHealth::Failing,
-                _ => NodeHealth::Healthy,
+                // Retry the request on another node.
+                FailureReason::Stopped if request.is_repeatable() => ConnectionVerdict::Close,
+                // A retry could execute the request twice, so let the caller see the failure.
+                FailureReason::Stopped => ConnectionVerdict::Keep,
+                FailureReason::Timeout | FailureReason::NoLeader => ConnectionVerdict::Drain,
+                _ => ConnectionVerdict::Keep,
             };
         }
 
         // A CRDT replica can be unavailable on one node and available on the others.
         let has_other_address = self.options.addresses.len() > 1;
         if has_other_address && is_replica_unavailable(response) {
-            NodeHealth::Failing
+            ConnectionVerdict::Drain
         } else {
-            NodeHealth::Healthy
+            ConnectionVerdict::Keep
         }
     }
 
-    /// Passes a response to the reader of a watch. Ends the watch if the reader no longer exists or
-    /// is too slow.
-    fn pass_to_reader(&mut self, id: u64, response: ClientResponse) {
+    /// Forwards a response to a watch. Cancels the request if the watch was dropped or reads too
+    /// slowly.
+    fn forward_to_watch(&mut self, id: u64, response: ClientResponse) {
         let Some(pending) = self.pending.get(id) else { return };
-        let Caller::Stream { responses, unread_bytes } = &pending.caller else {
-            // The node sent the wrong kind of response. The request still times out.
+        let ResponseSender::Watch { responses, unread_bytes } = &pending.response_sender else {
+            // The node sent the wrong kind of response. Let the request time out.
             return;
         };
-        // The reader subtracts the size again when it takes the response from the channel.
         let response_bytes = response.approximate_bytes();
         let unread_before = unread_bytes.fetch_add(response_bytes, Ordering::Relaxed);
-        let total_unread = unread_before + response_bytes;
-        let has_reader = responses.send(response).is_ok();
+        let is_watch_too_slow = unread_before + response_bytes > CLIENT_WATCH_BYTES_MAX;
+        let is_watch_dropped = responses.send(response).is_err();
 
         // Only the first response of a watch has a time limit.
         self.pending.set_timeout(id, None);
-        if !has_reader || total_unread > CLIENT_WATCH_BYTES_MAX {
-            // This limits memory. The reader starts the watch again after it has read everything.
+
+        // Cancel the request to limit memory. A slow watch restarts itself when it has caught up.
+        if is_watch_dropped || is_watch_too_slow {
             self.pending.remove(id);
-            self.canceled.push(id);
+            self.unsent_cancels.push(id);
         }
     }
 
-    /// Fails all requests that have timed out. Returns [`NodeHealth::Failing`] if the connected
-    /// node has left one of them without a response.
-    fn expire_requests(&mut self) -> NodeHealth {
+    /// Fails all requests that have timed out. Returns [`ConnectionVerdict::Drain`] if the
+    /// connected node has left a request unanswered.
+    fn expire_requests(&mut self) -> ConnectionVerdict {
         let now = Instant::now();
-        let mut health = NodeHealth::Healthy;
+        let mut verdict = ConnectionVerdict::Keep;
         while let Some((timeout_at, id)) = self.pending.next_timeout()
             && timeout_at <= now
         {
-            // If the client never reached a node, the caller learns why.
             let was_sent = self.pending.get(id).is_some_and(|pending| pending.was_sent());
             let reason = if was_sent || self.is_connected {
                 FailureReason::Timeout
@@ -402,21 +408,21 @@ impl ConnectionTask {
             };
             self.fail(id, reason);
 
-            // The node has not responded in time. It need not execute the request any more.
+            // The node is too slow: cancel the request, and switch to another node.
             if self.is_connected && was_sent {
-                self.canceled.push(id);
-                health = NodeHealth::Failing;
+                self.unsent_cancels.push(id);
+                verdict = ConnectionVerdict::Drain;
             }
         }
-        health
+        verdict
     }
 
     fn unreachable_message(&self) -> String {
         let addresses = self.options.addresses.join(", ");
-        if self.last_errors.is_empty() {
+        if self.connect_errors.is_empty() {
             return format!("no connection to {addresses} in time");
         }
-        format!("no connection to {addresses} in time: {}", self.last_errors)
+        format!("no connection to {addresses} in time: {}", self.connect_errors)
     }
 
     /// Fails a request with this reason. If the request was sent, its outcome is unknown.
@@ -435,21 +441,21 @@ impl ConnectionTask {
     /// Prepares the pending requests for the next connection. Ends those that the client must not
     /// send again.
     fn handle_disconnect(&mut self) {
-        self.failures += 1;
-        self.unsent.clear();
-        self.canceled.clear();
+        self.address_index += 1;
+        self.unsent_requests.clear();
+        self.unsent_cancels.clear();
 
         for id in self.pending.ids() {
             let Some(pending) = self.pending.get(id) else { continue };
             if pending.was_sent() && !pending.request.is_repeatable() {
                 let message = "the connection ended before the node had responded";
                 self.fail(id, FailureReason::NoNode(message.to_owned()));
-            } else if pending.is_started_watch() {
-                // The reader then starts a new watch after the last change that it has received.
+            } else if pending.is_running_watch() {
+                // Close the stream. The watch restarts itself after its last received change.
                 self.pending.remove(id);
             } else {
-                // The next connection sends the request again. Until then, no response can be on
-                // its way, so the request times out at its deadline and not slightly later.
+                // Keep the request for the next connection. No response is in flight, so wait no
+                // longer than the deadline.
                 let deadline = pending.deadline;
                 self.pending.set_timeout(id, Some(deadline));
             }
@@ -457,8 +463,8 @@ impl ConnectionTask {
     }
 }
 
-/// Returns true if a node has rejected a request because its CRDT replica accepts none at present,
-/// for example because the clock of the node is wrong.
+/// Returns true if a response reports that the node's CRDT replica is unavailable, for example
+/// because the node's clock is wrong.
 fn is_replica_unavailable(response: &ClientResponse) -> bool {
     let ClientResponse::Error(error) = response else { return false };
     let reason = error.detail("reason").and_then(Value::as_str);
@@ -476,24 +482,23 @@ mod tests {
     fn wrong_kind_of_response_does_not_remove_the_timeout() {
         let secret = Secret::from_bytes([7; 32]);
         let (_sender, messages) = mpsc::unbounded_channel();
-        let mut task = ConnectionTask {
-            options: ClientOptions { addresses: Vec::new(), secret, name: "c".to_owned() },
-            messages,
-            pending: PendingRequests::default(),
-            unsent: VecDeque::new(),
-            canceled: Vec::new(),
-            failures: 0,
-            last_errors: String::new(),
-            is_connected: true,
-        };
-        let (caller, _response) = oneshot::channel();
-        let (deadline, caller) = (Instant::now(), Caller::Single(caller));
-        let request = ClientRequest::Status;
-        task.handle_messages(Message::Request { id: 1, request, deadline, caller });
+        let options = ClientOptions { addresses: Vec::new(), secret, name: "client".to_owned() };
+        let mut task = ConnectionTask::new(options, messages);
+        task.is_connected = true;
 
-        // The client waits for the status of the node, but receives a `Chunk`: a part of a backup.
-        // It ignores the wrong response. The request must still time out at its deadline.
-        task.handle_response(1, ClientResponse::Chunk(Bytes::new()));
-        assert_eq!(task.pending.next_timeout(), Some((deadline, 1)));
+        let id = 1;
+        let deadline = Instant::now();
+        let (sender, _receiver) = oneshot::channel();
+        task.handle_message(Message::Request {
+            id,
+            request: ClientRequest::Status,
+            deadline,
+            response_sender: ResponseSender::Single(sender),
+        });
+
+        // Answer the status request with a chunk of a backup.
+        task.handle_response(id, ClientResponse::Chunk(Bytes::new()));
+
+        assert_eq!(task.pending.next_timeout(), Some((deadline, id)));
     }
 }

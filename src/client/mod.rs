@@ -17,12 +17,12 @@
 mod attempts;
 mod backup;
 mod connection;
-mod latest;
 mod pending;
+mod position_recorder;
 mod replicas;
 mod watch;
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -44,25 +44,25 @@ use crate::transport::{Greeting, Role, Secret};
 
 pub use backup::Backup;
 use connection::{ConnectionTask, Message};
-pub use latest::{OperationPosition, PositionRecorder};
-use pending::{Caller, CompletedRequest};
+use pending::{CompletedRequest, ResponseSender};
+pub use position_recorder::{OperationPosition, PositionRecorder};
 pub use watch::ClientWatch;
 
 /// Time limit of one attempt to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// First pause between two attempts to connect. It doubles up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// First pause between two attempts to connect. It doubles up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Longest pause between two attempts to connect.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Time between two keepalives of the client, which show the node that the client is still there.
-const ALIVE_PERIOD: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// Time between two keepalives from the client to the node.
+const KEEPALIVE_PERIOD: Duration = Duration::from_secs(5);
 /// Time after which a connection without messages from the node counts as broken.
 ///
-/// Nodes send a keepalive every two seconds. The time limits of stores are longer than this, so an
-/// operation can still succeed on another node.
+/// Nodes send a keepalive every two seconds. The value is below the usual request timeout, so that
+/// a request can still succeed on another node.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// Message of the error if the task of a connection has panicked, or its runtime was shut down.
+/// Error message for a connection task that has panicked or was shut down with its runtime.
 const TASK_ENDED: &str = "the background task of the client has ended";
 
 /// Options of a [`Client`].
@@ -79,20 +79,21 @@ pub struct ClientOptions {
 /// Client of a cluster. Clones share its connections.
 #[derive(Clone)]
 pub struct Client {
-    inner: Arc<Inner>,
+    shared: Arc<SharedState>,
 }
 
-/// Observer of the commands and reads of a client, for recorded histories.
+/// Callbacks for each command and read of a client, for example to record them for a
+/// linearizability check.
 pub trait ClientObserver: Send + Sync {
     /// Called after a command has been executed.
     fn applied(&self, command: &Command, applied: &AppliedWrite);
 
-    /// Called after a read, with the log position of the state that the node has read.
-    fn read(&self, seen: ReadPosition);
+    /// Called after each read, with the log position at which the node has served the read.
+    fn read(&self, position: ReadPosition);
 }
 
 /// Data that all clones of a [`Client`] share.
-struct Inner {
+struct SharedState {
     options: ClientOptions,
     observer: Option<Arc<dyn ClientObserver>>,
     /// Channel to the task of the main connection. The first request starts the task.
@@ -100,11 +101,11 @@ struct Inner {
     /// Channel to the task of the connection for CRDT replicas.
     replica_connection: OnceLock<mpsc::UnboundedSender<Message>>,
     /// Limits the number of requests that wait for a response at the same time.
-    permits: Semaphore,
-    next_id: AtomicU64,
+    request_permits: Semaphore,
+    next_request_id: AtomicU64,
 }
 
-/// Result of [`Client::write`].
+/// Response to [`Client::write`]: the result of the command, and whether the command was retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteResponse {
     /// Result of the command, or the reason why it is not known.
@@ -118,44 +119,46 @@ impl Client {
     /// Creates a client. It connects at the first request, in a task of the current tokio runtime.
     #[must_use]
     pub fn new(options: ClientOptions) -> Self {
-        Self::with(options, None)
+        Self::with_optional_observer(options, None)
     }
 
-    /// Creates a client that reports its commands and reads to `probe`.
+    /// Creates a client that reports its commands and reads to an observer.
     #[must_use]
-    pub fn with_probe(options: ClientOptions, probe: Arc<dyn ClientObserver>) -> Self {
-        Self::with(options, Some(probe))
+    pub fn with_observer(options: ClientOptions, observer: Arc<dyn ClientObserver>) -> Self {
+        Self::with_optional_observer(options, Some(observer))
     }
 
-    fn with(options: ClientOptions, observer: Option<Arc<dyn ClientObserver>>) -> Self {
-        let inner = Inner {
+    fn with_optional_observer(
+        options: ClientOptions,
+        observer: Option<Arc<dyn ClientObserver>>,
+    ) -> Self {
+        let shared = SharedState {
             options,
             observer,
             main_connection: OnceLock::new(),
             replica_connection: OnceLock::new(),
-            permits: Semaphore::new(CLIENT_REQUESTS_MAX),
-            next_id: AtomicU64::new(1),
+            request_permits: Semaphore::new(CLIENT_REQUESTS_MAX),
+            next_request_id: AtomicU64::new(1),
         };
-        Self { inner: Arc::new(inner) }
+        Self { shared: Arc::new(shared) }
     }
 
-    /// Executes a command: a write or a transaction with the stamp of a client session, or the
-    /// opening of a session.
+    /// Executes a command on the cluster. The command writes keys, or opens a client session.
     ///
-    /// The client may send several copies. The session stamp ensures that only one is executed. If
-    /// a session is opened twice, the cluster later removes the unused one.
+    /// The client may retry the command. A write therefore needs a sequence number in a client
+    /// session (`command.session`), by which the cluster executes it only once. If a retry opens a
+    /// second session, the cluster later removes the unused one.
     pub async fn write(&self, command: Command, timeout: Duration) -> WriteResponse {
         if let Some(failure) = rejection_for(&command) {
             return WriteResponse { answer: Err(failure), was_repeated: false };
         }
 
-        // An observer may record all commands that the cluster executes, to check them later.
-        let observed = self.inner.observer.as_ref().map(|observer| (observer, command.clone()));
+        // Clone the command only if there is an observer to report it to.
+        let observed = self.shared.observer.as_ref().map(|observer| (observer, command.clone()));
         let request = ClientRequest::Write(command);
         let CompletedRequest { result, mut was_repeated } = self.request(request, timeout).await;
         let answer = match result {
-            // The client sends another copy of the command if a connection breaks. The node does so
-            // if it has not seen the result of the first. The result may then be that of any copy.
+            // The node can retry the command too, not only the client.
             Ok(ClientResponse::Applied { applied, was_repeated: was_repeated_by_node }) => {
                 was_repeated |= was_repeated_by_node;
                 if let Some((observer, command)) = observed {
@@ -163,11 +166,9 @@ impl Client {
                 }
                 Ok(applied)
             }
-            // The node has sent an error, or a response to another kind of request. Neither shows
-            // whether the command was executed. `NoNode` gives the caller an `UNAVAILABLE` error
-            // with this message.
+            // Any other response leaves the outcome unknown. Report the node as unavailable.
             Ok(response) => {
-                let reason = FailureReason::NoNode(unexpected(response).to_string());
+                let reason = FailureReason::NoNode(response_to_error(response).to_string());
                 Err(Failure { reason, outcome: Outcome::Unknown })
             }
             Err(failure) => Err(failure),
@@ -186,7 +187,7 @@ impl Client {
     ) -> Result<Option<Arc<Record>>> {
         match self.read(Read::Record(key), timeout).await? {
             ClientResponse::Record(entry) => Ok(entry.map(|(_, record)| record)),
-            response => Err(unexpected(response)),
+            response => Err(response_to_error(response)),
         }
     }
 
@@ -196,8 +197,8 @@ impl Client {
     /// Returns the errors of [`Client::record`].
     pub async fn has(&self, key: QualifiedKey, timeout: Duration) -> Result<bool> {
         match self.read(Read::Has(key), timeout).await? {
-            ClientResponse::Has(has) => Ok(has),
-            response => Err(unexpected(response)),
+            ClientResponse::Has(is_present) => Ok(is_present),
+            response => Err(response_to_error(response)),
         }
     }
 
@@ -213,7 +214,7 @@ impl Client {
     ) -> Result<MachinePage> {
         match self.read(Read::Page(keyspace.clone(), query.clone()), timeout).await? {
             ClientResponse::Page(page) => Ok(page),
-            response => Err(unexpected(response)),
+            response => Err(response_to_error(response)),
         }
     }
 
@@ -232,8 +233,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<ClientWatch> {
         let prefix = prefix.into();
-        // The watch continues after an earlier change. This store numbers its changes, so their
-        // versions are `Version::Numbered`. All other versions come from other kinds of stores.
+        // Raft stores have only numbered versions.
         let is_from_other_store =
             matches!(after, Some(Version::Unversioned | Version::Stamped { .. }));
         if is_from_other_store {
@@ -244,7 +244,7 @@ impl Client {
                 .with_detail("limit", KEY_BYTES_MAX)
                 .with_detail("actual", prefix.len()));
         }
-        ClientWatch::begin(self.clone(), keyspace.clone(), prefix, after, timeout).await
+        ClientWatch::start(self.clone(), keyspace.clone(), prefix, after, timeout).await
     }
 
     /// Returns the status of the node to which the client is connected.
@@ -252,9 +252,9 @@ impl Client {
     /// # Errors
     /// Returns the errors of [`Client::record`].
     pub async fn status(&self, timeout: Duration) -> Result<NodeStatus> {
-        match self.request_read(ClientRequest::Status, timeout).await? {
+        match self.request_without_effect(ClientRequest::Status, timeout).await? {
             ClientResponse::Status(status) => Ok(*status),
-            response => Err(unexpected(response)),
+            response => Err(response_to_error(response)),
         }
     }
 
@@ -265,8 +265,8 @@ impl Client {
     /// `INVALID` if the cluster rejects the changes. After other errors the outcome may be unknown.
     pub async fn change(&self, changes: Vec<MemberChange>, timeout: Duration) -> Result<u64> {
         match self.request(ClientRequest::Change(changes), timeout).await.result {
-            Ok(ClientResponse::Changed(index)) => Ok(index),
-            Ok(response) => Err(unexpected(response)),
+            Ok(ClientResponse::Changed(log_index)) => Ok(log_index),
+            Ok(response) => Err(response_to_error(response)),
             Err(failure) => Err(failure.to_error()),
         }
     }
@@ -279,7 +279,7 @@ impl Client {
     pub async fn transfer(&self, to: RaftId, timeout: Duration) -> Result<()> {
         match self.request(ClientRequest::Transfer(to), timeout).await.result {
             Ok(ClientResponse::TransferStarted) => Ok(()),
-            Ok(response) => Err(unexpected(response)),
+            Ok(response) => Err(response_to_error(response)),
             Err(failure) => Err(failure.to_error()),
         }
     }
@@ -290,101 +290,84 @@ impl Client {
     /// # Errors
     /// Returns the errors of [`Client::record`].
     pub async fn backup(&self, timeout: Duration) -> Result<Backup> {
-        Backup::begin(&self.inner.options, timeout).await
+        Backup::start(&self.shared.options, timeout).await
     }
 
-    /// Reads from the state machine of a node. If the client has an observer, reports to it which
-    /// state was read.
+    /// Reads from a node's state machine, and reports the read to the client's [`ClientObserver`].
     async fn read(&self, read: Read, timeout: Duration) -> Result<ClientResponse> {
-        // An observer may record all reads, to check later whether they have returned old data.
-        // Only then does the client request the log position of the state that the node has read.
-        let Some(observer) = &self.inner.observer else {
-            return self.request_read(ClientRequest::Read(read), timeout).await;
+        let Some(observer) = &self.shared.observer else {
+            return self.request_without_effect(ClientRequest::Read(read), timeout).await;
         };
 
-        match self.request_read(ClientRequest::ReadWithPosition(read), timeout).await? {
+        // The observer needs the log position at which the node serves the read.
+        match self.request_without_effect(ClientRequest::ReadWithPosition(read), timeout).await? {
             ClientResponse::ReadWithPosition { position, response } => {
                 observer.read(position);
                 Ok(*response)
             }
-            response => Err(unexpected(response)),
+            response => Err(response_to_error(response)),
         }
     }
 
-    /// Sends a request that changes nothing, and waits for its only response.
-    async fn request_read(
+    /// Sends a read-only request and waits for the response.
+    async fn request_without_effect(
         &self,
         request: ClientRequest,
         timeout: Duration,
     ) -> Result<ClientResponse> {
         let completed = self.request(request, timeout).await;
-        completed.result.map_err(|failure| read_error(&failure))
+        completed.result.map_err(|failure| failed_read_error(&failure))
     }
 
     /// Sends a request that has one response, and waits for it.
     async fn request(&self, request: ClientRequest, timeout: Duration) -> CompletedRequest {
         // Wait if too many requests of this client are running.
         let deadline = deadline_after(timeout);
-        let permit = tokio::time::timeout(time_left(deadline), self.inner.permits.acquire()).await;
+        let permit =
+            tokio::time::timeout(time_left(deadline), self.shared.request_permits.acquire()).await;
         let Ok(Ok(_permit)) = permit else {
-            let failure = Failure::without_effect(FailureReason::Timeout);
-            return CompletedRequest { result: Err(failure), was_repeated: false };
+            return CompletedRequest::failed(Failure::without_effect(FailureReason::Timeout));
         };
 
         // If the caller drops this future, the guard cancels the request.
         let (sender, receiver) = oneshot::channel();
-        let mut guard = self.send(request, deadline, Caller::Single(sender));
+        let mut guard = self.send(request, deadline, ResponseSender::Single(sender));
         let completed = receiver.await;
         guard.is_pending = false;
-        completed.unwrap_or_else(|_| {
+        completed.unwrap_or_else(|_sender_dropped| {
             let reason = FailureReason::NoNode(TASK_ENDED.to_owned());
-            let failure = Failure { reason, outcome: Outcome::Unknown };
-            CompletedRequest { result: Err(failure), was_repeated: false }
+            CompletedRequest::failed(Failure { reason, outcome: Outcome::Unknown })
         })
     }
 
-    /// Sends a request for a watch, and returns the stream of its responses. If the connection
-    /// breaks, the stream ends without an error.
-    fn stream(&self, request: ClientRequest, deadline: Instant) -> ResponseStream {
-        let (sender, responses) = mpsc::unbounded_channel();
-        let unread_bytes = Arc::new(AtomicUsize::new(0));
-        let caller = Caller::Stream { responses: sender, unread_bytes: Arc::clone(&unread_bytes) };
-        let guard = self.send(request, deadline, caller);
-        ResponseStream { responses, unread_bytes, _guard: guard }
-    }
-
-    /// Passes a request to the task of its connection, and starts this task if necessary. Dropping
-    /// the returned guard cancels the request.
-    fn send(&self, request: ClientRequest, deadline: Instant, caller: Caller) -> CancelGuard {
-        // Requests for CRDT replicas should all go to one node, because the others may not have
-        // received the client's writes yet. They use a connection that stays with its node.
+    /// Queues a request on a connection task, which starts at first use. Dropping the returned
+    /// guard cancels the request.
+    fn send(
+        &self,
+        request: ClientRequest,
+        deadline: Instant,
+        response_sender: ResponseSender,
+    ) -> CancelGuard {
+        // CRDT requests have their own connection, which stays with one node, so that the client
+        // reads its own writes.
         let connection = match request {
-            ClientRequest::Replica(..) => &self.inner.replica_connection,
-            _ => &self.inner.main_connection,
+            ClientRequest::Replica(..) => &self.shared.replica_connection,
+            _ => &self.shared.main_connection,
         };
         let connection =
-            connection.get_or_init(|| ConnectionTask::spawn(self.inner.options.clone())).clone();
+            connection.get_or_init(|| ConnectionTask::spawn(self.shared.options.clone())).clone();
 
-        // The task sends the response to `caller`. If the task has ended, this drops `caller`, and
-        // the call that waits for the response gets an error.
-        let id = self.inner.next_id.fetch_add(1, Ordering::Relaxed);
-        _ = connection.send(Message::Request { id, request, deadline, caller });
+        let id = self.shared.next_request_id.fetch_add(1, Ordering::Relaxed);
+        // If the task has ended, the caller notices that its response channel is closed.
+        _ = connection.send(Message::Request { id, request, deadline, response_sender });
         CancelGuard { id, connection: connection.downgrade(), is_pending: true }
     }
 }
 
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Client").field(&self.inner.options).finish()
+        f.debug_tuple("Client").field(&self.shared.options).finish()
     }
-}
-
-/// Responses to a request for a watch. Dropping this value cancels the request.
-struct ResponseStream {
-    responses: mpsc::UnboundedReceiver<ClientResponse>,
-    /// Size of the responses that the watch has not read from the channel yet, in bytes.
-    unread_bytes: Arc<AtomicUsize>,
-    _guard: CancelGuard,
 }
 
 /// Cancels a request when it is dropped, unless the request has completed.
@@ -417,19 +400,20 @@ impl ClientOptions {
     }
 }
 
-/// Returns the time at which a timeout ends. Nodes permit at most [`CLIENT_TIMEOUT_MS_MAX`].
+/// Returns the time at which a timeout ends. Caps the timeout at [`CLIENT_TIMEOUT_MS_MAX`], the
+/// longest that nodes accept.
 fn deadline_after(timeout: Duration) -> Instant {
     Instant::now() + timeout.min(Duration::from_millis(CLIENT_TIMEOUT_MS_MAX))
 }
 
 /// Returns the error of a failed read. Its outcome is always known, because a read changes nothing.
-fn read_error(failure: &Failure) -> Error {
+fn failed_read_error(failure: &Failure) -> Error {
     Failure::without_effect(failure.reason.clone()).to_error()
 }
 
-/// Converts a response into an error, because it does not contain the result that the request
-/// expects.
-fn unexpected(response: ClientResponse) -> Error {
+/// Returns the error that a response contains, or an internal error if the response belongs to
+/// another kind of request.
+fn response_to_error(response: ClientResponse) -> Error {
     match response {
         ClientResponse::Error(error) => error,
         _ => Error::internal("the node sent a response to another kind of request"),

@@ -1,4 +1,4 @@
-//! Requests of a client that wait for a response.
+//! Requests of a client that wait for a response, indexed by id and by the time of their timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,23 +11,32 @@ use crate::error::Outcome;
 use crate::protocol::{ClientRequest, ClientResponse};
 use crate::raft::Failure;
 
-/// Receiver of the responses to a request.
-pub enum Caller {
-    /// A call that waits for a single response.
+/// Channel that passes the responses of a node to the caller of a request.
+pub enum ResponseSender {
+    /// Channel for a request that has exactly one response.
     Single(oneshot::Sender<CompletedRequest>),
-    /// A watch, which reads many responses. The connection task adds the size of each response to
-    /// `unread_bytes`, and the watch subtracts it again.
-    Stream { responses: mpsc::UnboundedSender<ClientResponse>, unread_bytes: Arc<AtomicUsize> },
+    /// Channel for the many responses of a watch.
+    Watch {
+        responses: mpsc::UnboundedSender<ClientResponse>,
+        /// Size of the responses that wait in the channel, to detect a slow reader.
+        unread_bytes: Arc<AtomicUsize>,
+    },
 }
 
-/// Request that has received its only response, or has failed.
+/// Result of a request, and whether the client has retried the request.
 #[derive(Debug)]
 pub struct CompletedRequest {
-    /// Response of the node, or the reason for the failure. It is never `Ok` with
-    /// [`ClientResponse::Failed`].
+    /// Response of the node, or the reason why the request has failed.
     pub result: Result<ClientResponse, Failure>,
     /// True if the client has sent the request more than once.
     pub was_repeated: bool,
+}
+
+impl CompletedRequest {
+    /// Creates the result of a request that has failed inside the client.
+    pub const fn failed(failure: Failure) -> Self {
+        Self { result: Err(failure), was_repeated: false }
+    }
 }
 
 /// Request that waits for a response.
@@ -35,10 +44,10 @@ pub struct PendingRequest {
     pub request: ClientRequest,
     /// Time limit for the first response.
     pub deadline: Instant,
-    pub caller: Caller,
+    pub response_sender: ResponseSender,
     /// Number of times that the client has sent the request.
     pub copies_sent: u32,
-    /// Time at which the client stops waiting. None for a watch after its first response.
+    /// Time at which the request times out, or None for a running watch, which has no time limit.
     timeout_at: Option<Instant>,
 }
 
@@ -68,7 +77,7 @@ impl PendingRequests {
         self.requests.get_mut(&id)
     }
 
-    /// Returns true if a node has received a request that the client must not send again.
+    /// Returns true if the client has sent a request that is not safe to send again.
     pub fn has_sent_unrepeatable(&self) -> bool {
         self.requests.values().any(|pending| pending.was_sent() && !pending.request.is_repeatable())
     }
@@ -105,8 +114,12 @@ impl PendingRequests {
 }
 
 impl PendingRequest {
-    pub const fn new(request: ClientRequest, deadline: Instant, caller: Caller) -> Self {
-        Self { request, deadline, caller, copies_sent: 0, timeout_at: Some(deadline) }
+    pub const fn new(
+        request: ClientRequest,
+        deadline: Instant,
+        response_sender: ResponseSender,
+    ) -> Self {
+        Self { request, deadline, response_sender, copies_sent: 0, timeout_at: Some(deadline) }
     }
 
     /// Returns true if a node may have received the request.
@@ -115,30 +128,32 @@ impl PendingRequest {
     }
 
     /// Returns true for a watch that has received its first response.
-    pub const fn is_started_watch(&self) -> bool {
-        matches!(self.caller, Caller::Stream { .. }) && self.timeout_at.is_none()
+    pub const fn is_running_watch(&self) -> bool {
+        matches!(self.response_sender, ResponseSender::Watch { .. }) && self.timeout_at.is_none()
     }
 
-    /// Ends the request: passes its only or its last response to the caller. The caller may have
-    /// gone away.
+    /// Ends the request and passes the final response to the caller, unless the caller has gone
+    /// away.
     pub fn complete(self, response: ClientResponse) {
-        let was_repeated = self.copies_sent > 1;
-        match self.caller {
-            // A watch changes nothing, so its failure has no outcome to correct.
-            Caller::Stream { responses, .. } => _ = responses.send(response),
-            Caller::Single(caller) => {
-                let result = match response {
-                    ClientResponse::Failed(mut failure) => {
-                        if was_repeated {
-                            // This copy failed, but another one may have been executed.
-                            failure.outcome = Outcome::Unknown;
-                        }
-                        Err(failure)
-                    }
-                    response => Ok(response),
-                };
-                _ = caller.send(CompletedRequest { result, was_repeated });
+        let sender = match self.response_sender {
+            ResponseSender::Single(sender) => sender,
+            ResponseSender::Watch { responses, .. } => {
+                _ = responses.send(response);
+                return;
             }
-        }
+        };
+
+        let was_repeated = self.copies_sent > 1;
+        let result = match response {
+            ClientResponse::Failed(mut failure) => {
+                // Even if the last attempt had no effect, an earlier one may have been executed.
+                if was_repeated {
+                    failure.outcome = Outcome::Unknown;
+                }
+                Err(failure)
+            }
+            response => Ok(response),
+        };
+        _ = sender.send(CompletedRequest { result, was_repeated });
     }
 }

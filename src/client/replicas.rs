@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Client, unexpected};
+use super::{Client, response_to_error};
 use crate::crdt::VisibleValue;
 use crate::entry::{ListQuery, Ttl};
 use crate::error::{Outcome, Result};
@@ -24,15 +24,14 @@ impl Client {
     /// `details.reason`); `TIMEOUT` if the node does not respond.
     pub async fn replica_get(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<Option<VisibleValue>> {
-        // Each node has two CRDT replicas: one on disk and one in memory. `space` selects one.
-        let request = ClientRequest::Replica(space, ReplicaRequest::Get(key));
-        match self.request_read(request, timeout).await? {
+        let request = ClientRequest::Replica(kind, ReplicaRequest::Get(key));
+        match self.request_without_effect(request, timeout).await? {
             ClientResponse::ReplicaEntry(entry) => Ok(entry),
-            response => Err(unexpected(response)),
+            response => Err(response_to_error(response)),
         }
     }
 
@@ -42,33 +41,32 @@ impl Client {
     /// Returns the errors of [`Client::replica_get`].
     pub async fn replica_has(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<bool> {
-        let request = ClientRequest::Replica(space, ReplicaRequest::Has(key));
-        match self.request_read(request, timeout).await? {
-            ClientResponse::Has(has) => Ok(has),
-            response => Err(unexpected(response)),
+        let request = ClientRequest::Replica(kind, ReplicaRequest::Has(key));
+        match self.request_without_effect(request, timeout).await? {
+            ClientResponse::Has(is_present) => Ok(is_present),
+            response => Err(response_to_error(response)),
         }
     }
 
-    /// Returns one page of a keyspace, from one state of the replica.
+    /// Returns one page of the entries of a keyspace. The node reads the page atomically.
     ///
     /// # Errors
     /// Returns the errors of [`Client::replica_get`].
     pub async fn replica_page(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         keyspace: Keyspace,
         query: ListQuery,
         timeout: Duration,
     ) -> Result<KeyPage<VisibleValue>> {
-        // `space` selects the replica on disk or in memory. The page contains keys with values.
-        let request = ClientRequest::Replica(space, ReplicaRequest::Page(keyspace, query));
-        match self.request_read(request, timeout).await? {
+        let request = ClientRequest::Replica(kind, ReplicaRequest::Page(keyspace, query));
+        match self.request_without_effect(request, timeout).await? {
             ClientResponse::ReplicaPage(page) => Ok(page),
-            response => Err(unexpected(response)),
+            response => Err(response_to_error(response)),
         }
     }
 
@@ -76,17 +74,18 @@ impl Client {
     /// outcome is unknown.
     ///
     /// # Errors
-    /// `UNAVAILABLE` with outcome `none` and `details.reason` if the node rejects the write. After
-    /// other errors the outcome may be unknown.
+    /// `UNAVAILABLE` if the node rejects the write, so that nothing was written. After other
+    /// errors, [`Error::outcome`](crate::error::Error::outcome) shows whether the write may have
+    /// happened.
     pub async fn replica_put(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         key: QualifiedKey,
         value: Encoded,
         ttl: Option<Ttl>,
         timeout: Duration,
     ) -> Result<ReplicaWriteResult> {
-        self.write_replica(space, ReplicaRequest::Put { key, value, ttl }, timeout).await
+        self.write_replica(kind, ReplicaRequest::Put { key, value, ttl }, timeout).await
     }
 
     /// Deletes a key. Other nodes may have the key even if the connected one does not, so the node
@@ -96,26 +95,26 @@ impl Client {
     /// Returns the errors of [`Client::replica_put`].
     pub async fn replica_delete(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<ReplicaWriteResult> {
-        self.write_replica(space, ReplicaRequest::Delete(key), timeout).await
+        self.write_replica(kind, ReplicaRequest::Delete(key), timeout).await
     }
 
     /// Sends a write to the connected node. Every error contains the outcome: whether the write may
     /// have been executed.
     async fn write_replica(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         request: ReplicaRequest,
         timeout: Duration,
     ) -> Result<ReplicaWriteResult> {
-        match self.request(ClientRequest::Replica(space, request), timeout).await.result {
-            Ok(ClientResponse::ReplicaWritten(stamped)) => Ok(stamped),
+        match self.request(ClientRequest::Replica(kind, request), timeout).await.result {
+            Ok(ClientResponse::ReplicaWritten(written)) => Ok(written),
             // A node sends this response only if it has written nothing.
             Ok(ClientResponse::Error(error)) => Err(error.with_outcome(Outcome::None)),
-            Ok(response) => Err(unexpected(response).with_outcome(Outcome::Unknown)),
+            Ok(response) => Err(response_to_error(response).with_outcome(Outcome::Unknown)),
             Err(failure) => Err(failure.to_error()),
         }
     }

@@ -4,22 +4,27 @@
 //! one after that revision. A stream also ends when its reader is too slow, so that the client does
 //! not collect changes without a limit.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Client, ResponseStream, TASK_ENDED, deadline_after, read_error, unexpected};
+use super::pending::ResponseSender;
+use super::{
+    CancelGuard, Client, TASK_ENDED, deadline_after, failed_read_error, response_to_error,
+};
 use crate::entry::Version;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::RevisionChange;
 use crate::protocol::{ClientRequest, ClientResponse};
 
-/// Minimum time between two attempts to continue an interrupted watch.
+/// Minimum time between two restarts of an interrupted watch.
 const RESTART_PERIOD: Duration = Duration::from_millis(100);
-/// Time limit for the first response to an attempt to continue a watch.
+/// Time within which a node must confirm the restart of a watch.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Watch of a keyspace, returned by [`Client::watch`]. It returns every change once and in order.
@@ -31,17 +36,17 @@ pub struct ClientWatch {
     epoch: u64,
     /// Revision up to which the client has received all changes.
     revision: u64,
-    /// Responses of the current node. None while the watch is interrupted.
+    /// Responses from the connected node. None while the watch is interrupted.
     stream: Option<ResponseStream>,
     /// Earliest time at which the client starts the watch again.
-    next_restart: Instant,
+    next_restart_at: Instant,
     /// Error that has ended the watch. All later calls return it.
     error: Option<Error>,
 }
 
 impl ClientWatch {
     /// Starts a watch and waits for the first response. `timeout` limits only this wait.
-    pub(super) async fn begin(
+    pub(super) async fn start(
         client: Client,
         keyspace: Keyspace,
         prefix: Bytes,
@@ -50,13 +55,13 @@ impl ClientWatch {
     ) -> Result<Self> {
         let request =
             ClientRequest::Watch { keyspace: keyspace.clone(), prefix: prefix.clone(), after };
-        let mut stream = client.stream(request, deadline_after(timeout));
+        let mut stream = ResponseStream::open(&client, request, deadline_after(timeout));
 
         // The first response contains the revision after which the changes begin.
         let (epoch, revision) = match stream.responses.recv().await {
             Some(ClientResponse::Watching { epoch, revision }) => (epoch, revision),
-            Some(ClientResponse::Failed(failure)) => return Err(read_error(&failure)),
-            Some(response) => return Err(unexpected(response)),
+            Some(ClientResponse::Failed(failure)) => return Err(failed_read_error(&failure)),
+            Some(response) => return Err(response_to_error(response)),
             None => return Err(Error::unavailable(TASK_ENDED)),
         };
         Ok(Self {
@@ -66,13 +71,15 @@ impl ClientWatch {
             epoch,
             revision,
             stream: Some(stream),
-            next_restart: Instant::now(),
+            next_restart_at: Instant::now(),
             error: None,
         })
     }
 
-    /// Waits for the next change, and returns it with the epoch of its version. Also waits while no
-    /// node can be reached. If the future is dropped, the next call returns the same change.
+    /// Waits for the next change, even while no node is reachable.
+    ///
+    /// Also returns the cluster's epoch, a number that changes when a backup is restored. If the
+    /// future is dropped, the next call returns the same change.
     ///
     /// # Errors
     /// `INVALID` with `details.reason = "compacted"` if the cluster no longer has the next change.
@@ -93,11 +100,12 @@ impl ClientWatch {
                 }
                 // The node has started the watch. The changes follow.
                 ClientResponse::Watching { .. } => {}
-                // The next loop starts the watch again, possibly on another node.
+                // Drop the stream, so that the watch restarts, possibly on another node.
                 ClientResponse::Failed(_) => self.stream = None,
                 response => {
-                    let delivered = self.seen().to_string();
-                    let error = unexpected(response).with_detail("delivered", delivered);
+                    // Any other response ends the watch. Report how far the watch has come.
+                    let version = self.resume_version().to_string();
+                    let error = response_to_error(response).with_detail("delivered", version);
                     self.stream = None;
                     self.error = Some(error.clone());
                     return Err(error);
@@ -109,45 +117,35 @@ impl ClientWatch {
     /// Waits for the next response of a node. Starts the watch again if its stream has ended.
     async fn next_response(&mut self) -> ClientResponse {
         loop {
-            // When the connection breaks, the stream of responses ends. The watch then continues on
-            // a new stream, possibly from another node.
             let Some(stream) = &mut self.stream else {
-                sleep_until(self.next_restart).await;
+                sleep_until(self.next_restart_at).await;
                 self.restart();
                 continue;
             };
-            let Some(response) = stream.responses.recv().await else {
-                self.stream = None;
-                continue;
-            };
-
-            // The client ends the watch if too many bytes wait for this reader. It counts all
-            // responses except the last one, which says why the watch has ended.
-            if !response.is_last() {
-                let response_bytes = response.approximate_bytes();
-                stream.unread_bytes.fetch_sub(response_bytes, Ordering::Relaxed);
+            match stream.next().await {
+                Some(response) => return response,
+                // The connection broke, or the watch has read too slowly.
+                None => self.stream = None,
             }
-            return response;
         }
     }
 
-    /// Returns the version up to which the watch has received all changes. A new watch that starts
-    /// after this version misses nothing.
+    /// Returns the version after which a new watch can resume without missing a change.
     #[must_use]
-    pub const fn seen(&self) -> Version {
+    pub const fn resume_version(&self) -> Version {
         Version::Numbered { epoch: self.epoch, revision: self.revision }
     }
 
     /// Starts the watch again after the last received revision, possibly on another node.
     fn restart(&mut self) {
         let now = Instant::now();
-        self.next_restart = now + RESTART_PERIOD;
+        self.next_restart_at = now + RESTART_PERIOD;
         let request = ClientRequest::Watch {
             keyspace: self.keyspace.clone(),
             prefix: self.prefix.clone(),
-            after: Some(self.seen()),
+            after: Some(self.resume_version()),
         };
-        self.stream = Some(self.client.stream(request, now + RESTART_TIMEOUT));
+        self.stream = Some(ResponseStream::open(&self.client, request, now + RESTART_TIMEOUT));
     }
 }
 
@@ -155,7 +153,37 @@ impl std::fmt::Debug for ClientWatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ClientWatch")
             .field("keyspace", &self.keyspace)
-            .field("seen", &self.seen())
+            .field("seen", &self.resume_version())
             .finish_non_exhaustive()
+    }
+}
+
+/// Responses of one node to a watch request. Dropping the stream cancels the request.
+struct ResponseStream {
+    responses: mpsc::UnboundedReceiver<ClientResponse>,
+    /// Size of the responses that wait in the channel, to detect a slow reader.
+    unread_bytes: Arc<AtomicUsize>,
+    _cancel_guard: CancelGuard,
+}
+
+impl ResponseStream {
+    /// Sends a watch request. `deadline` is the time limit for the first response.
+    fn open(client: &Client, request: ClientRequest, deadline: Instant) -> Self {
+        let (sender, responses) = mpsc::unbounded_channel();
+        let unread_bytes = Arc::new(AtomicUsize::new(0));
+        let response_sender =
+            ResponseSender::Watch { responses: sender, unread_bytes: Arc::clone(&unread_bytes) };
+        let cancel_guard = client.send(request, deadline, response_sender);
+        Self { responses, unread_bytes, _cancel_guard: cancel_guard }
+    }
+
+    /// Waits for the next response, or returns None if the stream has ended.
+    async fn next(&mut self) -> Option<ClientResponse> {
+        let response = self.responses.recv().await?;
+        // The sender does not add the last response of a stream to `unread_bytes`.
+        if !response.is_last() {
+            self.unread_bytes.fetch_sub(response.approximate_bytes(), Ordering::Relaxed);
+        }
+        Some(response)
     }
 }

@@ -45,8 +45,7 @@ impl ClusterAccess {
             Self::Node(node) => {
                 let machine = node.read(timeout).await.map_err(|failure| failure.to_error())?;
                 let key = KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() };
-                // The latest timestamp in the log decides what has expired. It is the same on all
-                // nodes, but the clock of this node may be wrong.
+                // Expire entries by the log time, which all nodes share, not by this node's clock.
                 Ok(machine.get(key, machine.log_time()).cloned())
             }
             Self::Client(client) => client.record(key, timeout).await,

@@ -8,8 +8,6 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
-
 use super::access::ClusterAccess;
 use crate::crdt::VisibleValue;
 use crate::entry::{ListQuery, Ttl};
@@ -17,7 +15,7 @@ use crate::error::{Outcome, Result};
 use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyPage, QualifiedKey};
-use crate::node::replica_requests::{get, has, page, to_stamped};
+use crate::node::replica_requests;
 use crate::node::{CrdtHandle, NodeHandle};
 use crate::protocol::ReplicaWriteResult;
 use crate::value::Encoded;
@@ -26,21 +24,21 @@ use crate::value::Encoded;
 #[derive(Clone, Debug)]
 pub struct Replicas {
     access: ClusterAccess,
-    space: ReplicaKind,
+    kind: ReplicaKind,
     keyspace: Keyspace,
 }
 
 impl Replicas {
     /// Creates access to a keyspace of the durable or the volatile replicas.
     #[must_use]
-    pub const fn new(access: ClusterAccess, space: ReplicaKind, keyspace: Keyspace) -> Self {
-        Self { access, space, keyspace }
+    pub const fn new(access: ClusterAccess, kind: ReplicaKind, keyspace: Keyspace) -> Self {
+        Self { access, kind, keyspace }
     }
 
     /// Returns whether the keyspace is durable or volatile.
     #[must_use]
-    pub const fn space(&self) -> ReplicaKind {
-        self.space
+    pub const fn kind(&self) -> ReplicaKind {
+        self.kind
     }
 
     /// Returns the keyspace to which this value gives access.
@@ -55,12 +53,12 @@ impl Replicas {
         matches!(self.access, ClusterAccess::Client(_))
     }
 
-    /// Waits until the replica of a node in this process can execute requests, at most for `wait`.
-    /// Returns immediately for a node in another process.
-    pub async fn until_joined(&self, wait: Duration) {
+    /// Waits until the replica in this process accepts requests, or until `timeout` has passed.
+    /// Returns immediately for a remote node.
+    pub async fn wait_until_ready(&self, timeout: Duration) {
         if let ClusterAccess::Node(node) = &self.access {
-            // After a timeout, the first request returns the reason.
-            _ = timeout(wait, node.crdt().until_readable(self.space)).await;
+            // Ignore a timeout: the first request then reports why the replica is not ready.
+            _ = tokio::time::timeout(timeout, node.crdt().until_readable(self.kind)).await;
         }
     }
 
@@ -72,8 +70,10 @@ impl Replicas {
     /// node does not respond.
     pub async fn get(&self, key: QualifiedKey, timeout: Duration) -> Result<Option<VisibleValue>> {
         match &self.access {
-            ClusterAccess::Node(node) => get(self.replicas_of(node)?, self.space, &key).await,
-            ClusterAccess::Client(client) => client.replica_get(self.space, key, timeout).await,
+            ClusterAccess::Node(node) => {
+                replica_requests::get(self.local_replicas(node)?, self.kind, &key).await
+            }
+            ClusterAccess::Client(client) => client.replica_get(self.kind, key, timeout).await,
         }
     }
 
@@ -83,12 +83,14 @@ impl Replicas {
     /// Returns the errors of [`Replicas::get`].
     pub async fn has(&self, key: QualifiedKey, timeout: Duration) -> Result<bool> {
         match &self.access {
-            ClusterAccess::Node(node) => has(self.replicas_of(node)?, self.space, &key).await,
-            ClusterAccess::Client(client) => client.replica_has(self.space, key, timeout).await,
+            ClusterAccess::Node(node) => {
+                replica_requests::has(self.local_replicas(node)?, self.kind, &key).await
+            }
+            ClusterAccess::Client(client) => client.replica_has(self.kind, key, timeout).await,
         }
     }
 
-    /// Returns one page of the keyspace, from a single state of the replica.
+    /// Returns one page of the entries of the keyspace. The node reads the page atomically.
     ///
     /// A node in this process returns only keys for which `filter` returns true. A node in another
     /// process returns all keys, so the caller must apply the filter to the result.
@@ -101,16 +103,16 @@ impl Replicas {
         filter: Option<impl Fn(&str) -> bool + Send + 'static>,
         timeout: Duration,
     ) -> Result<KeyPage<VisibleValue>> {
-        // `space` selects the durable or the volatile replica of a node.
-        let (keyspace, query) = (self.keyspace.clone(), query.clone());
+        let keyspace = self.keyspace.clone();
+        let query = query.clone();
         match &self.access {
             ClusterAccess::Node(node) => {
-                page(self.replicas_of(node)?, self.space, keyspace, query, filter).await
+                let replicas = self.local_replicas(node)?;
+                replica_requests::page(replicas, self.kind, keyspace, query, filter).await
             }
-            // The node is in another process, and the filter is code that cannot be sent there. The
-            // node returns all keys, and the caller filters them.
+            // A closure cannot be sent to a remote node, so the caller must filter the page.
             ClusterAccess::Client(client) => {
-                client.replica_page(self.space, keyspace, query, timeout).await
+                client.replica_page(self.kind, keyspace, query, timeout).await
             }
         }
     }
@@ -130,13 +132,12 @@ impl Replicas {
     ) -> Result<ReplicaWriteResult> {
         match &self.access {
             ClusterAccess::Node(node) => {
-                let replicas = self.replicas_for_write(node)?;
-                let written = replicas.put(self.space, key, value, ttl, timeout).await?;
-                // The caller gets the timestamp of the write.
-                Ok(to_stamped(&written))
+                let replicas = self.local_replicas_for_write(node)?;
+                let written = replicas.put(self.kind, key, value, ttl, timeout).await?;
+                Ok(replica_requests::to_stamped(&written))
             }
             ClusterAccess::Client(client) => {
-                client.replica_put(self.space, key, value, ttl, timeout).await
+                client.replica_put(self.kind, key, value, ttl, timeout).await
             }
         }
     }
@@ -149,10 +150,11 @@ impl Replicas {
     pub async fn delete(&self, key: QualifiedKey, timeout: Duration) -> Result<ReplicaWriteResult> {
         match &self.access {
             ClusterAccess::Node(node) => {
-                let replicas = self.replicas_for_write(node)?;
-                Ok(to_stamped(&replicas.delete(self.space, key, timeout).await?))
+                let replicas = self.local_replicas_for_write(node)?;
+                let written = replicas.delete(self.kind, key, timeout).await?;
+                Ok(replica_requests::to_stamped(&written))
             }
-            ClusterAccess::Client(client) => client.replica_delete(self.space, key, timeout).await,
+            ClusterAccess::Client(client) => client.replica_delete(self.kind, key, timeout).await,
         }
     }
 
@@ -161,13 +163,14 @@ impl Replicas {
     /// # Errors
     /// `INVALID` if the call is for the durable replica but the cluster keeps the keyspace in the
     /// volatile one, or the other way round.
-    fn replicas_of<'a>(&self, node: &'a NodeHandle) -> Result<&'a CrdtHandle> {
-        node.crdt().check_durability(self.space, self.keyspace.as_str())?;
+    fn local_replicas<'a>(&self, node: &'a NodeHandle) -> Result<&'a CrdtHandle> {
+        node.crdt().check_durability(self.kind, self.keyspace.as_str())?;
         Ok(node.crdt())
     }
 
-    /// Does the same as `replicas_of`. Its error says that the write has had no effect.
-    fn replicas_for_write<'a>(&self, node: &'a NodeHandle) -> Result<&'a CrdtHandle> {
-        self.replicas_of(node).map_err(|error| error.with_outcome(Outcome::None))
+    /// Returns the replicas of a node in this process, or an error that reports that nothing was
+    /// written.
+    fn local_replicas_for_write<'a>(&self, node: &'a NodeHandle) -> Result<&'a CrdtHandle> {
+        self.local_replicas(node).map_err(|error| error.with_outcome(Outcome::None))
     }
 }

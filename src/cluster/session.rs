@@ -5,7 +5,8 @@
 //! reply if it receives another copy.
 //!
 //! If the outcome of a write is unknown, [`ClusterSession`] keeps the write and its number.
-//! [`ClusterSession::resolve`] sends the same copy again.
+//! [`ClusterSession::resolve`] sends the same copy again. The caller finds the *write id* for this
+//! in `details.operation` of the error.
 //!
 //! Invariants:
 //! 1. A write keeps its number for all copies. It gets a new number only after the cluster has
@@ -31,18 +32,25 @@ use crate::raft::ClientSession;
 /// Connection to a cluster that executes each write exactly once.
 pub struct ClusterSession {
     access: ClusterAccess,
-    state: Mutex<State>,
+    state: Mutex<SessionState>,
     /// Locked by the write that opens the client session. Other writes wait for it.
     opening: tokio::sync::Mutex<()>,
 }
 
 /// Client session and the writes that [`ClusterSession::resolve`] can send again.
 #[derive(Default)]
-struct State {
+struct SessionState {
     client_session: ClientSession,
-    /// Writes whose outcome is unknown. The error of such a write contains its key in this map, so
-    /// that the caller can send the write again.
+    /// Writes with an unknown outcome, by write id.
     unresolved: BTreeMap<String, (SessionStamp, Action)>,
+}
+
+/// Result of sending a write in a client session.
+enum SendResult {
+    /// The state machine has replied to the write.
+    Replied(CommandResult),
+    /// The client session has expired, and the write was certainly not executed.
+    SessionExpired,
 }
 
 impl ClusterSession {
@@ -61,18 +69,17 @@ impl ClusterSession {
     /// Executes an action exactly once.
     ///
     /// # Errors
-    /// If the outcome is unknown, `details.operation` contains the name of the write for
+    /// If the outcome is unknown, `details.operation` contains the id of the write for
     /// [`ClusterSession::resolve`].
     pub async fn write(&self, action: Action, timeout: Duration) -> Result<CommandResult> {
         let deadline = Instant::now() + timeout;
+        // The client session can expire at any time. Then start over in a new session.
         loop {
-            // The write gets a stamp: its number in a client session. The session can expire at any
-            // time. There is then no stamp, or no reply because the cluster has not executed the
-            // write. Repeat it in a new session.
-            self.open(deadline).await?;
+            self.open_if_needed(deadline).await?;
             let Some(stamp) = self.new_stamp()? else { continue };
-            if let Some(reply) = self.send(stamp, &action, deadline).await? {
-                return Ok(reply);
+            match self.send(stamp, &action, deadline).await? {
+                SendResult::Replied(reply) => return Ok(reply),
+                SendResult::SessionExpired => {}
             }
         }
     }
@@ -87,30 +94,28 @@ impl ClusterSession {
     /// or no longer. If the outcome remains unknown, the write can be resolved again.
     pub async fn resolve(
         &self,
-        operation: &str,
+        write_id: &str,
         timeout: Duration,
     ) -> Result<(Action, CommandResult)> {
         let deadline = Instant::now() + timeout;
 
-        // The cluster may have executed an earlier copy of this write. The new copy has the same
-        // stamp, so the cluster then returns the saved reply, and does not execute it again.
-        let unresolved = self.unresolved_write(operation);
-        let (stamp, action) = unresolved.ok_or_else(|| forgotten_error(operation))?;
+        // Resend the write with its original sequence number, so that it executes at most once.
+        let unresolved = self.unresolved_write(write_id);
+        let (stamp, action) = unresolved.ok_or_else(|| forgotten_error(write_id))?;
         let command = Command { session: Some(stamp), action: action.clone() };
-        let sent = self.access.write(command, time_left(deadline)).await;
-        let AppliedWrite { reply, .. } = sent.answer.map_err(|failure| {
+        let response = self.access.write(command, time_left(deadline)).await;
+        let AppliedWrite { reply, .. } = response.answer.map_err(|failure| {
             // Even if this copy was not sent, an earlier one may have been executed.
             let error = failure.to_error().with_outcome(Outcome::Unknown);
-            error.with_detail("operation", operation.to_owned())
+            error.with_detail("operation", write_id.to_owned())
         })?;
 
-        // Two calls may resolve the same write at once. When the first one has its reply, the
-        // cluster may delete the saved reply. The second call may then get a wrong reply, so it
-        // fails.
-        let mut state = self.state();
-        let is_first_reply = state.unresolved.remove(operation).is_some();
+        // If a concurrent call has resolved the write first, the cluster may have dropped its saved
+        // reply, and this reply may be wrong.
+        let mut state = self.lock_state();
+        let is_first_reply = state.unresolved.remove(write_id).is_some();
         if !is_first_reply {
-            return Err(forgotten_error(operation));
+            return Err(forgotten_error(write_id));
         }
 
         // The saved replies are also lost when the client session expires.
@@ -125,32 +130,33 @@ impl ClusterSession {
     /// Returns the action of a write with an unknown outcome, or None if this session does not know
     /// the write.
     #[must_use]
-    pub fn action_of(&self, operation: &str) -> Option<Action> {
-        let state = self.state();
-        let (_, action) = state.unresolved.get(operation)?;
+    pub fn unresolved_action(&self, write_id: &str) -> Option<Action> {
+        let state = self.lock_state();
+        let (_, action) = state.unresolved.get(write_id)?;
         Some(action.clone())
     }
 
-    /// Opens a client session in the cluster if there is none.
-    async fn open(&self, deadline: Instant) -> Result<()> {
-        if !self.state().client_session.needs_opening() {
+    /// Opens a client session in the cluster, unless one is open already.
+    async fn open_if_needed(&self, deadline: Instant) -> Result<()> {
+        if !self.lock_state().client_session.needs_opening() {
             return Ok(());
         }
 
         // If several writes need a session, the first one opens it and the others wait here.
-        let Ok(_opening) = tokio::time::timeout(time_left(deadline), self.opening.lock()).await
+        let Ok(_opening_guard) =
+            tokio::time::timeout(time_left(deadline), self.opening.lock()).await
         else {
             let error = Error::timeout("the cluster did not open a client session in time");
             return Err(error.with_outcome(Outcome::None));
         };
-        if !self.state().client_session.needs_opening() {
+        if !self.lock_state().client_session.needs_opening() {
             return Ok(());
         }
 
         let command = Command::new(Action::OpenSession);
         match self.access.write(command, time_left(deadline)).await.answer {
             Ok(AppliedWrite { reply: CommandResult::SessionOpened(id), .. }) => {
-                let mut state = self.state();
+                let mut state = self.lock_state();
                 // The cluster has forgotten the replies to the writes of an expired session.
                 state.unresolved.clear();
                 state.client_session.opened(id);
@@ -167,83 +173,80 @@ impl ClusterSession {
     /// Returns the session stamp for a new write, or None if the client session has expired in the
     /// meantime.
     fn new_stamp(&self) -> Result<Option<SessionStamp>> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if state.client_session.needs_opening() {
             return Ok(None);
         }
         state.client_session.begin().map(Some)
     }
 
-    /// Sends a write and returns its reply. Returns None if the client session has expired and the
-    /// write was certainly not executed; the caller then repeats it in a new session.
+    /// Sends a write and waits for the reply. If the outcome is unknown, keeps the write for
+    /// [`ClusterSession::resolve`].
     async fn send(
         &self,
         stamp: SessionStamp,
         action: &Action,
         deadline: Instant,
-    ) -> Result<Option<CommandResult>> {
-        // A client may send a write several times. All copies have the same stamp, so the cluster
-        // executes only one, and saves its reply for the others. When this function returns or is
-        // canceled, the guard lets the cluster delete the reply.
-        let mut release_guard = ReleaseGuard { session: self, stamp: Some(stamp) };
+    ) -> Result<SendResult> {
+        // Finish the write in the client session on return, or if the future is dropped.
+        let mut finish_guard = FinishGuard { session: self, stamp: Some(stamp) };
         let command = Command { session: Some(stamp), action: action.clone() };
         let WriteResponse { answer, was_repeated } =
             self.access.write(command, time_left(deadline)).await;
 
         match answer {
             Ok(AppliedWrite { reply, .. }) if is_session_expired(&reply) => {
-                self.state().expire(stamp.session);
-                // If this was the only copy, the write was not executed. None lets the caller send
-                // it in a new session. But an earlier copy may have been executed in time.
-                if was_repeated { Err(session_expired_error()) } else { Ok(None) }
+                self.lock_state().expire(stamp.session);
+                // If the write was sent twice, the first copy may have been executed before the
+                // session expired.
+                if was_repeated {
+                    Err(session_expired_error())
+                } else {
+                    Ok(SendResult::SessionExpired)
+                }
             }
-            Ok(AppliedWrite { reply, .. }) => Ok(Some(reply)),
+            Ok(AppliedWrite { reply, .. }) => Ok(SendResult::Replied(reply)),
             Err(failure) if failure.outcome == Outcome::None => Err(failure.to_error()),
             Err(failure) => {
-                // The outcome is unknown. `resolve` can send the write again with the same number.
-                release_guard.stamp = None;
-                let operation = self.keep_unresolved(stamp, action.clone());
-                Err(failure.to_error().with_detail("operation", operation))
+                // The outcome is unknown. Leave the write unfinished, so that it can be retried.
+                finish_guard.stamp = None;
+                let write_id = self.keep_unresolved(stamp, action.clone());
+                Err(failure.to_error().with_detail("operation", write_id))
             }
         }
     }
 
-    /// Keeps a write with an unknown outcome, and returns the name by which [`ClusterSession::resolve`]
-    /// finds it.
+    /// Keeps a write with an unknown outcome for a retry, and returns the id of the write.
     fn keep_unresolved(&self, stamp: SessionStamp, action: Action) -> String {
-        // The caller does not know whether the cluster has executed the write. It gets this name
-        // with the error. With the name, it can call `resolve`, which sends the write again and
-        // returns the reply.
         let SessionStamp { session, seq, .. } = stamp;
-        let name = format!("{:016x}-{}-{seq}", session.epoch, session.index);
+        let write_id = format!("{:016x}-{}-{seq}", session.epoch, session.index);
 
-        // The stamp identifies the write, so the cluster executes it only once.
-        let mut state = self.state();
-        let State { client_session, unresolved } = &mut *state;
+        let mut state = self.lock_state();
+        let SessionState { client_session, unresolved } = &mut *state;
         client_session.keep_for_retry(stamp);
 
-        // The client session keeps only a limited number of stamps for such writes. The oldest
-        // writes no longer have one, so remove them.
+        // The client session limits how many writes can be retried. Forget those that it has
+        // dropped.
         unresolved.retain(|_, (stamp, _)| client_session.stamp_for_retry(*stamp).is_some());
-        unresolved.insert(name.clone(), (stamp, action));
-        name
+        unresolved.insert(write_id.clone(), (stamp, action));
+        write_id
     }
 
-    /// Returns a write with an unknown outcome, and the session stamp for sending it again. Returns
-    /// None if the client session has given it up.
-    fn unresolved_write(&self, operation: &str) -> Option<(SessionStamp, Action)> {
-        let state = self.state();
-        let (stamp, action) = state.unresolved.get(operation)?;
+    /// Returns the session stamp and the action for a retry of a write, or None if the write can no
+    /// longer be retried.
+    fn unresolved_write(&self, write_id: &str) -> Option<(SessionStamp, Action)> {
+        let state = self.lock_state();
+        let (stamp, action) = state.unresolved.get(write_id)?;
         Some((state.client_session.stamp_for_retry(*stamp)?, action.clone()))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, SessionState> {
         // The state is valid even after a panic: no method panics between two changes.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl SessionState {
     /// Records that a client session has expired in the cluster. The next write then opens a new
     /// one.
     fn expire(&mut self, session: SessionId) {
@@ -254,19 +257,18 @@ impl State {
     }
 }
 
-/// Ends a write in the client session when this guard is dropped, also if the caller stops waiting.
-/// The cluster may then forget the reply to the write.
-struct ReleaseGuard<'a> {
+/// Guard that marks a write as finished when dropped, so that the cluster may forget the saved
+/// reply.
+struct FinishGuard<'a> {
     session: &'a ClusterSession,
-    /// Session stamp of the write. None if the write must not end yet, because its outcome is
-    /// unknown and the client may send it again.
+    /// Session stamp of the write to finish. None disarms the guard.
     stamp: Option<SessionStamp>,
 }
 
-impl Drop for ReleaseGuard<'_> {
+impl Drop for FinishGuard<'_> {
     fn drop(&mut self) {
         if let Some(stamp) = self.stamp {
-            self.session.state().client_session.finish(stamp);
+            self.session.lock_state().client_session.finish(stamp);
         }
     }
 }
@@ -291,8 +293,8 @@ fn session_expired_error() -> Error {
         .with_outcome(Outcome::Unknown)
 }
 
-fn forgotten_error(operation: &str) -> Error {
-    Error::unavailable(format!("the write {operation} can no longer be resolved; read the key"))
+fn forgotten_error(write_id: &str) -> Error {
+    Error::unavailable(format!("the write {write_id} can no longer be resolved; read the key"))
         .with_detail("reason", "forgotten")
         .with_outcome(Outcome::Unknown)
 }

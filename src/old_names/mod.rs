@@ -8,6 +8,8 @@
 //! variants.
 
 pub(crate) mod check;
+#[cfg(feature = "node")]
+mod client;
 mod codec;
 #[cfg(feature = "crdt")]
 pub(crate) mod crdt;

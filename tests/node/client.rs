@@ -194,14 +194,14 @@ async fn watch_continues_on_another_node_without_gaps_or_repeats() {
         }
         let next = tokio::time::timeout(PATIENCE, watch.next()).await.expect("it goes on");
         let (epoch, change) = next.unwrap();
-        assert_eq!(watch.seen(), Version::Numbered { epoch, revision: change.revision });
+        assert_eq!(watch.resume_version(), Version::Numbered { epoch, revision: change.revision });
         let events: Vec<_> = change.events.iter().map(|it| (it.kind, it.key.key())).collect();
         assert_eq!(events, [(EventKind::Put, format!("w{n}").as_str())]);
         assert!(revisions.last().is_none_or(|last| *last < change.revision));
         revisions.push(change.revision);
     }
     writing.await.unwrap();
-    let Version::Numbered { epoch, .. } = watch.seen() else { panic!("numbered") };
+    let Version::Numbered { epoch, .. } = watch.resume_version() else { panic!("numbered") };
     // From a version in the past everything after it comes again.
     let after = Some(Version::Numbered { epoch, revision: revisions[9] });
     let mut again = client.watch(&keyspace(), "w", after, PATIENCE).await.unwrap();

@@ -142,7 +142,7 @@ struct Worker {
 impl Worker {
     fn new(options: ClientOptions, recorder: Shared, number: u8) -> Self {
         let latest = Arc::new(PositionRecorder::default());
-        let client = Client::with_probe(options, Arc::clone(&latest) as Arc<dyn ClientObserver>);
+        let client = Client::with_observer(options, Arc::clone(&latest) as Arc<dyn ClientObserver>);
         let session = ClusterSession::new(ClusterAccess::Client(client));
         let store = Arc::new(RaftStore::new(Arc::new(session), keyspace()));
         Self {

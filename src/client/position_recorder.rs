@@ -1,7 +1,8 @@
 //! Log position of a client's last operation, for recorded histories.
 //!
-//! Use it with a client that executes one operation at a time, and call [`PositionRecorder::take`] after
-//! each. An operation that the cluster has rejected without executing it has no position.
+//! Use a [`PositionRecorder`] with a client that executes one operation at a time, and call
+//! [`PositionRecorder::take`] after each. An operation that the cluster has rejected without
+//! executing it has no position.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -38,7 +39,7 @@ impl PositionRecorder {
 
 impl ClientObserver for PositionRecorder {
     fn applied(&self, command: &Command, applied: &AppliedWrite) {
-        // A command without a session stamp opens a session. Histories do not contain it.
+        // Skip commands that open a session: only these have no session stamp.
         let Some(stamp) = command.session else { return };
         if applied.reply.is_refused_unexecuted() {
             return;
@@ -50,9 +51,10 @@ impl ClientObserver for PositionRecorder {
         *self.lock() = Some(OperationPosition { label, stamp: Some(stamp) });
     }
 
-    fn read(&self, ReadPosition { index, log_time, epoch }: ReadPosition) {
-        *self.lock() =
-            Some(OperationPosition { label: LogPosition { index, log_time, epoch }, stamp: None });
+    fn read(&self, position: ReadPosition) {
+        let ReadPosition { index, log_time, epoch } = position;
+        let label = LogPosition { index, log_time, epoch };
+        *self.lock() = Some(OperationPosition { label, stamp: None });
     }
 }
 
@@ -62,30 +64,49 @@ mod tests {
     use crate::clock::UnixMillis;
     use crate::kv::{Action, CommandResult, Rejection, RejectionReason, SessionId};
 
+    const LOG_POSITION: LogPosition = LogPosition { index: 9, log_time: UnixMillis(5), epoch: 7 };
+    const SESSION: SessionId = SessionId { epoch: LOG_POSITION.epoch, index: 3 };
+    const STAMP: SessionStamp = SessionStamp { session: SESSION, seq: 1, low: 1 };
+
+    /// Returns the position that a new recorder keeps for a command with the given reply.
+    fn recorded_position(command: &Command, reply: CommandResult) -> Option<OperationPosition> {
+        let LogPosition { index, log_time, .. } = LOG_POSITION;
+        let recorder = PositionRecorder::default();
+        recorder.applied(command, &AppliedWrite { index, log_time, reply });
+        recorder.take()
+    }
+
+    fn command_in_session() -> Command {
+        Command { session: Some(STAMP), action: Action::Advance }
+    }
+
+    fn rejected(reason: RejectionReason) -> CommandResult {
+        CommandResult::Refused(Rejection { reason, index: None })
+    }
+
+    #[test]
+    fn command_with_a_failed_condition_has_a_position() {
+        let position = recorded_position(&command_in_session(), rejected(RejectionReason::Absent));
+
+        assert_eq!(position, Some(OperationPosition { label: LOG_POSITION, stamp: Some(STAMP) }));
+    }
+
     #[test]
     fn command_that_was_not_executed_has_no_position() {
-        let stamp = SessionStamp { session: SessionId { epoch: 7, index: 3 }, seq: 1, low: 1 };
-        let command = Command { session: Some(stamp), action: Action::Advance };
-        let refused = |reason| CommandResult::Refused(Rejection { reason, index: None });
-        let position_of = |command: &Command, reply| {
-            let latest = PositionRecorder::default();
-            latest.applied(command, &AppliedWrite { index: 9, log_time: UnixMillis(5), reply });
-            latest.take()
-        };
-
-        // The state machine executes a command with a failed condition, so it has a position.
-        let label = LogPosition { index: 9, log_time: UnixMillis(5), epoch: 7 };
-        let position = Some(OperationPosition { label, stamp: Some(stamp) });
-        assert_eq!(position_of(&command, refused(RejectionReason::Absent)), position);
-
         for reason in [
             RejectionReason::SessionExpired,
             RejectionReason::SequenceTooLow,
             RejectionReason::SequenceTooHigh,
         ] {
-            assert_eq!(position_of(&command, refused(reason)), None, "{reason:?}");
+            let position = recorded_position(&command_in_session(), rejected(reason));
+            assert_eq!(position, None, "{reason:?}");
         }
-        let opened = CommandResult::SessionOpened(stamp.session);
-        assert_eq!(position_of(&Command::new(Action::OpenSession), opened), None);
+    }
+
+    #[test]
+    fn command_that_opens_a_session_has_no_position() {
+        let command = Command::new(Action::OpenSession);
+
+        assert_eq!(recorded_position(&command, CommandResult::SessionOpened(SESSION)), None);
     }
 }
