@@ -12,14 +12,14 @@ use crate::clock::{Clock, UnixMillis};
 pub struct SystemClock {
     start: Instant,
     /// System time at `start`.
-    wall_at_start: UnixMillis,
+    system_time_at_start: UnixMillis,
 }
 
 impl SystemClock {
     /// Creates a clock that starts at the current system time.
     #[must_use]
     pub fn new() -> Self {
-        Self { start: Instant::now(), wall_at_start: wall_now() }
+        Self { start: Instant::now(), system_time_at_start: system_time() }
     }
 }
 
@@ -31,8 +31,8 @@ impl Default for SystemClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> UnixMillis {
-        let elapsed = u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.wall_at_start.after(elapsed)
+        let elapsed_ms = u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.system_time_at_start.after(elapsed_ms)
     }
 }
 
@@ -56,7 +56,7 @@ impl WallClock {
 
 impl Clock for WallClock {
     fn now(&self) -> UnixMillis {
-        let now = wall_now();
+        let now = system_time();
         let latest = self.latest_ms.fetch_max(now.0, Ordering::Relaxed);
         UnixMillis(latest.max(now.0))
     }
@@ -64,19 +64,19 @@ impl Clock for WallClock {
 
 /// Clock that shows the system time, even if the system time goes back.
 ///
-/// Cluster nodes use it, because they detect wrong clocks themselves. With [`WallClock`], a node
-/// whose system time was briefly an hour ahead would stand still for an hour.
+/// Cluster nodes use this clock, because they detect wrong clocks themselves. [`WallClock`] never
+/// goes back, so it would freeze for an hour if the system time was briefly an hour ahead.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RawWallClock;
 
 impl Clock for RawWallClock {
     fn now(&self) -> UnixMillis {
-        wall_now()
+        system_time()
     }
 }
 
 /// Returns the system time, or 0 if it is before 1970.
-fn wall_now() -> UnixMillis {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    UnixMillis(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX))
+fn system_time() -> UnixMillis {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    UnixMillis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }

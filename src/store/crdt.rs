@@ -22,34 +22,36 @@ use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyPage, QualifiedKey};
 use crate::policy::Rights;
+use crate::protocol::ReplicaWriteResult;
 use crate::value::{Encoded, Value};
 
 /// Time limit of each operation on the store, for example of a read or a write.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Store in one keyspace that the nodes of a cluster replicate as a CRDT.
+/// Eventually consistent store, backed by one keyspace of the CRDT replicas of a cluster.
 pub struct CrdtStore {
     replicas: Replicas,
 }
 
 impl CrdtStore {
-    /// Creates a store in a keyspace. If `durable` is true, the nodes save the entries on disk.
-    /// Every node must use the same value for the same keyspace.
+    /// Creates a store in a keyspace. If `durable` is true, the nodes save the entries on disk. All
+    /// nodes must agree on `durable` for a keyspace.
     #[must_use]
     pub const fn new(access: ClusterAccess, keyspace: Keyspace, durable: bool) -> Self {
-        let space = if durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
-        Self { replicas: Replicas::new(access, space, keyspace) }
+        let kind = if durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
+        Self { replicas: Replicas::new(access, kind, keyspace) }
     }
 
-    /// Waits until the replica of this process can execute requests, but not longer than `wait`.
-    pub async fn until_joined(&self, wait: Duration) {
-        self.replicas.until_joined(wait).await;
+    /// Waits until the replica in this process accepts requests. After `timeout`, returns without
+    /// an error.
+    pub async fn wait_until_ready(&self, timeout: Duration) {
+        self.replicas.wait_until_ready(timeout).await;
     }
 
-    /// Returns the [`Info`] of every store of this kind.
+    /// Returns the guarantees and capabilities of a CRDT store, without opening one.
     pub(crate) const fn common_info(durable: bool) -> Info {
         Info {
-            id: String::new(),
+            id: String::new(), // Only the handle knows the id.
             backend: Backend::KvCrdt,
             consistency: Consistency::Eventual,
             durable,
@@ -63,13 +65,13 @@ impl CrdtStore {
         }
     }
 
-    fn qualified(&self, key: &Key) -> QualifiedKey {
+    fn qualified_key(&self, key: &Key) -> QualifiedKey {
         QualifiedKey::new(self.replicas.keyspace(), key)
     }
 
-    /// Returns one page of entries. The node in this process skips entries that `rights` do not
-    /// allow to read. A remote node does not receive the rights, so it returns all entries.
-    async fn page(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+    /// Fetches one page of entries from the replica. Only a node in this process applies `rights`;
+    /// a remote node returns all entries.
+    async fn fetch_page(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
         let rights = rights.clone();
         let filter = rights.are_restricted().then_some(move |key: &str| rights.may_read(key));
         Ok(to_page(self.replicas.page(query, filter, TIMEOUT).await?))
@@ -79,52 +81,54 @@ impl CrdtStore {
 #[async_trait]
 impl Store for CrdtStore {
     fn info(&self) -> Info {
-        Self::common_info(self.replicas.space() == ReplicaKind::Durable)
+        Self::common_info(self.replicas.kind() == ReplicaKind::Durable)
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        let shown = self.replicas.get(self.qualified(key), TIMEOUT).await?;
-        Ok(shown.map(|shown| to_entry(key.clone(), &shown)))
+        let stored = self.replicas.get(self.qualified_key(key), TIMEOUT).await?;
+        Ok(stored.map(|stored| to_entry(key.clone(), &stored)))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
-        self.replicas.has(self.qualified(key), TIMEOUT).await
+        self.replicas.has(self.qualified_key(key), TIMEOUT).await
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
         let encoded = Encoded::new(&value)?;
         let written =
-            self.replicas.put(self.qualified(&key), encoded, options.ttl, TIMEOUT).await?;
+            self.replicas.put(self.qualified_key(&key), encoded, options.ttl, TIMEOUT).await?;
         Ok(Entry { key, value, version: written.stamp.into(), expires_at: written.deadline })
     }
 
     async fn delete(&self, key: &Key, _: Option<Version>) -> Result<bool> {
-        Ok(self.replicas.delete(self.qualified(key), TIMEOUT).await?.was_shown)
+        let ReplicaWriteResult { was_shown: key_existed, .. } =
+            self.replicas.delete(self.qualified_key(key), TIMEOUT).await?;
+        Ok(key_existed)
     }
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        // Only a node in this process knows the rights of the caller.
+        // A local node filters by rights itself. Pages from a remote node are filtered here.
         if !self.replicas.is_client() {
-            return self.page(query, rights).await;
+            return self.fetch_page(query, rights).await;
         }
         list_remotely(query, rights, |query| async move {
-            self.page(&query, &Rights::unrestricted()).await
+            self.fetch_page(&query, &Rights::unrestricted()).await
         })
         .await
     }
 }
 
-/// Returns an entry in the form that all stores share. `shown` is the entry of the replica.
-pub(super) fn to_entry(key: Key, shown: &VisibleValue) -> Entry {
+/// Converts a value from a CRDT replica to an [`Entry`].
+pub(super) fn to_entry(key: Key, stored: &VisibleValue) -> Entry {
     Entry {
         key,
-        value: shown.value.decode(),
-        version: shown.stamp.into(),
-        expires_at: shown.deadline,
+        value: stored.value.decode(),
+        version: stored.stamp.into(),
+        expires_at: stored.deadline,
     }
 }
 
 pub(super) fn to_page(page: KeyPage<VisibleValue>) -> Page {
-    let items = page.items.iter().map(|(key, shown)| to_entry(key.to_key(), shown)).collect();
+    let items = page.items.iter().map(|(key, stored)| to_entry(key.to_key(), stored)).collect();
     page_from(items, page.has_more)
 }

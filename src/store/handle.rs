@@ -19,14 +19,15 @@ use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::policy::{Permission, Rights, Subject};
 use crate::value::{Encoded, Value};
 
-/// Error detail with the id of a write whose outcome is unknown. [`StoreHandle::resolve`] can
-/// repeat the write by this id.
-const OPERATION: &str = "operation";
-/// Suffix that marks the id of a `set` in an error. It distinguishes the write from a `put`, which
-/// returns the new entry when [`StoreHandle::resolve`] repeats it.
+/// Name of the error detail that holds the id of a write with an unknown outcome.
+const WRITE_ID_DETAIL: &str = "operation";
+/// Suffix for the id of a write that came from [`StoreHandle::set`].
+///
+/// A store sees each `set` as a `put`. [`StoreHandle::resolve`] needs the suffix to return the
+/// right type of result: nothing for `set`, the new entry for `put`.
 const SET_SUFFIX: &str = "/set";
 
-/// A handle to a store, with the permissions of the actor that acquired it.
+/// A handle to a store, with the permissions of the *actor* (the user or script) that acquired it.
 ///
 /// Clones are cheap and share the permissions. Releasing one clone releases all of them.
 ///
@@ -63,9 +64,9 @@ const SET_SUFFIX: &str = "/set";
 /// An error of a write contains an [`Outcome`]: `None` if nothing was written, `Unknown` if the
 /// write may have happened.
 #[derive(Clone)]
-pub struct StoreHandle(Arc<Inner>);
+pub struct StoreHandle(Arc<SharedState>);
 
-struct Inner {
+struct SharedState {
     store: Arc<dyn Store>,
     info: Info,
     rights: Rights,
@@ -83,7 +84,7 @@ impl StoreHandle {
     #[must_use]
     pub fn with_rights(id: &str, store: Arc<dyn Store>, rights: Rights) -> Self {
         let info = Info { id: id.to_owned(), ..store.info() };
-        Self(Arc::new(Inner { store, info, rights, released: AtomicBool::new(false) }))
+        Self(Arc::new(SharedState { store, info, rights, released: AtomicBool::new(false) }))
     }
 
     /// Returns the id of the store, for example `app:cache`.
@@ -98,7 +99,9 @@ impl StoreHandle {
         self.0.info.backend
     }
 
-    /// Releases the handle and its clones. Later calls return `INVALID`. Always returns true.
+    /// Releases the handle and its clones, so that later calls return `INVALID`.
+    ///
+    /// Always returns true, which is the result of `release` in the Lua API.
     pub fn release(&self) -> bool {
         self.0.released.store(true, Ordering::Release);
         true
@@ -148,7 +151,7 @@ impl StoreHandle {
     pub async fn entry(&self, key: &str) -> Result<Option<Entry>> {
         let store = self.store()?;
         let key = Key::new(key)?;
-        self.check_key(Permission::KeyGet, &key)?;
+        self.check_key_permission(Permission::KeyGet, &key)?;
         store.entry(&key).await
     }
 
@@ -159,7 +162,7 @@ impl StoreHandle {
     pub async fn has(&self, key: &str) -> Result<bool> {
         let store = self.store()?;
         let key = Key::new(key)?;
-        self.check_key(Permission::KeyHas, &key)?;
+        self.check_key_permission(Permission::KeyHas, &key)?;
         store.has(&key).await
     }
 
@@ -171,7 +174,7 @@ impl StoreHandle {
     /// if the store is full.
     pub async fn set(&self, key: &str, value: impl Into<Value>, ttl: Option<Ttl>) -> Result<()> {
         let options = PutOptions { ttl, condition: Condition::None };
-        self.put(key, value, options).await.map_err(mark_as_set)?;
+        self.put(key, value, options).await.map_err(add_set_suffix)?;
         Ok(())
     }
 
@@ -190,14 +193,14 @@ impl StoreHandle {
     ) -> Result<Entry> {
         let value = value.into();
         let attempt = async {
-            // Check the permission first: other errors could reveal something about the store.
             let store = self.store()?;
             let key = Key::new(key)?;
-            self.check_write(Permission::KeySet, &key, options.condition)?;
-            self.check_condition(options.condition)?;
+            // Check permissions first: later errors could reveal something about the store.
+            self.check_write_permissions(Permission::KeySet, &key, options.condition)?;
+            self.check_condition_supported(options.condition)?;
             store.put(key, value, options).await
         };
-        attempt.await.map_err(add_outcome_none)
+        attempt.await.map_err(assume_not_written)
     }
 
     /// Deletes a key and returns true if it was present. With `if_version`, deletes only that
@@ -212,14 +215,14 @@ impl StoreHandle {
             let store = self.store()?;
             let key = Key::new(key)?;
             let condition = if_version.map_or(Condition::None, Condition::Version);
-            self.check_write(Permission::KeyDelete, &key, condition)?;
-            self.check_condition(condition)?;
+            self.check_write_permissions(Permission::KeyDelete, &key, condition)?;
+            self.check_condition_supported(condition)?;
             store.delete(&key, if_version).await
         };
-        attempt.await.map_err(add_outcome_none)
+        attempt.await.map_err(assume_not_written)
     }
 
-    /// Returns one page of entries, sorted by key. Skips entries that the actor may not read.
+    /// Returns one page of entries, sorted by key. Skips entries that the caller may not read.
     ///
     /// ```
     /// # use plimsoll::store::{MemoryOptions, MemoryStore, StoreHandle};
@@ -253,53 +256,55 @@ impl StoreHandle {
     /// Executes several operations on different keys in one atomic step, or none of them.
     ///
     /// # Errors
-    /// The error of the first operation that fails, with its position in `details.index`, from 1.
-    /// Each operation needs the same permissions as outside a transaction; [`Operation::Check`]
-    /// needs `store.key.get`. `INVALID` if the store has no transactions, a key occurs twice, or
-    /// the transaction is too large.
+    /// - The error of the first operation that fails. `details.index` is its position, counted
+    ///   from 1.
+    /// - `PERMISSION_DENIED` if the caller may not execute an operation on its own.
+    ///   [`Operation::Check`] needs `store.key.get`.
+    /// - `INVALID` if the store has no transactions, a key occurs twice, or the transaction is too
+    ///   large.
     pub async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
         let attempt = async {
-            // Check the permissions first: other errors could reveal something about the store.
             let store = self.store()?;
-            check_each(operations, |operation| self.check_operation(operation))?;
+            // Check permissions first: later errors could reveal something about the store.
+            check_each(operations, |operation| self.check_operation_permissions(operation))?;
 
-            self.require(self.0.info.transact, "transactions")?;
-            check_transaction(operations)?;
-            check_each(operations, |operation| self.check_condition(operation.condition()))?;
+            self.require_feature(self.0.info.transact, "transactions")?;
+            validate_transaction(operations)?;
+            check_each(operations, |operation| {
+                self.check_condition_supported(operation.condition())
+            })?;
             store.transact(operations).await
         };
-        attempt.await.map_err(add_outcome_none)
+        attempt.await.map_err(assume_not_written)
     }
 
-    /// Returns a stream of changes. Skips keys that the actor may not read.
+    /// Returns a stream of changes. Skips keys that the caller may not read.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` if the actor may not read any key; `INVALID` if the store does not
+    /// `PERMISSION_DENIED` if the caller may read no key at all; `INVALID` if the store does not
     /// support watches, or no longer has the changes after `query.after`.
     pub async fn watch(&self, query: &WatchQuery) -> Result<Watch> {
         let store = self.store()?;
         self.0.rights.check(Permission::KeyGet, Subject::SomeKey)?;
-        self.require(self.0.info.watch, "watches")?;
+        self.require_feature(self.0.info.watch, "watches")?;
         store.watch(query, &self.0.rights).await
     }
 
-    /// Repeats a write that failed with [`Outcome::Unknown`], unless it has happened already, and
-    /// returns its result. Only `kv.raft` stores support this.
+    /// Retries a write that failed with [`Outcome::Unknown`], and returns its result. The write
+    /// takes effect at most once. Only `kv.raft` stores support this.
     ///
     /// # Errors
     /// The error of the write; `INVALID` if `error` has another outcome or the store does not
     /// support this; `UNAVAILABLE` with `details.reason = "forgotten"` if the store no longer knows
     /// the write.
     pub async fn resolve(&self, error: &Error) -> Result<ResolvedWrite> {
-        // The caller has received an error, and does not know whether its write has happened. To
-        // find out, the store sends the same write again and returns its result. This needs a store
-        // that executes each write at most once.
         let store = self.store()?;
         if error.outcome() != Some(Outcome::Unknown) {
             return Err(Error::invalid(
                 "resolve takes an error whose details.outcome is \"unknown\"",
             ));
         }
+        // Only Raft stores deduplicate writes, which makes a retry safe.
         let backend = self.backend();
         if backend != Backend::KvRaft {
             return Err(Error::invalid(format!(
@@ -308,22 +313,17 @@ impl StoreHandle {
             )));
         }
 
-        // The details of the error contain the id of the write.
-        let Some(operation) = error.detail(OPERATION).and_then(Value::as_str) else {
+        let Some(write_id) = write_id_in(error) else {
             return Err(Error::invalid(
                 "the error has no details.operation; pass the error of a write to this store",
             ));
         };
 
-        // This handle has two methods that write a value: `put` returns the new entry, `set`
-        // returns nothing. The store knows only `put`, so the handle has marked the id of a `set`
-        // with a suffix.
-        let (operation, is_set) = match operation.strip_suffix(SET_SUFFIX) {
-            Some(operation) => (operation, true),
-            None => (operation, false),
-        };
-        let resolved = store.resolve(operation, &self.0.rights).await.map_err(add_outcome_none)?;
-        if is_set { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
+        // `set` appends a suffix to the id of its write, because it returns no entry, unlike `put`.
+        let was_set = write_id.ends_with(SET_SUFFIX);
+        let write_id = write_id.strip_suffix(SET_SUFFIX).unwrap_or(write_id);
+        let resolved = store.resolve(write_id, &self.0.rights).await.map_err(assume_not_written)?;
+        if was_set { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
     }
 
     /// Returns the store, or an error if the handle was released.
@@ -332,8 +332,8 @@ impl StoreHandle {
         Ok(&*self.0.store)
     }
 
-    /// Returns an error if the actor does not have a permission for a key.
-    fn check_key(&self, permission: Permission, key: &Key) -> Result<()> {
+    /// Returns an error if this handle lacks a permission for a key.
+    fn check_key_permission(&self, permission: Permission, key: &Key) -> Result<()> {
         self.0.rights.check(permission, Subject::Key(key.as_str()))
     }
 
@@ -341,34 +341,42 @@ impl StoreHandle {
     ///
     /// A condition needs the permission to read too, because its result reveals whether the key is
     /// present and which version it has.
-    fn check_write(&self, permission: Permission, key: &Key, condition: Condition) -> Result<()> {
-        self.check_key(permission, key)?;
+    fn check_write_permissions(
+        &self,
+        permission: Permission,
+        key: &Key,
+        condition: Condition,
+    ) -> Result<()> {
+        self.check_key_permission(permission, key)?;
         if condition != Condition::None {
-            self.check_key(Permission::KeyGet, key)?;
+            self.check_key_permission(Permission::KeyGet, key)?;
         }
         Ok(())
     }
 
     /// Checks the permissions for one operation of a transaction.
-    fn check_operation(&self, operation: &Operation) -> Result<()> {
+    fn check_operation_permissions(&self, operation: &Operation) -> Result<()> {
         let key = operation.key();
         let condition = operation.condition();
         match operation {
-            Operation::Put { .. } => self.check_write(Permission::KeySet, key, condition),
-            Operation::Delete { .. } => self.check_write(Permission::KeyDelete, key, condition),
-            Operation::Check { .. } => self.check_key(Permission::KeyGet, key),
+            Operation::Put { .. } => {
+                self.check_write_permissions(Permission::KeySet, key, condition)
+            }
+            Operation::Delete { .. } => {
+                self.check_write_permissions(Permission::KeyDelete, key, condition)
+            }
+            Operation::Check { .. } => self.check_key_permission(Permission::KeyGet, key),
         }
     }
 
     /// Returns an error if the store does not support the condition.
-    fn check_condition(&self, condition: Condition) -> Result<()> {
+    fn check_condition_supported(&self, condition: Condition) -> Result<()> {
         if condition == Condition::None {
             return Ok(());
         }
-        self.require(self.0.info.conditional_put, "conditional writes")?;
+        self.require_feature(self.0.info.conditional_put, "conditional writes")?;
 
-        // A store with conditional writes numbers its versions. SQL stores have no versions, and
-        // CRDT stores use timestamps.
+        // Only numbered versions work in conditions. The other kinds come from SQL or CRDT stores.
         match condition {
             Condition::Version(version @ (Version::Unversioned | Version::Stamped { .. })) => {
                 let id = &self.0.info.id;
@@ -380,8 +388,8 @@ impl StoreHandle {
         }
     }
 
-    /// Returns an error if the store does not support a feature, which the error names.
-    fn require(&self, is_supported: bool, feature: &str) -> Result<()> {
+    /// Unless `is_supported`, returns an error saying that the store lacks the named feature.
+    fn require_feature(&self, is_supported: bool, feature: &str) -> Result<()> {
         if is_supported {
             return Ok(());
         }
@@ -392,19 +400,23 @@ impl StoreHandle {
     }
 }
 
-/// Adds the outcome `none` (nothing was written) to the error of a write, unless the store has set
-/// another outcome.
-fn add_outcome_none(error: Error) -> Error {
+/// Records in the error of a write that nothing was written, unless the store has reported that the
+/// write may have happened.
+fn assume_not_written(error: Error) -> Error {
     error.or_outcome(Outcome::None)
 }
 
-/// Marks the error of a `set`, so that [`StoreHandle::resolve`] can tell it from a `put`.
-fn mark_as_set(error: Error) -> Error {
-    let Some(operation) = error.detail(OPERATION).and_then(Value::as_str) else {
+/// Appends [`SET_SUFFIX`] to the write id in an error, if the error contains one.
+fn add_set_suffix(error: Error) -> Error {
+    let Some(write_id) = write_id_in(&error) else {
         return error;
     };
-    let operation = format!("{operation}{SET_SUFFIX}");
-    error.with_detail(OPERATION, operation)
+    let suffixed_id = format!("{write_id}{SET_SUFFIX}");
+    error.with_detail(WRITE_ID_DETAIL, suffixed_id)
+}
+
+fn write_id_in(error: &Error) -> Option<&str> {
+    error.detail(WRITE_ID_DETAIL).and_then(Value::as_str)
 }
 
 /// Calls `check` for every operation of a transaction. Adds the position of the operation to an
@@ -417,7 +429,7 @@ fn check_each(operations: &[Operation], check: impl Fn(&Operation) -> Result<()>
 }
 
 /// Checks the limits of a transaction, and that every key occurs only once.
-fn check_transaction(operations: &[Operation]) -> Result<()> {
+fn validate_transaction(operations: &[Operation]) -> Result<()> {
     if operations.len() > TRANSACTION_OPERATIONS_MAX {
         return Err(Error::invalid(format!(
             "the transaction has {} operations, the limit is {TRANSACTION_OPERATIONS_MAX}",
@@ -456,7 +468,7 @@ fn check_transaction(operations: &[Operation]) -> Result<()> {
     Ok(())
 }
 
-/// Prints the handle as Lua does: `store.Store{}`.
+/// Prints `store.Store{}`, or `store.Store{released}` after the handle was released.
 impl fmt::Display for StoreHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_released() { "store.Store{released}" } else { "store.Store{}" })

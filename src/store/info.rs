@@ -5,18 +5,18 @@ use std::fmt;
 /// Kind of a store, which determines where its data is and which operations it supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backend {
-    /// `store.memory`: in the memory of this process.
+    /// The store keeps its entries in the memory of this process.
     Memory,
-    /// `store.sql`: in a table of an SQL database.
+    /// The store keeps its entries in a table of an SQL database.
     Sql,
-    /// `store.kv.raft`: replicated with Raft.
+    /// A cluster replicates the entries with Raft.
     KvRaft,
-    /// `store.kv.crdt`: replicated as a CRDT.
+    /// A cluster replicates the entries as a CRDT.
     KvCrdt,
 }
 
 impl Backend {
-    /// Returns the name of the kind, such as `kv.raft`, as `info()` returns it in Lua.
+    /// Returns the name of the backend, such as `kv.raft`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -35,12 +35,12 @@ pub enum Consistency {
     Linearizable,
     /// A node may return older values until it has received the latest writes.
     Eventual,
-    /// There is only one copy, in this process or its database.
+    /// The store is not replicated: its data is only in this process or in one database.
     Local,
 }
 
 impl Consistency {
-    /// Returns the name of the consistency, such as `linearizable`, as `info()` returns it in Lua.
+    /// Returns the name of the consistency level, such as `linearizable`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -54,8 +54,9 @@ impl Consistency {
 /// Description of a store, returned by [`StoreHandle::info`](super::StoreHandle::info).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Info {
-    /// Id of the store, such as `app:cache`. Empty in the result of
-    /// [`Store::info`](super::Store::info).
+    /// Id of the store, such as `app:cache`.
+    ///
+    /// Only a handle knows the id, so [`Store::info`](super::Store::info) leaves it empty.
     pub id: String,
     /// Kind of the store.
     pub backend: Backend,
@@ -75,8 +76,8 @@ pub struct Info {
     pub transact: bool,
     /// True if the store supports `watch`.
     pub watch: bool,
-    /// `NORMAL` if the store is an SQLite file that can lose its last writes in a crash of the
-    /// computer; otherwise None.
+    /// SQLite's `synchronous` setting if it is `NORMAL`, with which a power failure can lose the
+    /// last writes. None for all other stores.
     pub synchronous: Option<&'static str>,
 }
 

@@ -14,10 +14,11 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::state_machine::{
-    WatchCursor, closed_error, list_readable, put_entry, rejection_error, to_entry, to_put,
-    to_transaction, transaction_results, unexpected_reply, was_deleted,
+    entry_from_put_reply, list_readable, rejection_error, to_entry, to_put_write, to_transaction,
+    transaction_results, unexpected_reply, was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
+use super::watch_cursor::{WatchCursor, closed_error};
 use super::{Backend, Consistency, Info, Store, SystemClock, Watch, WatchQuery};
 use crate::clock::{Clock, UnixMillis};
 use crate::entry::{
@@ -60,13 +61,13 @@ pub struct MemoryStore {
     entries_max: usize,
     clock: Arc<dyn Clock>,
     machine: RwLock<StateMachine>,
-    /// Wakes the watches after each change.
-    progress: watch::Sender<Progress>,
+    /// Channel that notifies waiting readers when an entry changes or the store closes.
+    updates: watch::Sender<StoreUpdate>,
 }
 
-/// State of the store that its watches observe. They wake up when it changes.
+/// Notification that an entry of the store has changed, or that the store has closed.
 #[derive(Clone, Copy, Default)]
-struct Progress {
+struct StoreUpdate {
     /// Number of the newest revision. Each command that changes an entry creates one.
     revision: u64,
     is_closed: bool,
@@ -118,7 +119,7 @@ impl MemoryStore {
             entries_max: usize::try_from(max_size).unwrap_or(usize::MAX),
             clock,
             machine: RwLock::new(StateMachine::new(epoch)),
-            progress: watch::Sender::new(Progress::default()),
+            updates: watch::Sender::new(StoreUpdate::default()),
         });
         if let Some(interval) = options.cleanup_interval {
             tokio::spawn(remove_expired_regularly(Arc::downgrade(&store), interval));
@@ -146,17 +147,19 @@ impl MemoryStore {
     /// # Errors
     /// `INTERNAL` after a panic in the state machine.
     pub fn machine(&self) -> Result<StateMachine> {
-        Ok(self.read()?.clone())
+        Ok(self.read_lock()?.clone())
     }
 
     /// Removes some expired entries and returns their number. Returns 0 if no entry has expired.
     fn remove_expired_batch(&self) -> Result<usize> {
-        let mut machine = self.write()?;
+        let mut machine = self.write_lock()?;
         let now = self.clock.now();
         let has_expired = machine.next_deadline().is_some_and(|deadline| deadline <= now);
         if !has_expired {
             return Ok(0);
         }
+
+        // Advancing the time of the state machine removes a batch of expired entries.
         match self.apply(&mut machine, now, &Command::new(Action::Advance)) {
             CommandResult::Advanced(removed) => Ok(removed),
             reply => Err(unexpected_reply(&reply)),
@@ -166,17 +169,18 @@ impl MemoryStore {
     /// Applies an action to the state machine. Returns an error if the action is rejected, or if
     /// the store has no room for its entries.
     fn execute(&self, mut action: Action) -> Result<CommandResult> {
-        let mut machine = self.write()?;
+        let mut machine = self.write_lock()?;
         let now = self.clock.now();
 
-        // If the store is full, the command first removes expired entries, if there are enough.
+        // Check that the new entries fit.
         match machine.room_for(action.writes(), self.entries_max, now) {
             FreeSpace::Enough => {}
+            // The entries fit if the action first evicts expired entries.
             FreeSpace::AfterRemovals => action = action.making_room(),
             FreeSpace::None => {
-                // If the condition fails too, that is the more useful error.
+                // If a conditional write would fail anyway, report that instead of the full store.
                 return Err(match machine.refusal(&action, now) {
-                    Some(refusal) => rejection_error(&refusal, &action),
+                    Some(rejection) => rejection_error(&rejection, &action),
                     None => self.full_error(),
                 });
             }
@@ -184,7 +188,7 @@ impl MemoryStore {
 
         let command = Command::new(action);
         match self.apply(&mut machine, now, &command) {
-            CommandResult::Refused(refusal) => Err(rejection_error(&refusal, &command.action)),
+            CommandResult::Refused(rejection) => Err(rejection_error(&rejection, &command.action)),
             reply => Ok(reply),
         }
     }
@@ -203,20 +207,21 @@ impl MemoryStore {
         now: UnixMillis,
         command: &Command,
     ) -> CommandResult {
-        // The index of a command matters only to client sessions, which this store does not have.
-        let outcome = machine.apply(0, now, command);
-        if let Some(change) = outcome.change {
-            self.progress.send_modify(|progress| progress.revision = change.revision);
+        // The log index matters only to client sessions, which this store does not have.
+        let log_index = 0;
+        let applied = machine.apply(log_index, now, command);
+        if let Some(change) = applied.change {
+            self.updates.send_modify(|update| update.revision = change.revision);
         }
-        outcome.reply
+        applied.reply
     }
 
-    fn read(&self) -> Result<RwLockReadGuard<'_, StateMachine>> {
-        self.machine.read().map_err(poisoned)
+    fn read_lock(&self) -> Result<RwLockReadGuard<'_, StateMachine>> {
+        self.machine.read().map_err(poisoned_error)
     }
 
-    fn write(&self) -> Result<RwLockWriteGuard<'_, StateMachine>> {
-        self.machine.write().map_err(poisoned)
+    fn write_lock(&self) -> Result<RwLockWriteGuard<'_, StateMachine>> {
+        self.machine.write().map_err(poisoned_error)
     }
 }
 
@@ -224,7 +229,7 @@ impl MemoryStore {
 impl Store for MemoryStore {
     fn info(&self) -> Info {
         Info {
-            id: String::new(),
+            id: String::new(), // Only the handle knows the id.
             backend: Backend::Memory,
             consistency: Consistency::Local,
             durable: false,
@@ -234,13 +239,13 @@ impl Store for MemoryStore {
             ttl: true,
             transact: true,
             watch: true,
-            synchronous: None,
+            synchronous: None, // Only SQLite has this setting.
         }
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
         let record = {
-            let machine = self.read()?;
+            let machine = self.read_lock()?;
             let now = self.clock.now();
             machine.get(KeyRef::new(&self.keyspace, key), now).cloned()
         };
@@ -248,14 +253,15 @@ impl Store for MemoryStore {
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
-        let machine = self.read()?;
+        let machine = self.read_lock()?;
         let now = self.clock.now();
         Ok(machine.get(KeyRef::new(&self.keyspace, key), now).is_some())
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        let write = to_put(&self.keyspace, &key, &value, options)?;
-        put_entry(key, value, self.execute(Action::Write { write, make_room: false })?)
+        let write = to_put_write(&self.keyspace, &key, &value, options)?;
+        let reply = self.execute(Action::Write { write, make_room: false })?;
+        entry_from_put_reply(key, value, reply)
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
@@ -266,7 +272,7 @@ impl Store for MemoryStore {
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
         // The listing uses a snapshot, so that it does not delay writes.
         let (machine, now) = {
-            let machine = self.read()?;
+            let machine = self.read_lock()?;
             (machine.clone(), self.clock.now())
         };
         list_readable(machine, &self.keyspace, query, now, rights).await
@@ -279,49 +285,50 @@ impl Store for MemoryStore {
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
-        let progress = self.progress.subscribe();
-        let machine = self.read()?;
+        let updates = self.updates.subscribe();
+        let machine = self.read_lock()?;
         let cursor = WatchCursor::new(&machine, &self.keyspace, query, rights)?;
-        Ok(Watch::new(MemoryChanges { store: self.weak_self.clone(), progress, cursor }))
+        Ok(Watch::new(MemoryChangeSource { store: self.weak_self.clone(), updates, cursor }))
     }
 
     async fn close(&self) {
-        self.progress.send_modify(|progress| progress.is_closed = true);
+        self.updates.send_modify(|update| update.is_closed = true);
     }
 }
 
-/// The changes that a watch of a [`MemoryStore`] returns.
-struct MemoryChanges {
+/// Source of changes for a watch of a [`MemoryStore`].
+struct MemoryChangeSource {
     /// Store that is watched. The reference is weak, so that a watch does not keep an unused store
     /// in memory.
     store: Weak<MemoryStore>,
-    progress: watch::Receiver<Progress>,
+    updates: watch::Receiver<StoreUpdate>,
     cursor: WatchCursor,
 }
 
-impl MemoryChanges {
-    /// Returns the next change, or None if there is none yet.
+impl MemoryChangeSource {
+    /// Returns the next change without waiting, or None if the watch has caught up.
     fn next_available(&mut self) -> Result<Option<Change>> {
         let store = self.store.upgrade().ok_or_else(closed_error)?;
-        let machine = store.read()?;
+        let machine = store.read_lock()?;
         self.cursor.next(&machine)
     }
 }
 
-impl ChangeSource for MemoryChanges {
+impl ChangeSource for MemoryChangeSource {
     fn next(&mut self) -> NextChange<'_> {
         Box::pin(async move {
             loop {
-                // Mark the progress as seen before looking for a change. A change that happens in
-                // between then ends the wait below.
-                let is_closed = self.progress.borrow_and_update().is_closed;
+                // Mark the channel as seen first, so that a change after the check below wakes the
+                // wait.
+                let is_closed = self.updates.borrow_and_update().is_closed;
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }
 
-                if is_closed || self.progress.changed().await.is_err() {
+                if is_closed {
                     return Err(closed_error());
                 }
+                self.updates.changed().await.map_err(|_store_dropped| closed_error())?;
             }
         })
     }
@@ -339,7 +346,7 @@ async fn remove_expired_regularly(store: Weak<MemoryStore>, interval: Duration) 
         // Remove the entries in batches, so that writes can run in between.
         loop {
             let Some(store) = store.upgrade() else { return };
-            if store.progress.borrow().is_closed {
+            if store.updates.borrow().is_closed {
                 return;
             }
             let Ok(removed) = store.remove_expired_batch() else { return };
@@ -352,7 +359,7 @@ async fn remove_expired_regularly(store: Weak<MemoryStore>, interval: Duration) 
     }
 }
 
-/// Returns the error for a lock whose holder panicked, so that the state can be inconsistent.
-fn poisoned<T>(_: PoisonError<T>) -> Error {
+/// Returns the error for a lock that a panic has poisoned. The state machine may be inconsistent.
+fn poisoned_error<T>(_: PoisonError<T>) -> Error {
     Error::internal("the store has stopped after a panic in its state machine")
 }

@@ -24,12 +24,12 @@
 //!    adds the outcome `none` to all others.
 //! 6. A store receives only operations that its [`Info`] lists as supported.
 
-mod bound;
 mod clock;
 #[cfg(feature = "node")]
 mod crdt;
 mod handle;
 mod info;
+mod kv_backend;
 mod memory;
 mod paging;
 #[cfg(feature = "node")]
@@ -42,6 +42,7 @@ mod state_machine;
 #[cfg(feature = "serde")]
 mod typed;
 mod watch;
+mod watch_cursor;
 
 use async_trait::async_trait;
 
@@ -50,12 +51,12 @@ use crate::error::{Error, Result};
 use crate::policy::Rights;
 use crate::value::Value;
 
-pub use bound::{HandleFuture, StoreBackend};
 pub use clock::{RawWallClock, SystemClock, WallClock};
 #[cfg(feature = "node")]
 pub use crdt::CrdtStore;
 pub use handle::StoreHandle;
 pub use info::{Backend, Consistency, Info};
+pub use kv_backend::{HandleFuture, StoreBackend};
 pub use memory::{MemoryOptions, MemoryStore};
 #[cfg(feature = "node")]
 pub use raft::RaftStore;
@@ -64,23 +65,24 @@ pub(crate) use saved::SavedStore;
 #[cfg(feature = "sql")]
 pub use sql::{SqlOptions, SqlStore};
 #[cfg(feature = "node")]
-pub(crate) use state_machine::WatchCursor;
-#[cfg(feature = "node")]
 pub(crate) use watch::{ChangeSource, NextChange};
 pub use watch::{Watch, WatchQuery};
+#[cfg(feature = "node")]
+pub(crate) use watch_cursor::WatchCursor;
 
 pub use crate::old_names::store::*;
 
-/// Result of [`StoreHandle::resolve`], which repeats a write: the result of the original call.
+/// Result of a write with a formerly unknown outcome, as [`StoreHandle::resolve`] has determined
+/// it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ResolvedWrite {
-    /// Result of `set`.
+    /// The write was a `set`, which returns nothing.
     Set,
-    /// Result of `put`: the new entry.
+    /// The write was a `put`, which returns the new entry.
     Put(Entry),
-    /// Result of `delete`: true if the key was present.
+    /// The write was a `delete`, which returns true if the key was present.
     Deleted(bool),
-    /// Results of `transact`, one for each operation.
+    /// The write was a transaction, which returns one result for each operation.
     Transacted(Vec<OperationResult>),
 }
 
@@ -111,39 +113,39 @@ pub trait Store: Send + Sync {
     /// With `if_version`: `NOT_FOUND` if the key is absent, `CONFLICT` if it has another version.
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool>;
 
-    /// Returns one page of the entries that `rights` allow to read, sorted by key.
+    /// Returns one page of the entries that the caller may read, sorted by key.
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page>;
 
     /// Executes all operations in one atomic step, or none of them.
     ///
     /// # Errors
-    /// The error of the first operation that fails, with its position in `details.index`, from 1.
-    /// `INVALID` if the store does not support this.
+    /// The error of the first operation that fails, with its 1-based position in `details.index`;
+    /// `INVALID` if the store has no transactions.
     async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
         let _ = operations;
         Err(unsupported(self.info().backend, "transactions"))
     }
 
-    /// Returns a stream of changes that starts now or after a version. Skips keys that `rights` do
-    /// not allow to read.
+    /// Returns a stream of changes that starts now or after a version. Skips keys that the caller
+    /// may not read.
     ///
     /// # Errors
     /// `INVALID` with `details.reason = "compacted"` if the store no longer has the changes after
-    /// that version; `INVALID` if the store does not support this.
+    /// that version; `INVALID` if the store has no watches.
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
         let _ = (query, rights);
         Err(unsupported(self.info().backend, "watches"))
     }
 
-    /// Repeats a write that failed with an unknown outcome, unless it has happened already, and
-    /// returns its result.
+    /// Retries a write with an unknown outcome, and returns its result. The write takes effect at
+    /// most once.
     ///
-    /// `operation` is the id of the write, which the error contains as `details.operation`.
+    /// `write_id` comes from `details.operation` in the error of the first attempt.
     ///
     /// # Errors
-    /// The error of the write; `INVALID` if the store does not support this.
-    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
-        let _ = (operation, rights);
+    /// The error of the write; `INVALID` if the store cannot retry writes safely.
+    async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
+        let _ = (write_id, rights);
         Err(Error::invalid("this kind of store cannot resolve writes; read the key instead"))
     }
 

@@ -14,7 +14,7 @@ pub(super) fn page_from(items: Vec<Entry>, has_more: bool) -> Page {
     Page { items, cursor, has_more }
 }
 
-/// Returns one page of the entries that the caller may read, from pages of a remote node.
+/// Fetches pages from a remote node until they fill one page with entries that the caller may read.
 ///
 /// A remote node does not know the rights of the caller, so its pages contain unreadable entries
 /// too. The result is not one atomic read: the store may change between the pages.
@@ -22,25 +22,25 @@ pub(super) fn page_from(items: Vec<Entry>, has_more: bool) -> Page {
 pub(super) async fn list_remotely<P: Future<Output = Result<Page>>>(
     query: &ListQuery,
     rights: &Rights,
-    request: impl Fn(ListQuery) -> P,
+    fetch_page: impl Fn(ListQuery) -> P,
 ) -> Result<Page> {
     let mut query = query.clone();
     if !rights.are_restricted() {
-        return request(query).await;
+        return fetch_page(query).await;
     }
 
     let limit = query.items_max();
     let mut items = Vec::new();
     loop {
-        // Skip the entries that the caller may not read.
-        let page = request(query.clone()).await?;
-        let is_last = !page.has_more || page.items.is_empty();
+        let page = fetch_page(query.clone()).await?;
+        let is_last_page = !page.has_more || page.items.is_empty();
         query.after = page.cursor.into_bytes();
-        items.extend(page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str())));
+        let readable = page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str()));
+        items.extend(readable);
 
-        // One entry more than fits on the page shows that others follow.
+        // Fetch one entry beyond the limit, to learn whether another page follows.
         let has_more = items.len() > limit;
-        if has_more || is_last {
+        if has_more || is_last_page {
             items.truncate(limit);
             return Ok(page_from(items, has_more));
         }

@@ -15,14 +15,13 @@ use tokio::sync::watch;
 
 use super::paging::list_remotely;
 use super::state_machine::{
-    WatchCursor, closed_error, list_readable, put_entry, rejection_error, to_entry, to_page,
-    to_put, to_transaction, transaction_results, unexpected_reply, was_deleted, watched_change,
-    write_result,
+    entry_from_put_reply, list_readable, rejection_error, to_entry, to_operation_result, to_page,
+    to_put_write, to_transaction, transaction_results, unexpected_reply, was_deleted,
 };
 use super::watch::{ChangeSource, NextChange};
+use super::watch_cursor::{WatchCursor, WatchFilter, closed_error};
 use super::{Backend, Consistency, Info, ResolvedWrite, Store, Watch, WatchQuery};
 use crate::client::{Client, ClientWatch};
-use crate::clock::UnixMillis;
 use crate::cluster::{ClusterAccess, ClusterSession};
 use crate::entry::{
     Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
@@ -37,7 +36,7 @@ use crate::value::Value;
 /// Time limit of each operation on the store, for example of a read or a write.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Store in one keyspace of the replicated state machine of a cluster.
+/// Linearizable store, backed by one keyspace of a Raft cluster.
 pub struct RaftStore {
     /// Client session for the writes, in which the cluster executes each write at most once.
     session: Arc<ClusterSession>,
@@ -51,11 +50,10 @@ impl RaftStore {
         Self { session, keyspace }
     }
 
-    /// Returns the guarantees and operations of Raft stores, which are the same for all of them.
+    /// Returns the guarantees and capabilities of a Raft store, without opening one.
     pub(crate) const fn common_info() -> Info {
         Info {
-            // The handle of each store adds the id.
-            id: String::new(),
+            id: String::new(), // Only the handle knows the id.
             backend: Backend::KvRaft,
             consistency: Consistency::Linearizable,
             durable: true,
@@ -65,15 +63,15 @@ impl RaftStore {
             ttl: true,
             transact: true,
             watch: true,
-            // This setting exists only in SQLite.
-            synchronous: None,
+            synchronous: None, // Only SQLite has this setting.
         }
     }
 
     /// Returns a watch that starts with the first change in the history of the cluster.
     ///
     /// # Errors
-    /// As [`Store::watch`]; `INVALID` if this process is a client, not a member of the cluster.
+    /// Returns the errors of [`Store::watch`], and `INVALID` if this process is only a client of
+    /// the cluster.
     pub(crate) async fn watch_from_beginning(
         &self,
         query: &WatchQuery,
@@ -85,40 +83,37 @@ impl RaftStore {
             ));
         };
 
-        // The first change has the revision 1. A watch starts after the given version.
-        let machine = read_machine(node).await?;
+        // Revisions start at 1, so start after revision 0.
+        let machine = linearizable_snapshot(node).await?;
         let beginning = Version::Numbered { epoch: machine.epoch(), revision: 0 };
         let query = WatchQuery { after: Some(beginning), ..query.clone() };
         self.watch(&query, rights).await
     }
 
-    fn qualified(&self, key: &Key) -> QualifiedKey {
+    fn qualified_key(&self, key: &Key) -> QualifiedKey {
         QualifiedKey::new(&self.keyspace, key)
     }
 
     /// Executes an action on the cluster, and returns the reply of the state machine.
     async fn execute(&self, action: &Action) -> Result<CommandResult> {
         match self.session.write(action.clone(), TIMEOUT).await? {
-            CommandResult::Refused(refusal) => Err(rejection_error(&refusal, action)),
+            CommandResult::Refused(rejection) => Err(rejection_error(&rejection, action)),
             reply => Ok(reply),
         }
     }
 
-    /// Returns an error if a caller must not repeat an earlier action: it belongs to another store,
-    /// or `rights` do not allow it.
-    fn check_repeated_action(&self, action: &Action, rights: &Rights) -> Result<()> {
-        // The caller wants to repeat a write or transaction whose outcome is unknown, and has given
-        // only its id. Behind this id may be any action of the client session: also one of another
-        // store that shares the session, or one that this caller has no right to execute.
+    /// Checks that the caller may retry an action with an unknown outcome.
+    ///
+    /// Stores share a client session, so the action could come from another store, or from a caller
+    /// with more rights.
+    fn authorize_retry(&self, action: &Action, rights: &Rights) -> Result<()> {
         for write in action.writes() {
-            // Stores share a keyspace only if they have the same namespace, and then also their data.
             if write.key().keyspace() != self.keyspace.as_str() {
                 return Err(Error::invalid(
                     "details.operation: the write belongs to another store",
                 ));
             }
 
-            // A condition needs the permission to read, because its result reveals the key's state.
             let key = write.key().key();
             let permission = match write {
                 Write::Put { .. } => Permission::KeySet,
@@ -126,6 +121,8 @@ impl RaftStore {
                 Write::Check { .. } => Permission::KeyGet,
             };
             rights.check(permission, Subject::Key(key))?;
+
+            // A condition needs the permission to read, because its result reveals the key's state.
             if write.condition() != Condition::None {
                 rights.check(Permission::KeyGet, Subject::Key(key))?;
             }
@@ -134,22 +131,23 @@ impl RaftStore {
     }
 
     /// Watches the state machine of the node in this process.
-    async fn watch_node(
+    async fn watch_local_node(
         &self,
         node: &NodeHandle,
         query: &WatchQuery,
         rights: &Rights,
     ) -> Result<Watch> {
-        let machine = read_machine(node).await?;
-        Ok(Watch::new(NodeChanges {
+        let machine = linearizable_snapshot(node).await?;
+        Ok(Watch::new(LocalChangeSource {
             published: node.published(),
             cursor: WatchCursor::new(&machine, &self.keyspace, query, rights)?,
-            _open_watch: node.metrics().watches.hold(),
+            // Count the watch in the metrics until it is dropped.
+            _open_watches_gauge: node.metrics().watches.hold(),
         }))
     }
 
     /// Watches the state machine of a remote node.
-    async fn watch_with_client(
+    async fn watch_remote_node(
         &self,
         client: &Client,
         query: &WatchQuery,
@@ -157,12 +155,8 @@ impl RaftStore {
     ) -> Result<Watch> {
         let prefix = query.prefix.clone();
         let watch = client.watch(&self.keyspace, prefix, query.after, TIMEOUT).await?;
-        Ok(Watch::new(ClientChanges {
-            watch,
-            keyspace: self.keyspace.clone(),
-            prefix: query.prefix.clone(),
-            rights: rights.clone(),
-        }))
+        let filter = WatchFilter::new(&self.keyspace, query, rights);
+        Ok(Watch::new(RemoteChangeSource { watch, filter }))
     }
 }
 
@@ -173,30 +167,32 @@ impl Store for RaftStore {
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        let record = self.session.access().record(self.qualified(key), TIMEOUT).await?;
+        let record = self.session.access().record(self.qualified_key(key), TIMEOUT).await?;
         Ok(record.map(|record| to_entry(key.clone(), &record)))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
-        self.session.access().has(self.qualified(key), TIMEOUT).await
+        self.session.access().has(self.qualified_key(key), TIMEOUT).await
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        let write = to_put(&self.keyspace, &key, &value, options)?;
-        put_entry(key, value, self.execute(&Action::Write { write, make_room: false }).await?)
+        let write = to_put_write(&self.keyspace, &key, &value, options)?;
+        let reply = self.execute(&Action::Write { write, make_room: false }).await?;
+        entry_from_put_reply(key, value, reply)
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
-        let write = Write::Delete { key: self.qualified(key), if_version };
+        let write = Write::Delete { key: self.qualified_key(key), if_version };
         was_deleted(self.execute(&Action::Write { write, make_room: false }).await?)
     }
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
         match self.session.access() {
             ClusterAccess::Node(node) => {
-                let machine = read_machine(node).await?;
-                // Entries expire by the time in the replicated log, which is always later than 0.
-                list_readable(machine, &self.keyspace, query, UnixMillis(0), rights).await
+                let machine = linearizable_snapshot(node).await?;
+                // Expire entries by the log time, which all nodes share, not by this node's clock.
+                let now = machine.log_time();
+                list_readable(machine, &self.keyspace, query, now, rights).await
             }
             ClusterAccess::Client(client) => {
                 list_remotely(query, rights, |query| async move {
@@ -216,62 +212,63 @@ impl Store for RaftStore {
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
         match self.session.access() {
-            ClusterAccess::Node(node) => self.watch_node(node, query, rights).await,
-            ClusterAccess::Client(client) => self.watch_with_client(client, query, rights).await,
+            ClusterAccess::Node(node) => self.watch_local_node(node, query, rights).await,
+            ClusterAccess::Client(client) => self.watch_remote_node(client, query, rights).await,
         }
     }
 
-    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
-        // The caller does not know whether this write has happened. Repeating it is safe, because
-        // the cluster executes it only once. Check the permissions first.
-        if let Some(action) = self.session.action_of(operation) {
-            self.check_repeated_action(&action, rights)?;
+    async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
+        if let Some(action) = self.session.unresolved_action(write_id) {
+            self.authorize_retry(&action, rights)?;
         }
 
-        let (action, reply) = self.session.resolve(operation, TIMEOUT).await?;
-        match (&action, reply) {
-            (_, CommandResult::Refused(refusal)) => Err(rejection_error(&refusal, &action)),
-            (Action::Transact { writes, .. }, reply) => {
-                transaction_results(writes, reply).map(ResolvedWrite::Transacted)
-            }
-            (Action::Write { write, .. }, CommandResult::Written(written)) => {
-                match write_result(write, written) {
-                    OperationResult::Put(entry) => Ok(ResolvedWrite::Put(entry)),
-                    OperationResult::Deleted(was_present) => {
-                        Ok(ResolvedWrite::Deleted(was_present))
-                    }
-                    // Stores send a check only as part of a transaction.
-                    OperationResult::Checked => {
-                        Err(unexpected_reply(&CommandResult::Written(written)))
-                    }
-                }
-            }
-            (_, reply) => Err(unexpected_reply(&reply)),
-        }
+        // Retry the write. The cluster executes it at most once.
+        let (action, reply) = self.session.resolve(write_id, TIMEOUT).await?;
+        to_resolved_write(&action, reply)
     }
 }
 
-/// Returns the state machine of a node with all writes that were acknowledged before this call.
-async fn read_machine(node: &NodeHandle) -> Result<StateMachine> {
+/// Converts the reply for a retried action to the result for the caller.
+fn to_resolved_write(action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
+    match (action, reply) {
+        (_, CommandResult::Refused(rejection)) => Err(rejection_error(&rejection, action)),
+        (Action::Transact { writes, .. }, reply) => {
+            transaction_results(writes, reply).map(ResolvedWrite::Transacted)
+        }
+        (Action::Write { write, .. }, CommandResult::Written(result)) => {
+            match to_operation_result(write, result) {
+                OperationResult::Put(entry) => Ok(ResolvedWrite::Put(entry)),
+                OperationResult::Deleted(was_present) => Ok(ResolvedWrite::Deleted(was_present)),
+                // Stores send a check only as part of a transaction.
+                OperationResult::Checked => Err(unexpected_reply(&CommandResult::Written(result))),
+            }
+        }
+        (_, reply) => Err(unexpected_reply(&reply)),
+    }
+}
+
+/// Returns a snapshot of a node's state machine. The snapshot contains every write that was
+/// acknowledged before this call.
+async fn linearizable_snapshot(node: &NodeHandle) -> Result<StateMachine> {
     node.read(TIMEOUT).await.map_err(|failure| failure.to_error())
 }
 
-/// The changes that a watch returns if this process is a node of the cluster.
-struct NodeChanges {
+/// Source of changes for a watch, fed by the Raft node in this process.
+struct LocalChangeSource {
     /// Newest state of the node.
     published: watch::Receiver<PublishedState>,
     cursor: WatchCursor,
-    /// Keeps this watch in the node's number of open watches until it is dropped.
-    _open_watch: GaugeGuard,
+    /// Guard that counts this watch in the node's metric of open watches.
+    _open_watches_gauge: GaugeGuard,
 }
 
-impl NodeChanges {
-    /// Returns the next change, or None if there is none yet.
+impl LocalChangeSource {
+    /// Returns the next change without waiting, or None if the watch has caught up.
     ///
     /// # Errors
     /// `CANCELED` if the node has stopped and the watch has returned all changes.
     fn next_available(&mut self) -> Result<Option<Change>> {
-        // Clone first: the node cannot publish a new state while this one is borrowed.
+        // Release the borrow quickly, because it blocks the node from publishing updates.
         let (machine, is_stopped) = {
             let published = self.published.borrow_and_update();
             (published.machine.clone(), published.stopped.is_some())
@@ -283,41 +280,35 @@ impl NodeChanges {
     }
 }
 
-impl ChangeSource for NodeChanges {
+impl ChangeSource for LocalChangeSource {
     fn next(&mut self) -> NextChange<'_> {
         Box::pin(async move {
             loop {
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }
-                if self.published.changed().await.is_err() {
-                    return Err(closed_error());
-                }
+                self.published.changed().await.map_err(|_node_dropped| closed_error())?;
             }
         })
     }
 }
 
-/// The changes that a watch returns if this process is a client of a remote node.
+/// Source of changes for a watch, fed by a remote node.
 ///
-/// The node does not know which keys the caller may read, so the client skips the others.
-struct ClientChanges {
+/// The node does not know the caller's rights, so this source drops the events of unreadable keys.
+struct RemoteChangeSource {
     watch: ClientWatch,
-    keyspace: Keyspace,
-    prefix: Vec<u8>,
-    rights: Rights,
+    filter: WatchFilter,
 }
 
-impl ChangeSource for ClientChanges {
+impl ChangeSource for RemoteChangeSource {
     fn next(&mut self) -> NextChange<'_> {
         Box::pin(async move {
             loop {
-                // The node also sends changes that the caller may not read. Skip these.
                 let (epoch, change) = self.watch.next().await?;
-                let change =
-                    watched_change(&change, &self.keyspace, &self.prefix, &self.rights, epoch);
-                if let Some(change) = change {
-                    return Ok(change);
+                // Skip changes that affect only keys that the caller may not read.
+                if let Some(visible_change) = self.filter.apply(&change, epoch) {
+                    return Ok(visible_change);
                 }
             }
         })

@@ -4,7 +4,7 @@
 //! expire by the clock of the reader.
 
 use super::crdt;
-use super::state_machine::{list_readable, run_listing, to_entry};
+use super::state_machine::{list_readable, run_on_blocking_thread, to_entry};
 use crate::clock::UnixMillis;
 use crate::crdt::Replica;
 use crate::entry::{Entry, Key, ListQuery, Page};
@@ -14,11 +14,11 @@ use crate::kv::{KeyRef, PageQuery, QualifiedKey, StateMachine};
 use crate::node::refusal_error;
 use crate::policy::Rights;
 
-/// A store in the data that a node has saved on disk: a copy of the data, and the keyspace to read.
+/// Read-only copy of a store, loaded from the files of a node.
 pub(crate) enum SavedStore {
-    /// State machine of a Raft cluster, and the keyspace of the store in it.
+    /// Keyspace of a Raft state machine.
     Raft(Box<StateMachine>, Keyspace),
-    /// Replica that nodes merge without a leader (a CRDT), and the keyspace of the store in it.
+    /// Keyspace of a CRDT replica.
     Crdt(Box<Replica>, Keyspace),
 }
 
@@ -31,14 +31,14 @@ impl SavedStore {
                 Ok(record.map(|record| to_entry(key.clone(), record)))
             }
             Self::Crdt(replica, keyspace) => {
-                let entry = replica.shown(&QualifiedKey::new(keyspace, key), now);
-                let entry = entry.map_err(refusal_error)?;
-                Ok(entry.map(|entry| crdt::to_entry(key.clone(), &entry)))
+                let qualified_key = QualifiedKey::new(keyspace, key);
+                let live_value = replica.shown(&qualified_key, now).map_err(refusal_error)?;
+                Ok(live_value.map(|value| crdt::to_entry(key.clone(), &value)))
             }
         }
     }
 
-    /// Returns one page of the unexpired entries that `rights` allow to read.
+    /// Returns one page of the unexpired entries that the caller may read.
     pub(crate) async fn list(
         self,
         query: &ListQuery,
@@ -50,14 +50,15 @@ impl SavedStore {
                 list_readable(*machine, &keyspace, query, now, rights).await
             }
             Self::Crdt(replica, keyspace) => {
-                // A large listing takes long, so it runs on a thread for blocking work.
-                let (query, rights) = (query.clone(), rights.clone());
+                let query = query.clone();
+                let rights = rights.clone();
                 let scan = move || {
-                    let query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-                    replica.page(query, now, |key| rights.may_read(key))
+                    let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
+                    replica.page(page_query, now, |key| rights.may_read(key)).map_err(refusal_error)
                 };
-                let page = run_listing(scan).await?;
-                Ok(crdt::to_page(page.map_err(refusal_error)?))
+                // Scanning a large replica would stall other tasks.
+                let page = run_on_blocking_thread(scan).await??;
+                Ok(crdt::to_page(page))
             }
         }
     }

@@ -60,7 +60,16 @@ impl SqlOptions {
     }
 }
 
-/// Store in a table of an SQL database, which other programs can use too.
+/// What to do if the table does not exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    /// Create the table if `create_table` is set, and fail otherwise.
+    CreateOrFail,
+    /// Return None, and create nothing.
+    ReturnNone,
+}
+
+/// Key-value store that keeps its entries in an SQL table, which other programs can use too.
 pub struct SqlStore {
     database: Database,
     options: TableOptions,
@@ -84,35 +93,35 @@ impl SqlStore {
     /// `INVALID` if the table does not exist or has unsuitable columns; `INTERNAL` if the database
     /// is damaged.
     pub async fn open(database: impl Into<Database>, options: SqlOptions) -> Result<Arc<Self>> {
-        let store = Self::new(database.into(), options, false);
-        let attempt = store.table().await.map(drop);
+        let store = Arc::new(Self::new(database.into(), options));
+        let attempt = store.table_for_write().await.map(drop);
         ignore_unreachable(attempt)?;
         Ok(store)
     }
 
-    /// Opens a store like [`SqlStore::open`], but creates nothing yet. The first write creates the
-    /// table and the folder of the database file, if they do not exist.
+    /// Opens a store like [`SqlStore::open`], but uses only what exists already. A missing table or
+    /// database folder is not created until the first write.
     ///
     /// # Errors
-    /// As [`SqlStore::open`].
+    /// Returns the errors of [`SqlStore::open`].
     pub async fn open_existing(
         database: impl Into<Database>,
         options: SqlOptions,
     ) -> Result<Arc<Self>> {
-        let store = Self::new(database.into(), options, true);
+        let store = Arc::new(Self { creates_folder: true, ..Self::new(database.into(), options) });
         let attempt = store.existing_table().await.map(drop);
         ignore_unreachable(attempt)?;
         Ok(store)
     }
 
-    fn new(database: Database, options: SqlOptions, creates_folder: bool) -> Arc<Self> {
+    fn new(database: Database, options: SqlOptions) -> Self {
         let names = TableNames {
             table: options.table,
             key: options.key_column,
             payload: options.payload_column,
             expire: options.expire_column,
         };
-        Arc::new(Self {
+        Self {
             database,
             options: TableOptions {
                 names,
@@ -120,32 +129,30 @@ impl SqlStore {
                 create_table: options.create_table,
                 clock: options.clock,
             },
-            creates_folder,
+            creates_folder: false,
             table: OnceLock::new(),
             completed_attempts: AtomicU64::new(0),
             last_error: Mutex::new(None),
-        })
+        }
     }
 
     /// Returns the table for a write. Creates it if it does not exist and `create_table` is set.
-    async fn table(&self) -> Result<&Table> {
-        let table = self.open_table(true).await?;
+    async fn table_for_write(&self) -> Result<&Table> {
+        let table = self.get_or_open_table(IfMissing::CreateOrFail).await?;
         Ok(table.expect("a missing table has been created or is an error"))
     }
 
-    /// Returns the table for a read, or None if the table does not exist and the first write will
-    /// create it. A read then finds an empty store.
+    /// Returns the table without creating it, or None if a later write has yet to create it.
+    ///
+    /// If the store may not create tables, a missing table is an error.
     async fn existing_table(&self) -> Result<Option<&Table>> {
-        let is_required = !self.options.create_table;
-        self.open_table(is_required).await
+        let if_missing =
+            if self.options.create_table { IfMissing::ReturnNone } else { IfMissing::CreateOrFail };
+        self.get_or_open_table(if_missing).await
     }
 
-    /// Returns the table, and opens it if necessary. Returns None if the table does not exist and
-    /// is not required.
-    async fn open_table(&self, is_required: bool) -> Result<Option<&Table>> {
-        // The table is opened by the first operation that needs it. A write requires the table, and
-        // creates it if the options allow this. A read does not require a table that the next write
-        // would create: without it, the store is empty.
+    /// Returns the table, and opens it at first use. Concurrent callers share one attempt.
+    async fn get_or_open_table(&self, if_missing: IfMissing) -> Result<Option<&Table>> {
         if let Some(table) = self.table.get() {
             return Ok(Some(table));
         }
@@ -157,19 +164,17 @@ impl SqlStore {
             return Ok(Some(table));
         }
 
-        // The counter shows whether another caller has completed an attempt since this one began to
-        // wait. If that attempt failed, return its error. Otherwise all callers would wait for a
-        // database that is down, one after the other.
-        let attempts = self.completed_attempts.load(Ordering::Acquire);
-        if attempts != attempts_before
-            && let Some(error) = &*last_error
-        {
+        // If an attempt failed while this call waited, return its error. This keeps callers from
+        // timing out one after the other on a database that is down.
+        let was_attempted_meanwhile =
+            self.completed_attempts.load(Ordering::Acquire) != attempts_before;
+        if was_attempted_meanwhile && let Some(error) = &*last_error {
             return Err(error.clone());
         }
 
         // Boxed, because deeply nested futures exceed the compiler's recursion limit in some
         // programs.
-        let attempt = Box::pin(self.try_open_table(is_required)).await;
+        let attempt = Box::pin(self.try_open_table(if_missing)).await;
         self.completed_attempts.fetch_add(1, Ordering::AcqRel);
         *last_error = attempt.as_ref().err().cloned();
         match attempt? {
@@ -178,10 +183,9 @@ impl SqlStore {
         }
     }
 
-    /// Opens the table, and creates it if the options allow this. If the table is not required,
-    /// creates nothing, and returns None if it does not exist.
-    async fn try_open_table(&self, is_required: bool) -> Result<Option<Table>> {
-        if !is_required {
+    /// Makes one attempt to open the table in the database.
+    async fn try_open_table(&self, if_missing: IfMissing) -> Result<Option<Table>> {
+        if if_missing == IfMissing::ReturnNone {
             return self.database.find_table(&self.options).await;
         }
         if self.creates_folder && self.options.create_table {
@@ -195,8 +199,7 @@ impl SqlStore {
 impl Store for SqlStore {
     fn info(&self) -> Info {
         Info {
-            // The handle of each store adds the id.
-            id: String::new(),
+            id: String::new(), // Only the handle knows the id.
             backend: Backend::Sql,
             consistency: Consistency::Local,
             durable: match self.table.get() {
@@ -209,7 +212,7 @@ impl Store for SqlStore {
             ttl: true,
             transact: false,
             watch: false,
-            // `NORMAL` if an SQLite database can lose its last writes when the computer crashes.
+            // Report SQLite's sync setting if a power failure can lose the last writes.
             synchronous: self.database.weaker_synchronous(),
         }
     }
@@ -232,7 +235,7 @@ impl Store for SqlStore {
         if options.condition != Condition::None {
             return Err(unsupported(Backend::Sql, "conditional writes"));
         }
-        let expires_at = self.table().await?.upsert(&key, &value, options.ttl).await?;
+        let expires_at = self.table_for_write().await?.upsert(&key, &value, options.ttl).await?;
         Ok(Entry { key, value, version: Version::Unversioned, expires_at })
     }
 
@@ -261,7 +264,8 @@ impl Store for SqlStore {
     }
 }
 
-/// Returns a success if the database was unreachable, because a store can open before its database.
+/// Ignores the error of an unreachable database, so that a store can open while the database is
+/// down.
 fn ignore_unreachable(attempt: Result<()>) -> Result<()> {
     match attempt {
         Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) => Ok(()),

@@ -2,17 +2,14 @@
 //!
 //! The memory store and the Raft store both keep their entries in a [`StateMachine`].
 
-use super::WatchQuery;
 use super::paging::page_from;
 use crate::clock::UnixMillis;
-use crate::entry::{
-    Change, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
-};
-use crate::error::{Error, ErrorKind, Result};
+use crate::entry::{Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions};
+use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::kv::{
-    Action, CommandResult, KeyEvent, MachinePage, QualifiedKey, Record, Rejection, RevisionChange,
-    StateMachine, Write, WriteResult,
+    Action, CommandResult, MachinePage, QualifiedKey, Record, Rejection, StateMachine, Write,
+    WriteResult,
 };
 use crate::policy::Rights;
 use crate::value::{Encoded, Value};
@@ -25,14 +22,14 @@ const INLINE_SCAN_MAX: usize = 1_000;
 fn to_write(keyspace: &Keyspace, operation: &Operation) -> Result<Write> {
     let key = QualifiedKey::new(keyspace, operation.key());
     Ok(match operation {
-        Operation::Put { key, value, options } => to_put(keyspace, key, value, *options)?,
+        Operation::Put { key, value, options } => to_put_write(keyspace, key, value, *options)?,
         Operation::Delete { if_version, .. } => Write::Delete { key, if_version: *if_version },
         Operation::Check { condition, .. } => Write::Check { key, condition: *condition },
     })
 }
 
-/// Converts a put to a write for the state machine. Returns an error if the value is invalid.
-pub(super) fn to_put(
+/// Creates a [`Write::Put`] for the state machine. Returns an error if the value cannot be encoded.
+pub(super) fn to_put_write(
     keyspace: &Keyspace,
     key: &Key,
     value: &Value,
@@ -51,8 +48,9 @@ pub(super) fn to_transaction(keyspace: &Keyspace, operations: &[Operation]) -> R
     Ok(Action::Transact { writes, make_room: false })
 }
 
-/// Returns the entry that a put has written. The reply contains only its version and deadline.
-pub(super) fn put_entry(key: Key, value: Value, reply: CommandResult) -> Result<Entry> {
+/// Builds the new entry from a put's key and value, and from the version and deadline in the state
+/// machine's reply.
+pub(super) fn entry_from_put_reply(key: Key, value: Value, reply: CommandResult) -> Result<Entry> {
     match reply {
         CommandResult::Written(WriteResult::Put { version, deadline }) => {
             Ok(Entry { key, value, version, expires_at: deadline })
@@ -74,21 +72,21 @@ pub(super) fn transaction_results(
     writes: &[Write],
     reply: CommandResult,
 ) -> Result<Vec<OperationResult>> {
-    let CommandResult::Transacted(written) = reply else {
+    let CommandResult::Transacted(results) = reply else {
         return Err(unexpected_reply(&reply));
     };
-    let results = writes.iter().zip(written);
-    Ok(results.map(|(write, written)| write_result(write, written)).collect())
+    let pairs = writes.iter().zip(results);
+    Ok(pairs.map(|(write, result)| to_operation_result(write, result)).collect())
 }
 
-/// Returns the result of a write for the caller.
+/// Converts the state machine's [`WriteResult`] to the caller's [`OperationResult`].
 ///
-/// The reply of the state machine contains no value, so the entry of a put gets the value from the
-/// write itself.
-pub(super) fn write_result(write: &Write, written: WriteResult) -> OperationResult {
-    match (write, written) {
+/// A [`WriteResult`] lacks the key and the value, so they come from `write`.
+pub(super) fn to_operation_result(write: &Write, result: WriteResult) -> OperationResult {
+    match (write, result) {
         (Write::Put { key, value, .. }, WriteResult::Put { version, deadline }) => {
-            let (key, value) = (key.to_key(), value.decode());
+            let key = key.to_key();
+            let value = value.decode();
             OperationResult::Put(Entry { key, value, version, expires_at: deadline })
         }
         (_, WriteResult::Deleted(was_present)) => OperationResult::Deleted(was_present),
@@ -110,7 +108,7 @@ pub(super) fn to_page(page: &MachinePage) -> Page {
     page_from(entries.collect(), page.has_more)
 }
 
-/// Returns one page of the entries that `rights` allow to read.
+/// Returns one page of the entries that the caller may read.
 pub(super) async fn list_readable(
     machine: StateMachine,
     keyspace: &Keyspace,
@@ -118,24 +116,27 @@ pub(super) async fn list_readable(
     now: UnixMillis,
     rights: &Rights,
 ) -> Result<Page> {
-    // A listing that skips many unreadable keys can be slow. All others skip only expired entries.
+    // With restricted rights, the scan may have to skip most of the store to fill one page.
     let may_be_slow = rights.are_restricted() && machine.len() > INLINE_SCAN_MAX;
-    let (keyspace, query, rights) = (keyspace.clone(), query.clone(), rights.clone());
+
+    let keyspace = keyspace.clone();
+    let query = query.clone();
+    let rights = rights.clone();
     let scan =
         move || machine.list_where(keyspace.as_str(), &query, now, |key| rights.may_read(key));
-    let page = if may_be_slow { run_listing(scan).await? } else { scan() };
+    let page = if may_be_slow { run_on_blocking_thread(scan).await? } else { scan() };
     Ok(to_page(&page))
 }
 
 /// Runs a slow listing on a thread for blocking work, or directly if there is no tokio runtime.
-pub(super) async fn run_listing<T: Send + 'static>(
-    run: impl FnOnce() -> T + Send + 'static,
+pub(super) async fn run_on_blocking_thread<T: Send + 'static>(
+    scan: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-        return Ok(run());
+        return Ok(scan());
     };
 
-    runtime.spawn_blocking(run).await.map_err(|error| {
+    runtime.spawn_blocking(scan).await.map_err(|error| {
         if error.is_panic() {
             Error::internal(format!("the listing panicked: {error}"))
         } else {
@@ -144,150 +145,12 @@ pub(super) async fn run_listing<T: Send + 'static>(
     })
 }
 
-/// Position of a watch in the history of a state machine, and the keys that the watch selects.
-pub(crate) struct WatchCursor {
-    keyspace: Keyspace,
-    prefix: Vec<u8>,
-    rights: Rights,
-    /// Random number that identifies the state machine since its last restore from a backup. If it
-    /// has changed, the watch cannot continue.
-    epoch: u64,
-    /// Last revision that the watch has examined, whether it contained a selected key or not.
-    revision: u64,
-    /// Last version that the watch has returned, or the version after which it started.
-    delivered: Option<Version>,
-}
-
-impl WatchCursor {
-    /// Creates the position of a new watch. Returns an error if the state machine no longer has the
-    /// changes after `query.after`.
-    pub fn new(
-        machine: &StateMachine,
-        keyspace: &Keyspace,
-        query: &WatchQuery,
-        rights: &Rights,
-    ) -> Result<Self> {
-        // `revision` is the last revision that the watch has examined. It also advances with
-        // changes that the watch skips, such as those of other keys. `delivered` is the last
-        // version that the caller has received, and appears in errors.
-        Ok(Self {
-            keyspace: keyspace.clone(),
-            prefix: query.prefix.clone(),
-            rights: rights.clone(),
-            epoch: machine.epoch(),
-            revision: start_revision(machine, query.after)?,
-            delivered: query.after,
-        })
-    }
-
-    /// Returns a query that continues the watch after the last examined revision.
-    #[cfg(feature = "node")]
-    pub fn query(&self) -> WatchQuery {
-        let after = Some(Version::Numbered { epoch: self.epoch, revision: self.revision });
-        WatchQuery { prefix: self.prefix.clone(), after }
-    }
-
-    /// Returns the next change for the watch, or None if there is none yet.
-    ///
-    /// # Errors
-    /// `INVALID` if the state machine no longer has the next change, or was restored from a backup.
-    pub fn next(&mut self, machine: &StateMachine) -> Result<Option<Change>> {
-        // After a restore from a backup, the store has a new epoch and none of the earlier changes.
-        if machine.epoch() != self.epoch {
-            return Err(compacted_error(self.delivered));
-        }
-        let Some(changes) = machine.changes_after(self.revision) else {
-            return Err(compacted_error(self.delivered));
-        };
-
-        // Skip changes without a key that the watch selects.
-        for change in changes {
-            self.revision = change.revision;
-            let change =
-                watched_change(change, &self.keyspace, &self.prefix, &self.rights, self.epoch);
-            if let Some(change) = change {
-                self.delivered = Some(change.revision);
-                return Ok(Some(change));
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Returns the revision after which a watch starts. `after` is the version in its query.
-///
-/// # Errors
-/// `INVALID` if the version is of another store, or if the changes after it are gone.
-fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64> {
-    // Without a version, the watch starts with the next change.
-    let (epoch, revision) = match after {
-        None => return Ok(machine.revision()),
-        Some(Version::Numbered { epoch, revision }) => (epoch, revision),
-        Some(Version::Unversioned | Version::Stamped { .. }) => {
-            return Err(Error::invalid("after must be a version of this store"));
-        }
-    };
-
-    // After a restore from a backup, the store has a new epoch and none of the earlier changes.
-    if epoch != machine.epoch() {
-        return Err(compacted_error(None));
-    }
-    if revision > machine.revision() {
-        let version = Version::Numbered { epoch, revision };
-        return Err(Error::invalid(format!("{version} is no version of this store yet")));
-    }
-    if machine.changes_after(revision).is_none() {
-        return Err(compacted_error(None));
-    }
-    Ok(revision)
-}
-
-/// Returns a change with only those events that a watch selects and that `rights` allow to read.
-/// Returns None if there are no such events.
-pub(super) fn watched_change(
-    change: &RevisionChange,
-    keyspace: &Keyspace,
-    prefix: &[u8],
-    rights: &Rights,
-    epoch: u64,
-) -> Option<Change> {
-    let is_watched = |event: &&KeyEvent| {
-        let key = event.key.key();
-        event.key.keyspace() == keyspace.as_str()
-            && key.as_bytes().starts_with(prefix)
-            && rights.may_read(key)
-    };
-    let events: Vec<_> = change.events.iter().filter(is_watched).map(KeyEvent::to_event).collect();
-    if events.is_empty() {
-        return None;
-    }
-    Some(Change { revision: Version::Numbered { epoch, revision: change.revision }, events })
-}
-
-/// Returns the error of a watch that needs changes which the store no longer has. `delivered` is
-/// the last version that the watch has returned.
-fn compacted_error(delivered: Option<Version>) -> Error {
-    let error = Error::invalid(
-        "the changes after this version are no longer kept: list the keys and watch from now",
-    )
-    .with_detail("reason", "compacted");
-    match delivered {
-        None => error,
-        Some(version) => error.with_detail("delivered", version.to_string()),
-    }
-}
-
-/// Returns the error of a watch whose store has closed.
-pub(super) fn closed_error() -> Error {
-    Error::new(ErrorKind::Canceled, "the store is closed")
-}
-
-/// Returns the error for an action that the state machine has rejected. The error names the key of
-/// the write whose condition failed.
-pub(super) fn rejection_error(refusal: &Rejection, action: &Action) -> Error {
-    // Only the refusal of a transaction has an index, which starts at 1.
-    let position = refusal.index.map_or(0, |index| index - 1);
-    refusal.to_error(action.writes()[position].key().key())
+/// Converts a rejection by the state machine to an error that names the affected key.
+pub(super) fn rejection_error(rejection: &Rejection, action: &Action) -> Error {
+    // In a transaction, `index` counts the writes from 1. Other actions have only one write.
+    let position = rejection.index.map_or(0, |index| index - 1);
+    let qualified_key = action.writes()[position].key();
+    rejection.to_error(qualified_key.key())
 }
 
 /// Returns the error for a reply that does not fit the command. It indicates a bug.

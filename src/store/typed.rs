@@ -33,8 +33,8 @@ impl StoreHandle {
     /// ```
     ///
     /// # Errors
-    /// As [`StoreHandle::get`]; `INVALID` if the value does not fit the type. The message names the
-    /// key and the field.
+    /// Returns the errors of [`StoreHandle::get`], and `INVALID` if the value does not fit `T`. The
+    /// message then names the key and the mismatched field of `T`.
     pub async fn get_as<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
         Ok(self.entry_as(key).await?.map(|entry| entry.value))
     }
@@ -43,7 +43,7 @@ impl StoreHandle {
     /// expired.
     ///
     /// # Errors
-    /// As [`StoreHandle::get_as`].
+    /// Returns the errors of [`StoreHandle::get_as`].
     pub async fn entry_as<T: DeserializeOwned>(&self, key: &str) -> Result<Option<Entry<T>>> {
         self.entry(key).await?.map(Entry::typed).transpose()
     }
@@ -51,15 +51,15 @@ impl StoreHandle {
     /// Writes a value of any type that serde can serialize. Without `ttl` the entry never expires.
     ///
     /// # Errors
-    /// As [`StoreHandle::set`]; `INVALID` if a store cannot hold the value. The message names the
-    /// field.
+    /// Returns the errors of [`StoreHandle::set`], and `INVALID` if a part of the value cannot be
+    /// stored. The message then names that part.
     pub async fn set_as<T: Serialize + ?Sized>(
         &self,
         key: &str,
-        given: &T,
+        value: &T,
         ttl: Option<Ttl>,
     ) -> Result<()> {
-        let value = self.to_value(given)?;
+        let value = self.serialize_for_write(value)?;
         self.set(key, value, ttl).await
     }
 
@@ -67,22 +67,23 @@ impl StoreHandle {
     /// have any type that serde can serialize.
     ///
     /// # Errors
-    /// As [`StoreHandle::put`]; `INVALID` if a store cannot hold the value. The message names the
-    /// field.
+    /// Returns the errors of [`StoreHandle::put`], and `INVALID` if a part of the value cannot be
+    /// stored. The message then names that part.
     pub async fn put_as<T: Serialize + ?Sized>(
         &self,
         key: &str,
-        given: &T,
+        value: &T,
         options: PutOptions,
     ) -> Result<Entry> {
-        let value = self.to_value(given)?;
+        let value = self.serialize_for_write(value)?;
         self.put(key, value, options).await
     }
 
-    /// Converts a Rust value for a write. Returns an error if the handle was released, or if a
-    /// store cannot hold the value.
-    fn to_value<T: Serialize + ?Sized>(&self, given: &T) -> Result<Value> {
-        let value = self.check_released().and_then(|()| to_value(given));
-        value.map_err(|error: Error| error.or_outcome(Outcome::None))
+    /// Serializes the value of a write. Like every write, first checks that this handle is still
+    /// usable.
+    fn serialize_for_write<T: Serialize + ?Sized>(&self, value: &T) -> Result<Value> {
+        let serialized = self.check_released().and_then(|()| to_value(value));
+        // After an error, nothing was written.
+        serialized.map_err(|error: Error| error.or_outcome(Outcome::None))
     }
 }

@@ -43,13 +43,16 @@ pub trait ChangeSource: Send {
 /// assert_eq!(change.events[0].key.as_str(), "alice");
 /// # Ok::<(), plimsoll::error::Error>(()) }).unwrap();
 /// ```
-pub struct Watch(Option<Box<dyn ChangeSource>>);
+pub struct Watch {
+    /// Source of the changes, or None after the watch has closed.
+    source: Option<Box<dyn ChangeSource>>,
+}
 
 impl Watch {
     /// Creates a watch that returns the changes of `source`.
     #[must_use]
     pub fn new(source: impl ChangeSource + 'static) -> Self {
-        Self(Some(Box::new(source)))
+        Self { source: Some(Box::new(source)) }
     }
 
     /// Waits for the next change. Returns None after [`close`](Self::close) or an error.
@@ -61,8 +64,7 @@ impl Watch {
     ///   longer has the next change;
     /// - `CANCELED` if the store has closed.
     pub async fn next(&mut self, timeout: Option<Duration>) -> Result<Option<Change>> {
-        // A closed watch has no source.
-        let Some(source) = &mut self.0 else {
+        let Some(source) = &mut self.source else {
             return Ok(None);
         };
 
@@ -71,7 +73,7 @@ impl Watch {
             Some(limit) => match tokio::time::timeout(limit, source.next()).await {
                 Ok(change) => change,
                 // The watch stays open, because the next call can still return a change.
-                Err(_) => {
+                Err(_timed_out) => {
                     return Err(Error::timeout(format!("nothing changed within {limit:?}")));
                 }
             },
@@ -84,12 +86,12 @@ impl Watch {
 
     /// Ends the watch, so that [`next`](Self::next) returns None.
     pub fn close(&mut self) {
-        self.0 = None;
+        self.source = None;
     }
 }
 
 impl std::fmt::Debug for Watch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_some() { "Watch{}" } else { "Watch{closed}" })
+        f.write_str(if self.source.is_some() { "Watch{}" } else { "Watch{closed}" })
     }
 }

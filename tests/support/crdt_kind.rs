@@ -46,7 +46,7 @@ impl CrdtKind {
         let node = ClusterNode::open_on(disks, options, drawn).await.unwrap();
         let store = |access| CrdtStore::new(access, Keyspace::new("entries").unwrap(), durable);
         store(ClusterAccess::Node(node.handle().clone()))
-            .until_joined(Duration::from_secs(5))
+            .wait_until_ready(Duration::from_secs(5))
             .await;
         let store = Arc::new(store(Reach::access(&node, network)));
         Self { folder, node, store, durable, reach }

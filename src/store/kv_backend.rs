@@ -1,6 +1,7 @@
 //! Keeps the namespaces of the Lua `KV` API in a store of the engine.
 //!
-//! Each entry of a namespace is one entry of the store:
+//! A namespace maps keys to *records*: bytes with optional JSON metadata and an expiration. Each
+//! record is one entry of the store:
 //!
 //! | | in the store |
 //! |---|---|
@@ -29,45 +30,43 @@ use crate::json;
 use crate::kv_api::{Backend, BackendFuture, Batch, Range, Record, Row};
 use crate::value::{Table, Value};
 
-// Fields of the table in which the store keeps an entry of the Lua `KV` API.
-const BYTES: &str = "bytes";
-const METADATA: &str = "metadata";
-/// Field for the metadata of an entry as JSON text. It is used instead of the field `metadata` if
-/// the values of the store cannot represent that JSON exactly.
-const METADATA_TEXT: &str = "metadata_json";
-const EXPIRATION: &str = "expiration";
+// Fields of the table that holds a record.
+const BYTES_FIELD: &str = "bytes";
+const METADATA_FIELD: &str = "metadata";
+/// Table field for a record's metadata as raw JSON text, used if parsing would lose information.
+const METADATA_TEXT_FIELD: &str = "metadata_json";
+const EXPIRATION_FIELD: &str = "expiration";
 
-/// Backend of the Lua `KV` API that keeps the entries of all its namespaces in one store.
+/// Storage backend for the Lua `KV` API. It keeps all namespaces in one store.
 pub struct StoreBackend {
-    /// Returns a handle to the store. Every operation calls this function.
-    acquire: Box<dyn Fn() -> HandleFuture + Send + Sync>,
+    /// Function that returns a handle to the store. Each operation calls it.
+    acquire_handle: Box<dyn Fn() -> HandleFuture + Send + Sync>,
 }
 
 /// Future that acquires a store handle.
 pub type HandleFuture = Pin<Box<dyn Future<Output = Result<StoreHandle>> + Send>>;
 
 impl StoreBackend {
-    /// Creates a backend for the Lua `KV` API that keeps the entries of all namespaces in the given
-    /// store.
+    /// Creates a backend that keeps its data in the given store.
     #[must_use]
     pub fn new(handle: StoreHandle) -> Arc<Self> {
-        Self::acquiring(move || Box::pin(std::future::ready(Ok(handle.clone()))))
+        Self::lazy(move || Box::pin(std::future::ready(Ok(handle.clone()))))
     }
 
-    /// Creates a backend for the Lua `KV` API that keeps the entries of all namespaces in the store
-    /// that `acquire` returns.
+    /// Creates a backend that acquires its store lazily.
     ///
-    /// Every operation calls `acquire`, so the store opens at the first use.
+    /// Each operation calls `acquire_handle`, so the store need not open before the first
+    /// operation.
     #[must_use]
-    pub fn acquiring(acquire: impl Fn() -> HandleFuture + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Self { acquire: Box::new(acquire) })
+    pub fn lazy(acquire_handle: impl Fn() -> HandleFuture + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self { acquire_handle: Box::new(acquire_handle) })
     }
 
     async fn store(&self) -> Result<StoreHandle> {
-        (self.acquire)().await
+        (self.acquire_handle)().await
     }
 
-    /// Writes an entry of the Lua `KV` API to the store, under a key that contains the namespace.
+    /// Writes a record to the store, with a time to live if the record expires.
     async fn write_record(
         &self,
         namespace: &[u8],
@@ -75,13 +74,12 @@ impl StoreBackend {
         record: Record,
         now: UnixMillis,
     ) -> Result<()> {
-        // The store removes the entry after its expiration.
-        let key = encoded_key(namespace, key)?;
+        let store_key = to_store_key(namespace, key)?;
         let ttl = match record.expiration {
             Some(expiration) => ttl_until(expiration, now)?,
             None => None,
         };
-        self.store().await?.set(&key, to_value(record)?, ttl).await
+        self.store().await?.set(&store_key, record_to_table(record)?, ttl).await
     }
 
     /// Returns the next page of the keys of a namespace that are in a range.
@@ -95,10 +93,11 @@ impl StoreBackend {
         }
         let page = self.store().await?.list(&query).await?;
 
-        let rows: Vec<_> = page.items.iter().map(|entry| to_row(&key_prefix, entry)).collect();
-        let last_key = rows.last().map(|row| row.name.clone());
-        let more_after = if page.has_more { last_key } else { None };
-        Ok(Batch { rows, more_after })
+        let rows: Vec<_> =
+            page.items.iter().map(|entry| entry_to_row(&key_prefix, entry)).collect();
+        let last_key = rows.last().map(|Row { name: key, .. }| key.clone());
+        let next_cursor = if page.has_more { last_key } else { None };
+        Ok(Batch { rows, more_after: next_cursor })
     }
 }
 
@@ -111,9 +110,9 @@ impl Backend for StoreBackend {
     ) -> BackendFuture<'a, Option<Record>> {
         // The time is not needed, because the store has its own clock.
         Box::pin(async move {
-            let key = encoded_key(namespace, key)?;
+            let key = to_store_key(namespace, key)?;
             let entry = self.store().await?.entry(&key).await?;
-            entry.map(|entry| to_record(&entry)).transpose()
+            entry.map(|entry| entry_to_record(&entry)).transpose()
         })
     }
 
@@ -129,7 +128,7 @@ impl Backend for StoreBackend {
 
     fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> BackendFuture<'a, ()> {
         Box::pin(async move {
-            let key = encoded_key(namespace, key)?;
+            let key = to_store_key(namespace, key)?;
             self.store().await?.delete(&key, None).await.map(drop)
         })
     }
@@ -150,11 +149,10 @@ fn namespace_prefix(namespace: &[u8]) -> String {
     digits + "/"
 }
 
-/// Returns the store key for a key of a namespace, or an error if the store does not accept it.
-fn encoded_key(namespace: &[u8], key: &[u8]) -> Result<String> {
-    // The Lua `KV` API has namespaces, and its keys can be any bytes. This backend keeps them in a
-    // key-value store without namespaces, whose keys must be UTF-8 without NUL bytes. An error says
-    // which of these two rules the key breaks, and at which byte.
+/// Joins a namespace and a key into one key for the store. Returns an error if the result is not a
+/// valid store key.
+fn to_store_key(namespace: &[u8], key: &[u8]) -> Result<String> {
+    // `KV` keys can be any bytes, but store keys must be UTF-8 without NUL bytes.
     let text = std::str::from_utf8(key).map_err(|error| {
         let at = error.valid_up_to();
         Error::invalid(format!(
@@ -169,67 +167,63 @@ fn encoded_key(namespace: &[u8], key: &[u8]) -> Result<String> {
         )));
     }
 
-    // The store's key starts with the namespace, so equal keys of different namespaces differ.
-    let encoded = namespace_prefix(namespace) + text;
-    Key::new(&encoded).map_err(|error| {
+    // Prepend the namespace, and check the length of the result.
+    let store_key = namespace_prefix(namespace) + text;
+    Key::new(&store_key).map_err(|error| {
         error.context(
             "the key as a store keeps it (the namespace in hexadecimal digits, '/', the key)",
         )
     })?;
-    Ok(encoded)
+    Ok(store_key)
 }
 
-/// Returns the time from `now` until an expiration, which is given in seconds since 1970. The
-/// result is at least 1 ms.
+/// Returns the time to live from `now` until an expiration, which is given in seconds since 1970.
+/// The result is at least 1 ms, and never None (no expiry).
 fn ttl_until(expiration: i64, now: UnixMillis) -> Result<Option<Ttl>> {
     let expiration_ms = u64::try_from(expiration).unwrap_or(0).saturating_mul(1_000);
     Ttl::from_ms(expiration_ms.saturating_sub(now.0).max(1))
 }
 
-/// Converts an entry of the Lua `KV` API to a value for the store: a table with the entry's bytes,
-/// metadata and expiration.
-fn to_value(record: Record) -> Result<Value> {
+/// Converts a `KV` record to a table with its bytes, metadata and expiration.
+fn record_to_table(record: Record) -> Result<Value> {
     let mut table = Table::new();
-    table.insert(BYTES, record.value);
+    table.insert(BYTES_FIELD, record.value);
 
-    // Save the metadata as a value, so that other programs can read its fields. If a value cannot
-    // represent the JSON exactly, save the text.
-    if let Some(text) = record.metadata {
-        let json = json::check(&text).map_err(|error| error.context("metadata"))?;
-        match json::parse(&text) {
-            Ok(Some(metadata)) if json::is_kept_by_value(json) => table.insert(METADATA, metadata),
-            _ => table.insert(METADATA_TEXT, text),
+    // Prefer parsed metadata, which other programs can read. If parsing is lossy, keep the text.
+    if let Some(json_bytes) = record.metadata {
+        let json_text = json::check(&json_bytes).map_err(|error| error.context("metadata"))?;
+        let parses_losslessly = json::is_kept_by_value(json_text);
+        match json::parse(&json_bytes) {
+            Ok(Some(parsed)) if parses_losslessly => table.insert(METADATA_FIELD, parsed),
+            _ => table.insert(METADATA_TEXT_FIELD, json_bytes),
         }
     }
 
     if let Some(expiration) = record.expiration {
-        table.insert(EXPIRATION, expiration);
+        table.insert(EXPIRATION_FIELD, expiration);
     }
     Ok(table.into())
 }
 
-/// Converts an entry of the store back to one of the Lua `KV` API. Returns an error if another
-/// program has written the entry.
-fn to_record(entry: &Entry) -> Result<Record> {
-    let value = entry.value.as_table().and_then(|table| match table.get(BYTES) {
-        Some(Value::String(bytes)) => Some(bytes.clone()),
-        _ => None,
-    });
-    let value = value.ok_or_else(|| {
-        Error::internal(format!(
+/// Converts a store entry to a `KV` record. Returns an error if the entry has another format,
+/// because another program has written it.
+fn entry_to_record(entry: &Entry) -> Result<Record> {
+    let bytes_field = entry.value.as_table().and_then(|table| table.get(BYTES_FIELD));
+    let Some(Value::String(bytes)) = bytes_field else {
+        return Err(Error::internal(format!(
             "the value of {:?} is not an entry of the KV API: another program writes to the same \
              store; delete the key, or let that program use another store",
             entry.key
         ))
-        .with_detail("key", entry.key.as_str())
-    })?;
-    Ok(Record { value, metadata: metadata(entry), expiration: expiration(entry) })
+        .with_detail("key", entry.key.as_str()));
+    };
+    Ok(Record { value: bytes.clone(), metadata: metadata(entry), expiration: expiration(entry) })
 }
 
-/// Converts an entry of the store to one for a list of keys in the Lua `KV` API.
+/// Converts a store entry to a row of a key listing.
 ///
-/// The store's key starts with `key_prefix`, which contains the namespace. The list omits it.
-fn to_row(key_prefix: &str, entry: &Entry) -> Row {
+/// The row omits `key_prefix`, the part of the key that encodes the namespace.
+fn entry_to_row(key_prefix: &str, entry: &Entry) -> Row {
     let key = &entry.key.as_str().as_bytes()[key_prefix.len()..];
     Row {
         name: Bytes::copy_from_slice(key),
@@ -238,21 +232,22 @@ fn to_row(key_prefix: &str, entry: &Entry) -> Row {
     }
 }
 
-/// Returns the metadata of a `KV` entry as JSON text, or None if the entry has none.
+/// Returns the JSON metadata that the user has attached to an entry, or None if the entry has no
+/// metadata.
 fn metadata(entry: &Entry) -> Option<Bytes> {
     let table = entry.value.as_table()?;
-    if let Some(Value::String(text)) = table.get(METADATA_TEXT) {
+    if let Some(Value::String(text)) = table.get(METADATA_TEXT_FIELD) {
         return Some(text.clone());
     }
-    let metadata = table.get(METADATA)?;
-    json::to_text(METADATA, metadata).ok().map(Bytes::from)
+    let metadata = table.get(METADATA_FIELD)?;
+    json::to_text(METADATA_FIELD, metadata).ok().map(Bytes::from)
 }
 
 /// Returns the expiration of an entry in seconds since 1970, or None if it never expires.
 ///
-/// The `KV` API saves the exact second next to the value. If it is missing, another program has
-/// written the entry. The result is then the deadline of the store's entry, rounded up.
+/// Prefers the table's `expiration` field, which is exact. Entries from other programs lack that
+/// field, so their deadline in the store is rounded up instead.
 fn expiration(entry: &Entry) -> Option<i64> {
-    let exact = entry.value.as_table().and_then(|table| table.get(EXPIRATION)?.as_integer());
+    let exact = entry.value.as_table().and_then(|table| table.get(EXPIRATION_FIELD)?.as_integer());
     exact.or_else(|| i64::try_from(entry.expires_at?.0.div_ceil(1_000)).ok())
 }

@@ -1,0 +1,155 @@
+//! Follows the history of a [`StateMachine`] for a watch.
+//!
+//! Each command that changes entries creates a *revision*. A restore from a backup starts a new
+//! *epoch*, without the earlier revisions. An epoch and a revision together form a [`Version`].
+//!
+//! A [`WatchCursor`] scans the revisions in order, and a [`WatchFilter`] selects their events. If
+//! the state machine has *compacted* (dropped) a revision that the cursor needs, the watch fails.
+
+use super::WatchQuery;
+use crate::entry::{Change, Version};
+use crate::error::{Error, ErrorKind, Result};
+use crate::keyspace::Keyspace;
+use crate::kv::{KeyEvent, QualifiedKey, RevisionChange, StateMachine};
+use crate::policy::Rights;
+
+/// Position of a watch in the history of a state machine.
+pub(crate) struct WatchCursor {
+    filter: WatchFilter,
+    /// Epoch of the state machine when the watch started. Restoring a backup changes the epoch,
+    /// which ends the watch.
+    epoch: u64,
+    /// Last revision that this cursor has scanned, even if the filter skipped all its events.
+    scanned_revision: u64,
+    /// Last version that the watch has returned, or the version after which it started.
+    last_delivered: Option<Version>,
+}
+
+impl WatchCursor {
+    /// Creates a cursor that starts after the version `query.after`. Returns an error if the state
+    /// machine no longer has the changes after that version.
+    pub fn new(
+        machine: &StateMachine,
+        keyspace: &Keyspace,
+        query: &WatchQuery,
+        rights: &Rights,
+    ) -> Result<Self> {
+        let scanned_revision = match query.after {
+            Some(version) => revision_to_resume_after(machine, version)?,
+            None => machine.revision(),
+        };
+        Ok(Self {
+            filter: WatchFilter::new(keyspace, query, rights),
+            epoch: machine.epoch(),
+            scanned_revision,
+            last_delivered: query.after,
+        })
+    }
+
+    /// Returns a query for a new watch that continues where this cursor stands.
+    #[cfg(feature = "node")]
+    pub fn query(&self) -> WatchQuery {
+        let position = Version::Numbered { epoch: self.epoch, revision: self.scanned_revision };
+        WatchQuery { prefix: self.filter.prefix.clone(), after: Some(position) }
+    }
+
+    /// Returns the next change to a watched key, or None if the cursor has caught up.
+    ///
+    /// # Errors
+    /// `INVALID` if the state machine no longer has the next change, or was restored from a backup.
+    pub fn next(&mut self, machine: &StateMachine) -> Result<Option<Change>> {
+        // Both a restore from a backup and compaction discard old changes.
+        let was_restored = machine.epoch() != self.epoch;
+        if was_restored {
+            return Err(self.missed_changes_error());
+        }
+        let Some(changes) = machine.changes_after(self.scanned_revision) else {
+            return Err(self.missed_changes_error());
+        };
+
+        for change in changes {
+            self.scanned_revision = change.revision;
+            if let Some(visible_change) = self.filter.apply(change, self.epoch) {
+                self.last_delivered = Some(visible_change.revision);
+                return Ok(Some(visible_change));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the error for changes that are gone, with the last version that the caller received.
+    fn missed_changes_error(&self) -> Error {
+        match self.last_delivered {
+            Some(version) => changes_gone_error().with_detail("delivered", version.to_string()),
+            None => changes_gone_error(),
+        }
+    }
+}
+
+/// Selects the keys that a watch reports: those in its keyspace and under its prefix that the
+/// caller may read.
+pub(super) struct WatchFilter {
+    keyspace: Keyspace,
+    prefix: Vec<u8>,
+    rights: Rights,
+}
+
+impl WatchFilter {
+    pub fn new(keyspace: &Keyspace, query: &WatchQuery, rights: &Rights) -> Self {
+        Self { keyspace: keyspace.clone(), prefix: query.prefix.clone(), rights: rights.clone() }
+    }
+
+    /// Returns the events of one revision that pass this filter, or None if no event passes.
+    pub fn apply(&self, change: &RevisionChange, epoch: u64) -> Option<Change> {
+        let matching = change.events.iter().filter(|event| self.matches(&event.key));
+        let events: Vec<_> = matching.map(KeyEvent::to_event).collect();
+        if events.is_empty() {
+            return None;
+        }
+        Some(Change { revision: Version::Numbered { epoch, revision: change.revision }, events })
+    }
+
+    fn matches(&self, qualified_key: &QualifiedKey) -> bool {
+        let key = qualified_key.key();
+        qualified_key.keyspace() == self.keyspace.as_str()
+            && key.as_bytes().starts_with(&self.prefix)
+            && self.rights.may_read(key)
+    }
+}
+
+/// Checks that a watch can resume after a version, and returns the revision number in the version.
+///
+/// # Errors
+/// `INVALID` if the version belongs to another store, or if the changes after it are gone.
+fn revision_to_resume_after(machine: &StateMachine, version: Version) -> Result<u64> {
+    let Version::Numbered { epoch, revision } = version else {
+        return Err(Error::invalid("after must be a version of this store"));
+    };
+
+    // Restoring a backup starts a new epoch and discards all earlier changes.
+    if epoch != machine.epoch() {
+        return Err(changes_gone_error());
+    }
+    let is_in_future = revision > machine.revision();
+    if is_in_future {
+        return Err(Error::invalid(format!("{version} is no version of this store yet")));
+    }
+    let is_compacted = machine.changes_after(revision).is_none();
+    if is_compacted {
+        return Err(changes_gone_error());
+    }
+    Ok(revision)
+}
+
+/// Returns the error for a watch that needs changes that the store no longer has.
+fn changes_gone_error() -> Error {
+    Error::invalid(
+        "the changes after this version are no longer kept: list the keys and watch from now",
+    )
+    .with_detail("reason", "compacted")
+}
+
+/// Returns the error that ends a watch when its store closes.
+pub(super) fn closed_error() -> Error {
+    Error::new(ErrorKind::Canceled, "the store is closed")
+}
