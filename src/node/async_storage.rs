@@ -4,9 +4,9 @@ use tokio::task::spawn_blocking;
 
 use crate::storage::{Disk, Storage, StorageError};
 
-/// Storage whose operations run one at a time.
+/// Storage whose blocking operations run one at a time on a separate thread.
 ///
-/// The storage is None while an operation runs, and after an operation has panicked.
+/// Each operation moves the storage to its thread and back. A panic loses the storage.
 pub(super) struct AsyncStorage<D>(Option<Storage<D>>);
 
 impl<D: Disk + Send + 'static> AsyncStorage<D> {
@@ -14,9 +14,9 @@ impl<D: Disk + Send + 'static> AsyncStorage<D> {
         Self(Some(storage))
     }
 
-    /// Returns the storage for operations that do not block.
+    /// Returns the underlying storage. The caller must not use it for blocking operations.
     pub const fn get(&mut self) -> &mut Storage<D> {
-        self.0.as_mut().expect("no operation is running")
+        self.0.as_mut().expect("every earlier operation has returned the storage")
     }
 
     /// Returns the storage, or None if it was lost in a panic.
@@ -32,8 +32,8 @@ impl<D: Disk + Send + 'static> AsyncStorage<D> {
         &mut self,
         operation: impl FnOnce(&mut Storage<D>) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, String> {
-        // The thread needs the storage for itself, and returns it with the result.
-        let mut storage = self.0.take().expect("no operation is running");
+        // Move the storage to the blocking thread, which returns it with the result.
+        let mut storage = self.0.take().expect("every earlier operation has returned the storage");
         let (storage, result) = run_blocking(move || {
             let result = operation(&mut storage);
             Ok((storage, result))

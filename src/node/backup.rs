@@ -21,7 +21,7 @@ pub const BACKUP_HEAD: &[u8] = b"PLIMBK\x01";
 const CHECKSUM_BYTES: usize = 8;
 
 /// First bytes of compressed files, and the programs that decompress them.
-const COMPRESSED: [(&[u8], &str); 4] =
+const COMPRESSION_FORMATS: [(&[u8], &str); 4] =
     [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ", "xz"), (b"BZh", "bzip2")];
 
 /// Returns the snapshot of the state machine in a backup file.
@@ -36,7 +36,7 @@ pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
     if bytes.is_empty() {
         return invalid("it is empty; check the command that wrote it");
     }
-    if let Some((_, tool)) = COMPRESSED.iter().find(|(head, _)| bytes.starts_with(head)) {
+    if let Some((_, tool)) = COMPRESSION_FORMATS.iter().find(|(head, _)| bytes.starts_with(head)) {
         return invalid(&format!(
             "it is compressed; run {tool} -dc FILE | plimsoll restore -, with the same --config"
         ));
@@ -48,7 +48,7 @@ pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
         return invalid("it has an unknown format version; use a newer release of Plimsoll");
     }
 
-    // It ends with a checksum of everything before.
+    // A backup ends with a checksum of everything before.
     if bytes.len() < BACKUP_HEAD.len() + CHECKSUM_BYTES {
         return invalid("it is incomplete; copy it again");
     }
@@ -59,16 +59,17 @@ pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
     Ok(bytes.slice(BACKUP_HEAD.len()..snapshot_end))
 }
 
-/// Restores a backup into an empty data directory. `own` becomes the only member of a new cluster.
+/// Restores a backup into an empty data directory, as a new cluster with `member` as its only
+/// member.
 ///
-/// `snapshot` is the result of [`read_backup`]. `cluster` and `epoch`, the ids of the new cluster
-/// and of its data, must be random.
+/// `snapshot` is the result of [`read_backup`]. `cluster` and `epoch` must be fresh random numbers,
+/// so that the new cluster and its versions differ from the old ones.
 ///
 /// # Errors
 /// `INVALID` if the directory is not empty, or if `snapshot` is invalid; the errors of the disk.
 pub fn restore_to<D: Disk>(
     disk: D,
-    own: Member,
+    member: Member,
     snapshot: Bytes,
     cluster: ClusterId,
     epoch: u64,
@@ -79,40 +80,38 @@ pub fn restore_to<D: Disk>(
     }
 
     // Create the first state of the new cluster from the backup, and write it to the directory.
-    let identity = Identity::new(own.id);
-    let recovery = raft::restore(&identity, own, snapshot, cluster, epoch)
+    let identity = Identity::new(member.id);
+    let recovery = raft::restore(&identity, member, snapshot, cluster, epoch)
         .map_err(|error| Error::invalid(error.to_string()))?;
-    save(storage, recovery)
+    save_new_cluster(storage, recovery)
 }
 
 /// Starts a new cluster with the data of one member, and returns this member. Use it only if a
 /// majority of the old cluster is lost for good.
 ///
-/// The new cluster rejects messages from other members of the old one. `cluster` and `epoch`, the
-/// ids of the new cluster and of its data, must be random.
+/// The new cluster rejects messages from the other old members. `cluster` and `epoch` must be fresh
+/// random numbers, so that the new cluster and its versions differ from the old ones.
 ///
 /// # Errors
 /// `INVALID` if the directory does not belong to a member of a cluster; the errors of the disk.
 pub fn recover_alone<D: Disk>(disk: D, cluster: ClusterId, epoch: u64) -> Result<Member> {
-    // The identity of a node contains the cluster to which it belongs.
     let (storage, recovered) = open(disk)?;
     let identity = recovered.identity.clone().map(Identity::decode).transpose();
     let Ok(Some(identity)) = identity else {
         return Err(Error::invalid("the data directory does not belong to a cluster"));
     };
-    let Some(own) = raft::own_member(&identity, &recovered) else {
+    let Some(member) = raft::own_member(&identity, &recovered) else {
         return Err(Error::invalid(
             "the data directory does not belong to a member: the node never joined the cluster, or \
              was removed from it",
         ));
     };
 
-    // The other members are lost. This node becomes the only member of a new cluster with the same
-    // data. The epoch is part of each version, so versions of the old cluster never repeat.
-    let recovery = raft::force_new_cluster(&identity, own.clone(), recovered, cluster, epoch)
+    // Keep the data, but make this node the only member of a new cluster.
+    let recovery = raft::force_new_cluster(&identity, member.clone(), recovered, cluster, epoch)
         .map_err(|error| Error::invalid(error.to_string()))?;
-    save(storage, recovery)?;
-    Ok(own)
+    save_new_cluster(storage, recovery)?;
+    Ok(member)
 }
 
 /// Opens a data directory, and returns the data that it contains.
@@ -120,10 +119,10 @@ fn open<D: Disk>(disk: D) -> Result<(Storage<D>, Recovered)> {
     Storage::open(disk, StorageOptions::default()).map_err(|error| storage_error(&error))
 }
 
-/// Saves the state of the new cluster in a data directory.
+/// Writes the snapshot and the log of a new cluster to a data directory, then the node's identity.
 ///
-/// The identity comes last. If the process stops before that, the directory still has its old one.
-fn save<D: Disk>(mut storage: Storage<D>, recovery: Recovery) -> Result<()> {
+/// The identity names the cluster, so a crash before that last step keeps the old cluster id.
+fn save_new_cluster<D: Disk>(mut storage: Storage<D>, recovery: Recovery) -> Result<()> {
     let Recovery { snapshot: (meta, bytes), batch, identity } = recovery;
     let saved = storage
         .save_snapshot(meta, &bytes)

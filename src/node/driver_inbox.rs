@@ -28,11 +28,7 @@ pub(super) enum Input {
     /// Messages to this member could not be sent.
     Unreachable(RaftId),
     /// Request of a client, or of the program that runs the node.
-    Request {
-        request: Request,
-        deadline_ms: u64,
-        answer: ResponseSender,
-    },
+    Request(PendingRequest),
     /// Request for the status and the metrics of the node.
     Status(oneshot::Sender<DetailedStatus>),
     /// The task of the CRDT replicas has failed, with this reason.
@@ -40,9 +36,17 @@ pub(super) enum Input {
     Stop,
 }
 
+/// Request that waits for the Raft node to execute it.
+pub(super) struct PendingRequest {
+    pub request: Request,
+    /// Time at which the request fails, on the monotonic clock.
+    pub deadline_ms: u64,
+    pub response_sender: ResponseSender,
+}
+
 pub(super) type ResponseSender = oneshot::Sender<Result<Success, Failure>>;
 
-/// Status of a node, and values for monitoring.
+/// Status of a node, with further details that are exported as metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetailedStatus {
     /// Status of the node.
@@ -58,10 +62,8 @@ pub struct DetailedStatus {
 }
 
 impl DetailedStatus {
-    /// Returns the status and the values for monitoring of a node that belongs to no cluster yet.
-    /// Such a node does not run Raft, so the values are empty.
+    /// Returns the detailed status of a node that does not run Raft yet.
     pub(super) const fn without_raft(status: NodeStatus) -> Self {
-        let clock_offsets_ms = BTreeMap::new();
-        Self { status, clock_offsets_ms, is_clock_refused: false, log_bytes: 0 }
+        Self { status, clock_offsets_ms: BTreeMap::new(), is_clock_refused: false, log_bytes: 0 }
     }
 }

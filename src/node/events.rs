@@ -32,8 +32,8 @@ pub(super) struct RaftEvents {
     name: String,
     role: Role,
     term: u64,
-    leader: Option<RaftId>,
-    /// Term and id of the last known leader. Unlike `leader`, it remains while there is no leader.
+    has_leader: bool,
+    /// Term and id of the last known leader, even if that leader is lost now.
     last_leader: Option<(u64, RaftId)>,
     /// Members at the last tick. None before the first tick.
     members: Option<BTreeMap<RaftId, ObservedMember>>,
@@ -41,7 +41,7 @@ pub(super) struct RaftEvents {
     is_removed: bool,
     /// True if this node must not lead because its clock differs from the majority.
     has_wrong_clock: bool,
-    /// True if this node leads although no majority of the clocks agrees.
+    /// True if this node leads although no majority of the members agrees on the wall clock time.
     leads_without_clock_majority: bool,
 }
 
@@ -52,14 +52,13 @@ struct ObservedMember {
 }
 
 impl RaftEvents {
+    /// Starts to observe a Raft node from its current role and term.
     pub fn new(node: &Node, name: String) -> Self {
-        // `RaftEvents` logs how the state of the node changes: later calls compare the node with
-        // this one. If the node starts with a leader or is removed, the first call logs it.
         Self {
             name,
             role: node.role(),
             term: node.term(),
-            leader: None,
+            has_leader: false,
             last_leader: None,
             members: None,
             is_removed: false,
@@ -79,7 +78,7 @@ impl RaftEvents {
         self.report_leader(node, metrics);
     }
 
-    /// Logs and counts a change to this role and term.
+    /// Logs and counts the start or result of an election, given the new role and term.
     fn report_election(&self, role: Role, term: u64, metrics: &Metrics) {
         let node = &self.name;
         let is_candidate = matches!(role, Role::PreCandidate | Role::Candidate);
@@ -108,15 +107,16 @@ impl RaftEvents {
     fn report_leader(&mut self, node: &Node, metrics: &Metrics) {
         let term = node.term();
         let Some(leader) = node.leader_id() else {
-            if self.leader.take().is_some() {
+            if self.has_leader {
                 warn!(target: RAFT, node = self.name, term, "has lost the leader");
             }
+            self.has_leader = false;
             return;
         };
 
         // A leader that was unreachable for some time may continue in the same term.
         let is_new = self.last_leader != Some((term, leader));
-        let has_returned = !is_new && self.leader.is_none();
+        let has_returned = !is_new && !self.has_leader;
         if is_new {
             metrics.leader_changes.add(1);
         }
@@ -125,11 +125,13 @@ impl RaftEvents {
             let leader_name = member.map_or("?", |member| member.name.as_str());
             info!(target: RAFT, node = self.name, term, %leader, leader_name, "follows a leader");
         }
-        self.leader = Some(leader);
+        self.has_leader = true;
         self.last_leader = Some((term, leader));
     }
 
-    /// Logs events that are rare, or too expensive to look for after every input.
+    /// Logs changes of the members and of the clock status.
+    ///
+    /// These checks are too expensive to run after every input, so they run once per tick.
     pub fn on_tick(&mut self, node: &Node, now: Now) {
         let status = node.status();
         self.report_members(node.members(), &status);
@@ -141,7 +143,7 @@ impl RaftEvents {
         self.report_clock(node.is_clock_refused(now), &status);
     }
 
-    /// Logs whether the clock of this node keeps it from leading the cluster.
+    /// Logs when the wall clock starts or stops disagreeing with the clocks of the other members.
     fn report_clock(&mut self, has_wrong_clock: bool, status: &Status) {
         let node = &self.name;
         if has_wrong_clock && !self.has_wrong_clock {
@@ -181,7 +183,7 @@ impl RaftEvents {
         self.members = Some(current);
     }
 
-    /// Logs how a member has changed. `previous` is None if it was added.
+    /// Logs how a member has changed. A new member has no `previous` state.
     fn report_member(
         &self,
         id: RaftId,

@@ -15,7 +15,7 @@ use crate::kv::{Command, StateMachine};
 use crate::protocol::{AppliedWrite, NodeStatus};
 use crate::raft::{Failure, FailureReason, Request, Success};
 
-use super::driver_inbox::{DetailedStatus, Input};
+use super::driver_inbox::{DetailedStatus, Input, PendingRequest};
 use super::metrics::Metrics;
 use super::replica_driver::CrdtHandle;
 
@@ -32,8 +32,9 @@ pub struct NodeHandle {
     pub(super) backup_permits: Arc<Semaphore>,
 }
 
-/// State machine of a node, for reads. The node publishes a new copy after it has applied log
-/// entries.
+/// Copy of a node's state that readers can use without waiting for the node.
+///
+/// The node publishes a new copy whenever it has applied log entries.
 #[derive(Clone, Debug)]
 pub struct PublishedState {
     /// State machine of this node. It may lag behind the cluster.
@@ -46,11 +47,24 @@ pub struct PublishedState {
     pub stopped: Option<String>,
 }
 
+impl PublishedState {
+    /// Returns the state that readers see until the node has recovered its state machine.
+    pub(super) fn empty() -> Self {
+        let placeholder_epoch = 0;
+        Self {
+            machine: StateMachine::new(placeholder_epoch),
+            applied: 0,
+            installs: 0,
+            stopped: None,
+        }
+    }
+}
+
 impl NodeHandle {
     /// Sends a request to the node and waits for the response.
     ///
     /// # Errors
-    /// Returns the reason, and whether the request may have had an effect.
+    /// A [`Failure`] that says why the request failed, and whether it may have had an effect.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Success, Failure> {
         let timer = self.metrics.start_request(&request);
         let result = self.send_request(request, timeout).await;
@@ -59,16 +73,15 @@ impl NodeHandle {
     }
 
     async fn send_request(&self, request: Request, timeout: Duration) -> Result<Success, Failure> {
-        let (answer, response) = oneshot::channel();
+        let (response_sender, response) = oneshot::channel();
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let deadline_ms = self.monotonic.now().after(timeout_ms).0;
 
-        // The driver, the task that runs the Raft node, receives the request through a queue. While
-        // the queue is full, the request waits.
-        let input = Input::Request { request, deadline_ms, answer };
+        // Wait for room in the Raft driver's inbox.
+        let input = Input::Request(PendingRequest { request, deadline_ms, response_sender });
         match tokio::time::timeout(timeout, self.inbox.send(input)).await {
-            Err(_) => return Err(Failure::without_effect(FailureReason::Busy)),
-            Ok(Err(_)) => return Err(Failure::without_effect(FailureReason::Stopped)),
+            Err(_timed_out) => return Err(Failure::without_effect(FailureReason::Busy)),
+            Ok(Err(_inbox_closed)) => return Err(Failure::without_effect(FailureReason::Stopped)),
             Ok(Ok(())) => {}
         }
 
@@ -77,37 +90,41 @@ impl NodeHandle {
         response.await.unwrap_or(Err(stopped))
     }
 
-    /// Executes a command. Also returns true if the cluster may have received several copies of it.
+    /// Executes a command. Returns its result, and whether the node may have proposed it twice.
     pub(crate) async fn write(
         &self,
         command: Command,
         timeout: Duration,
     ) -> (Result<AppliedWrite, Failure>, bool) {
-        let snapshots_before = self.published.borrow().installs;
-        let answer = self.request(Request::Write(command), timeout).await;
-
-        // The node sees the result of a command when it applies the log entry. If it has received a
-        // snapshot instead of some entries (`installs` counts them), it may have missed the result
-        // and repeated the command.
-        let was_repeated = self.published.borrow().installs != snapshots_before;
-        let applied = answer.map(|answer| match answer {
+        let snapshots_before = self.installed_snapshots();
+        let response = self.request(Request::Write(command), timeout).await;
+        let result = response.map(|success| match success {
             Success::Applied { index, log_time, reply } => AppliedWrite { index, log_time, reply },
             other => unreachable!("unexpected answer to a write: {other:?}"),
         });
-        (applied, was_repeated)
+
+        // A snapshot can skip the command's log entry. The node then misses the result and retries.
+        let may_have_retried = self.installed_snapshots() != snapshots_before;
+        (result, may_have_retried)
     }
 
-    /// Returns a state machine with every write that was acknowledged before the call, on any node.
+    /// Returns the number of snapshots that the node has installed since it started.
+    fn installed_snapshots(&self) -> u64 {
+        self.published.borrow().installs
+    }
+
+    /// Returns a copy of the state machine for a linearizable read.
+    ///
+    /// The copy contains every write that any node has acknowledged before this call.
     ///
     /// # Errors
     /// `TIMEOUT` or `UNAVAILABLE` if no majority of the voters responds in time.
     pub async fn read(&self, timeout: Duration) -> Result<StateMachine, Failure> {
-        self.read_published(timeout).await.map(|published| published.machine)
+        self.linearizable_state(timeout).await.map(|published| published.machine)
     }
 
-    /// Waits until this node has every write that was acknowledged before the call. Then returns
-    /// its published state.
-    pub(super) async fn read_published(
+    /// Waits until this node has applied all acknowledged writes, then returns a copy of its state.
+    pub(super) async fn linearizable_state(
         &self,
         timeout: Duration,
     ) -> Result<PublishedState, Failure> {
@@ -139,16 +156,16 @@ impl NodeHandle {
 
     /// Returns the status of the node, or None if it has stopped.
     pub async fn status(&self) -> Option<NodeStatus> {
-        self.figures().await.map(|figures| figures.status)
+        self.detailed_status().await.map(|details| details.status)
     }
 
-    /// Returns the status and the values for monitoring, or None if the node has stopped.
-    pub async fn figures(&self) -> Option<DetailedStatus> {
-        let (answer, response) = oneshot::channel();
-        self.inbox.send(Input::Status(answer)).await.ok()?;
-        let mut figures = response.await.ok()?;
-        figures.status.crdt = self.crdt.figures().await.map(Box::new);
-        Some(figures)
+    /// Returns the status with details for the exported metrics, or None if the node has stopped.
+    pub async fn detailed_status(&self) -> Option<DetailedStatus> {
+        let (response_sender, response) = oneshot::channel();
+        self.inbox.send(Input::Status(response_sender)).await.ok()?;
+        let mut details = response.await.ok()?;
+        details.status.crdt = self.crdt.figures().await.map(Box::new);
+        Some(details)
     }
 
     /// Returns the metrics that the node has recorded since it started.

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -29,13 +30,14 @@ use crate::transport::{FrameReceiver, Greeting, Role, Secret, accept, turn_away}
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
 /// Time without a frame after which the connection of another node is closed.
 const SILENCE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(4);
-/// Maximum number of rejected connections to which the node sends the reason at the same time. It
-/// closes further ones without a reason.
-const TURN_AWAY_MAX: usize = 64;
-/// Time limit for sending the reason to a rejected connection.
-const TURN_AWAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of addresses that a node listens on: one for nodes, one for clients.
-const ADDRESSES: usize = 2;
+/// Maximum number of concurrent notices that tell excess connections that the node is busy.
+///
+/// Beyond this limit, the node closes excess connections without a notice.
+const BUSY_NOTICES_MAX: usize = 64;
+/// Time limit for telling an excess connection that the node is busy.
+const BUSY_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of listening sockets: one for nodes, one for clients.
+const LISTENERS: usize = 2;
 /// Number of open files reserved for storage, outgoing connections, rejected connections and HTTP.
 const RESERVED_FILES: usize = 256;
 /// Minimum time between two warnings about rejected connections.
@@ -43,25 +45,42 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after the operating system could not accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Accepts connections to one node. Each address on which the node listens has a clone of this
-/// value.
+/// Accepts and serves the incoming connections of a node.
 #[derive(Clone)]
-pub(super) struct Listener {
+pub(super) struct Acceptor {
     pub secret: Secret,
     pub greeting: Greeting,
     pub node: NodeHandle,
-    /// Cluster of this node and its members.
+    /// Latest cluster id and member list, published by the Raft driver.
     pub members: watch::Receiver<ClusterMembers>,
-    /// Time of the last warning about a rejected connection.
-    pub last_warning: Arc<Mutex<Option<Instant>>>,
+    /// Limits the warnings about rejected connections, across all listening sockets.
+    pub warning_limiter: Arc<WarningLimiter>,
 }
 
-impl Listener {
+/// Allows one warning per [`WARNING_INTERVAL`].
+#[derive(Default)]
+pub(super) struct WarningLimiter {
+    last_warning: Mutex<Option<Instant>>,
+}
+
+impl WarningLimiter {
+    /// Takes the permission to log a warning. Returns false if the last warning is too recent.
+    fn try_acquire(&self) -> bool {
+        let mut last_warning = self.last_warning.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_allowed = last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
+        if is_allowed {
+            *last_warning = Some(Instant::now());
+        }
+        is_allowed
+    }
+}
+
+impl Acceptor {
     /// Accepts connections until the future is dropped, which also closes them.
     pub async fn run(self, listener: TcpListener) {
         let connections_max = max_connections(max_open_files());
         let connection_permits = Arc::new(Semaphore::new(connections_max));
-        let turn_away_permits = Arc::new(Semaphore::new(TURN_AWAY_MAX));
+        let busy_notice_permits = Arc::new(Semaphore::new(BUSY_NOTICES_MAX));
         let mut tasks: Vec<OwnedTask> = Vec::new();
         loop {
             let Ok((stream, from)) = listener.accept().await else {
@@ -69,25 +88,24 @@ impl Listener {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            tasks.retain(|task| !task.0.is_finished());
+            tasks.retain(|task| !task.is_finished());
 
             // The task keeps its permit until the connection ends.
             if let Ok(permit) = Arc::clone(&connection_permits).try_acquire_owned() {
-                let listener = self.clone();
+                let acceptor = self.clone();
                 tasks.push(OwnedTask::spawn(async move {
-                    listener.handle(stream, from).await;
+                    acceptor.serve_connection(stream, from).await;
                     drop(permit);
                 }));
                 continue;
             }
 
-            // There are too many connections. Send the reason, so that a client tries another node
-            // immediately.
+            // Over the limit. Send a busy notice, so that a client tries another node at once.
             let why = format!("all {connections_max} connections are in use");
-            self.reject(ConnectionRejection::Full, from, &why);
-            if let Ok(permit) = Arc::clone(&turn_away_permits).try_acquire_owned() {
+            self.report_rejection(ConnectionRejection::Full, from, &why);
+            if let Ok(permit) = Arc::clone(&busy_notice_permits).try_acquire_owned() {
                 tasks.push(OwnedTask::spawn(async move {
-                    turn_away(stream, TURN_AWAY_TIMEOUT).await;
+                    turn_away(stream, BUSY_NOTICE_TIMEOUT).await;
                     drop(permit);
                 }));
             }
@@ -95,13 +113,16 @@ impl Listener {
     }
 
     /// Checks the other side of a new connection, and then serves it until the connection ends.
-    async fn handle(self, stream: TcpStream, from: SocketAddr) {
+    async fn serve_connection(self, stream: TcpStream, from: SocketAddr) {
         let cluster = self.members.borrow().cluster;
         let greeting = Greeting { cluster, ..self.greeting.clone() };
         let accepting = accept(stream, &self.secret, &greeting, HANDSHAKE_TIMEOUT);
         let connection = match accepting.await {
             Ok(connection) => connection,
-            Err(why) => return self.reject(ConnectionRejection::Handshake, from, &why.to_string()),
+            Err(error) => {
+                let why = error.to_string();
+                return self.report_rejection(ConnectionRejection::Handshake, from, &why);
+            }
         };
 
         // Nodes that belong to no cluster yet must be able to connect, to create or join one.
@@ -109,42 +130,31 @@ impl Listener {
         let is_foreign = peer.cluster.is_some() && cluster.is_some() && peer.cluster != cluster;
         if is_foreign {
             let why = format!("{} belongs to another cluster", peer.name);
-            return self.reject(ConnectionRejection::Foreign, from, &why);
+            return self.report_rejection(ConnectionRejection::Foreign, from, &why);
         }
 
-        let (node, name) = (&self.greeting.name, &peer.name);
-        debug!(target: NET, node, %from, name, role = ?peer.role, "has accepted a connection");
+        let node = &self.greeting.name;
+        debug!(target: NET, node, %from, name = peer.name, role = ?peer.role, "has accepted a connection");
         match peer.role {
-            Role::Peer => self.receive(connection.receiver, peer).await,
+            Role::Peer => self.receive_from_peer(connection.receiver, peer).await,
             Role::Client => serve(self.node, connection.sender, connection.receiver).await,
         }
     }
 
-    /// Counts and logs a rejected connection. At most one per second is a warning, so that rejected
-    /// connections do not fill the log.
-    fn reject(&self, rejection: ConnectionRejection, from: SocketAddr, why: &str) {
+    /// Counts and logs a rejected connection.
+    fn report_rejection(&self, rejection: ConnectionRejection, from: SocketAddr, why: &str) {
         self.node.metrics.rejections(rejection).add(1);
         let node = &self.greeting.name;
-        if self.is_warning_due() {
+        let may_warn = self.warning_limiter.try_acquire();
+        if may_warn {
             warn!(target: NET, node, %from, why, "has rejected a connection");
         } else {
             debug!(target: NET, node, %from, why, "has rejected a connection");
         }
     }
 
-    /// Returns true if the next rejection may be logged as a warning, and records the time of this
-    /// warning.
-    fn is_warning_due(&self) -> bool {
-        let mut last_warning = self.last_warning.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
-        if is_due {
-            *last_warning = Some(Instant::now());
-        }
-        is_due
-    }
-
     /// Receives the frames of another node until the connection ends.
-    async fn receive(&self, mut receiver: FrameReceiver, peer: Greeting) {
+    async fn receive_from_peer(&self, mut receiver: FrameReceiver, peer: Greeting) {
         let metrics = &self.node.metrics;
         let _open_connection = metrics.connections(ConnectionKind::FromMember).hold();
         if let Some(id) = peer.id {
@@ -154,8 +164,7 @@ impl Listener {
             }
         }
 
-        // Pass each message to the driver. If the driver has stopped, close the connection.
-        while let Ok(Ok(Some(bytes))) = timeout(SILENCE_TIMEOUT, receiver.receive()).await {
+        while let Some(bytes) = next_frame(&mut receiver).await {
             metrics.received(ConnectionKind::FromMember).add(bytes.len() as u64);
             let Ok(frame) = Frame::decode(bytes) else { return };
             let input = match frame {
@@ -164,28 +173,34 @@ impl Listener {
                 Frame::Hello(hello) => Input::Hello(hello),
                 Frame::JoinRequest(request) => Input::JoinRequest(request),
                 Frame::JoinRejected(reason) => Input::JoinRejected(reason),
-                // Gossip goes to the CRDT replicas. If they are busy, the message is dropped, so
-                // that Raft messages never wait for them.
+                // Gossip has its own queue, which drops messages when full and never delays Raft.
                 Frame::Gossip(message) => {
                     self.node.crdt.gossip.send(message);
                     continue;
                 }
             };
-            if self.node.inbox.send(input).await.is_err() {
+            let has_node_stopped = self.node.inbox.send(input).await.is_err();
+            if has_node_stopped {
                 return;
             }
         }
     }
 }
 
-/// Returns the maximum number of connections for one address.
+/// Receives the next frame. Returns None if the connection has ended, failed or gone silent.
+async fn next_frame(receiver: &mut FrameReceiver) -> Option<Bytes> {
+    let received = timeout(SILENCE_TIMEOUT, receiver.receive()).await.ok()?;
+    received.ok().flatten()
+}
+
+/// Returns the maximum number of connections per listening socket.
 ///
 /// Each connection is an open file for the operating system. If no files were left for storage, the
 /// node would have to stop.
 fn max_connections(max_open_files: Option<usize>) -> usize {
     let Some(max_open_files) = max_open_files else { return CONNECTIONS_MAX };
-    let files_per_address = max_open_files.saturating_sub(RESERVED_FILES) / ADDRESSES;
-    files_per_address.clamp(1, CONNECTIONS_MAX)
+    let files_per_listener = max_open_files.saturating_sub(RESERVED_FILES) / LISTENERS;
+    files_per_listener.clamp(1, CONNECTIONS_MAX)
 }
 
 /// Returns the maximum number of files that this process may open, or None if the system has no
@@ -202,10 +217,9 @@ mod tests {
 
     #[test]
     fn connection_limit_leaves_files_for_the_node() {
-        // Each connection needs an open file. The node reserves 256 files for its storage and other
-        // purposes, and divides the others between its two addresses. Each address has at least one
-        // connection.
-        for (max_open_files, max_for_one_address) in [
+        // The node reserves 256 files and splits the rest between its member and client listeners.
+        // Each listener allows at least one connection.
+        for (max_open_files, expected_per_listener) in [
             (None, CONNECTIONS_MAX),
             (Some(1_000_000), CONNECTIONS_MAX),
             (Some(1_024), (1_024 - 256) / 2),
@@ -213,7 +227,7 @@ mod tests {
             (Some(20), 1),
         ] {
             let connections = max_connections(max_open_files);
-            assert_eq!(connections, max_for_one_address, "{max_open_files:?} open files");
+            assert_eq!(connections, expected_per_listener, "{max_open_files:?} open files");
         }
     }
 }

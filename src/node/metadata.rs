@@ -21,7 +21,7 @@ use crate::limits::GOSSIP_ABOUT_BYTES_MAX;
 use crate::protocol::{Decoded, read_flag, read_text};
 use crate::raft::RaftId;
 
-/// Settings of a node from which the leader decides whether the node becomes a voter.
+/// Settings that the leader considers when it chooses voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodeMetadata {
     /// True if the node may become a voter.
@@ -38,16 +38,14 @@ pub(super) struct NodeMetadata {
 pub(super) struct PublishedMetadata {
     pub name: String,
     pub node: NodeMetadata,
-    /// CRDT namespaces in the node's configuration. Each number contains the hash of a namespace's
-    /// name, and 1 in the lowest bit if the namespace is durable.
+    /// Configured durability of the node's CRDT namespaces, encoded by [`published_settings`].
     pub namespaces: Vec<u64>,
 }
 
 /// Status of all other nodes, as gossip on this node reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GossipView {
-    /// Time at which gossip started on this node, on the monotonic clock. A node that gossip has
-    /// never seen counts as down since then.
+    /// Time since which gossip has been running on this node, on the monotonic clock.
     pub since_ms: u64,
     pub nodes: BTreeMap<RaftId, GossipPeer>,
 }
@@ -140,10 +138,9 @@ impl PublishedMetadata {
         let name = read_text(&mut reader, "a name")?;
         let node = NodeMetadata::read(&mut reader)?;
 
-        // Each CRDT namespace is a number with the hash of its name, and 1 in the lowest bit if the
-        // node has configured it as durable.
+        let namespace_count = reader.count(size_of::<u64>(), "the number of namespaces")?;
         let mut namespaces = Vec::new();
-        for _ in 0..reader.count(size_of::<u64>(), "the number of namespaces")? {
+        for _ in 0..namespace_count {
             namespaces.push(reader.fixed("a namespace")?);
         }
         reader.finish("the end of the metadata")?;
@@ -175,11 +172,13 @@ mod tests {
     #[test]
     fn too_long_metadata_is_rejected() {
         let clock = Arc::new(crate::clock::ManualClock::new(crate::clock::UnixMillis(0)));
-        let options = |domain: usize| NodeOptions {
-            failure_domain: Some("x".repeat(domain)),
+        let with_domain_length = |domain_bytes: usize| NodeOptions {
+            failure_domain: Some("x".repeat(domain_bytes)),
             ..NodeOptions::alone("n1", clock.clone())
         };
-        assert!(PublishedMetadata::from_options(&options(128)).is_ok());
-        assert!(PublishedMetadata::from_options(&options(GOSSIP_ABOUT_BYTES_MAX)).is_err());
+        assert!(PublishedMetadata::from_options(&with_domain_length(128)).is_ok());
+        assert!(
+            PublishedMetadata::from_options(&with_domain_length(GOSSIP_ABOUT_BYTES_MAX)).is_err()
+        );
     }
 }

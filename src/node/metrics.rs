@@ -111,7 +111,7 @@ impl Histogram {
     /// Returns the content of the histogram: how many values were in each bucket since the node
     /// started, and their sum.
     #[must_use]
-    pub fn measured(&self) -> HistogramSnapshot {
+    pub fn snapshot(&self) -> HistogramSnapshot {
         let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed)).collect();
         HistogramSnapshot { bounds: self.bounds, counts, sum: self.sum.load(Ordering::Relaxed) }
     }
@@ -140,12 +140,11 @@ pub struct Metrics {
     rejections: [Counter; ConnectionRejection::ALL.len()],
     /// Failed attempts to connect to a member.
     pub connects_failed: Counter,
-    /// Open watches of clients and of this process.
+    /// Number of running watches, both of remote clients and of this process.
     pub watches: Gauge,
     /// Commands that the state machine of this node has applied.
     pub applied: Counter,
-    /// Elections in which this node was a candidate. Consecutive attempts without a result count
-    /// once.
+    /// Elections that this node started. Retries of an undecided election do not count again.
     pub elections_started: Counter,
     /// Elections that this node won.
     pub elections_won: Counter,
@@ -161,7 +160,7 @@ pub struct Metrics {
     pub durable_times: Histogram,
     /// Number of log entries in a batch. Empty batches do not count.
     pub batch_entries: Histogram,
-    /// Time to handle an input, such as a Raft message, if it made the node apply log entries.
+    /// Duration of each step of the Raft node in which it applied log entries.
     pub apply_times: Histogram,
 }
 
@@ -191,37 +190,37 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Returns the number of requests with this operation and this result.
+    /// Returns the counter for requests of this kind that ended with this result.
     #[must_use]
-    pub const fn requests(&self, operation: RequestKind, ended: RequestResult) -> &Counter {
-        &self.requests[operation as usize][ended as usize]
+    pub const fn requests(&self, kind: RequestKind, result: RequestResult) -> &Counter {
+        &self.requests[kind as usize][result as usize]
     }
 
-    /// Returns the durations of all requests with this operation, successful or not.
+    /// Returns the histogram of the durations of requests of this kind, successful or not.
     #[must_use]
-    pub const fn request_times(&self, operation: RequestKind) -> &Histogram {
-        &self.request_times[operation as usize]
+    pub const fn request_times(&self, kind: RequestKind) -> &Histogram {
+        &self.request_times[kind as usize]
     }
 
-    /// Returns the number of open connections of this kind.
+    /// Returns the gauge for open connections of this kind.
     #[must_use]
-    pub const fn connections(&self, side: ConnectionKind) -> &Gauge {
-        &self.connections[side as usize]
+    pub const fn connections(&self, kind: ConnectionKind) -> &Gauge {
+        &self.connections[kind as usize]
     }
 
-    /// Returns the size of all sent frames in bytes, without encryption overhead.
+    /// Returns the counter for bytes sent on connections of this kind, before encryption.
     #[must_use]
-    pub const fn sent(&self, side: ConnectionKind) -> &Counter {
-        &self.sent[side as usize]
+    pub const fn sent(&self, kind: ConnectionKind) -> &Counter {
+        &self.sent[kind as usize]
     }
 
-    /// Returns the size of all received frames in bytes, without encryption overhead.
+    /// Returns the counter for bytes received on connections of this kind, after decryption.
     #[must_use]
-    pub const fn received(&self, side: ConnectionKind) -> &Counter {
-        &self.received[side as usize]
+    pub const fn received(&self, kind: ConnectionKind) -> &Counter {
+        &self.received[kind as usize]
     }
 
-    /// Returns the number of connections that were rejected for this reason.
+    /// Returns the counter for connections that were rejected for this reason.
     #[must_use]
     pub const fn rejections(&self, rejection: ConnectionRejection) -> &Counter {
         &self.rejections[rejection as usize]
@@ -229,13 +228,8 @@ impl Metrics {
 
     /// Starts to measure a request.
     pub(super) fn start_request(&self, request: &Request) -> RequestTimer<'_> {
-        let operation = RequestKind::of(request);
-        RequestTimer {
-            metrics: self,
-            operation,
-            start: Instant::now(),
-            result: RequestResult::Canceled,
-        }
+        let kind = RequestKind::from_request(request);
+        RequestTimer { metrics: self, kind, start: Instant::now(), result: RequestResult::Canceled }
     }
 }
 
@@ -244,21 +238,21 @@ impl Metrics {
 /// The request counts as canceled unless [`RequestTimer::stop`] was called with its result.
 pub(super) struct RequestTimer<'a> {
     metrics: &'a Metrics,
-    operation: RequestKind,
+    kind: RequestKind,
     start: Instant,
     result: RequestResult,
 }
 
 impl RequestTimer<'_> {
-    pub fn stop(mut self, result: &Result<Success, Failure>) {
-        self.result = RequestResult::of(result);
+    pub fn stop(mut self, response: &Result<Success, Failure>) {
+        self.result = RequestResult::from_response(response);
     }
 }
 
 impl Drop for RequestTimer<'_> {
     fn drop(&mut self) {
-        self.metrics.requests(self.operation, self.result).add(1);
-        self.metrics.request_times(self.operation).observe_since(self.start);
+        self.metrics.requests(self.kind, self.result).add(1);
+        self.metrics.request_times(self.kind).observe_since(self.start);
     }
 }
 
@@ -272,9 +266,9 @@ mod tests {
         for value in [0, 10, 11, 20, 21, 1_000] {
             histogram.observe(value);
         }
-        let measured = histogram.measured();
+        let snapshot = histogram.snapshot();
         assert_eq!(
-            measured,
+            snapshot,
             HistogramSnapshot { bounds: &[10, 20], counts: vec![2, 2, 2], sum: 1_062 }
         );
     }
@@ -282,27 +276,35 @@ mod tests {
     #[test]
     fn gauge_decreases_when_a_guard_is_dropped() {
         let gauge = Gauge::default();
-        let (one, other) = (gauge.hold(), gauge.hold());
+        let first = gauge.hold();
+        let second = gauge.hold();
         assert_eq!(gauge.value(), 2);
-        drop(one);
+        drop(first);
         assert_eq!(gauge.value(), 1);
-        drop(other);
+        drop(second);
         assert_eq!(gauge.value(), 0);
     }
 
     #[test]
     fn label_values_are_distinct_and_in_order() {
-        let operations = RequestKind::ALL.map(|operation| (operation as usize, operation.as_str()));
-        let results = RequestResult::ALL.map(|result| (result as usize, result.as_str()));
-        let sides = ConnectionKind::ALL.map(|side| (side as usize, side.as_str()));
-        let rejections = ConnectionRejection::ALL.map(|reason| (reason as usize, reason.as_str()));
-        for labels in [&operations[..], &results, &sides, &rejections] {
-            let mut names = std::collections::BTreeSet::new();
-            // The metrics are in arrays, so the number of each label must be its index.
-            for (index, (number, name)) in labels.iter().enumerate() {
-                assert_eq!(*number, index, "{name}");
-                assert!(names.insert(name), "{name} occurs twice");
-            }
+        assert_distinct_and_in_order(&RequestKind::ALL.map(|kind| (kind as usize, kind.as_str())));
+        assert_distinct_and_in_order(
+            &RequestResult::ALL.map(|result| (result as usize, result.as_str())),
+        );
+        assert_distinct_and_in_order(
+            &ConnectionKind::ALL.map(|kind| (kind as usize, kind.as_str())),
+        );
+        assert_distinct_and_in_order(
+            &ConnectionRejection::ALL.map(|reason| (reason as usize, reason.as_str())),
+        );
+    }
+
+    fn assert_distinct_and_in_order(variants: &[(usize, &str)]) {
+        let mut names = std::collections::BTreeSet::new();
+        for (index, (discriminant, name)) in variants.iter().enumerate() {
+            // The discriminant of an enum variant serves as the index into an array of metrics.
+            assert_eq!(*discriminant, index, "{name}");
+            assert!(names.insert(name), "{name} occurs twice");
         }
     }
 
@@ -314,7 +316,7 @@ mod tests {
         assert_eq!(metrics.requests(RequestKind::Read, RequestResult::Canceled).value(), 1);
         assert_eq!(metrics.requests(RequestKind::Read, RequestResult::Done).value(), 1);
         assert_eq!(
-            metrics.request_times(RequestKind::Read).measured().counts.iter().sum::<u64>(),
+            metrics.request_times(RequestKind::Read).snapshot().counts.iter().sum::<u64>(),
             2
         );
     }

@@ -64,7 +64,6 @@ use tracing::info;
 
 use crate::crdt::MemberId;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::StateMachine;
 use crate::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX};
 use crate::raft::{ClusterId, Identity, RaftId};
 use crate::storage::{DiskErrorKind, Recovered, SharedDisk, Storage, StorageError, StorageOptions};
@@ -76,7 +75,7 @@ use driver_inbox::Input;
 use events::NODE;
 pub use handle::{NodeHandle, PublishedState};
 use links::Links;
-use listen::Listener;
+use listen::Acceptor;
 use metadata::PublishedMetadata;
 pub use metrics::{
     ConnectionKind, ConnectionRejection, Counter, Gauge, GaugeGuard, Histogram, HistogramSnapshot,
@@ -108,23 +107,22 @@ pub struct ClusterNode {
 pub struct Disks<D> {
     /// Disk for the Raft log and the snapshots of the state machine.
     pub raft: D,
-    /// Disk for the CRDT replicas. None if the node has no replicas.
+    /// Disk for the CRDT replicas, or None to run without replicas.
     ///
-    /// Give this disk to all members or to none. A node without replicas only takes part in gossip,
-    /// and the replicas of the other members wait for it: in a new cluster, they accept requests
-    /// only after they have exchanged data with every member. Later, they keep the tombstones of
-    /// deleted keys until every member has received the deletes.
+    /// Either all members of a cluster must have replicas, or none. Replicas wait for every member:
+    /// before they accept the first request in a new cluster, and before they forget a deleted key.
     pub crdt: Option<D>,
 }
 
-/// Random numbers for the start of a node. They must be independent and unpredictable.
+/// Random numbers that a node needs at startup. They must be independent and unpredictable.
 #[derive(Clone, Copy, Debug)]
 pub struct RandomNumbers {
-    /// Id for a new node, not 0. A node that has started before keeps the id in its directory.
+    /// Nonzero id for a new node. Ignored if the data directory already contains an id.
     pub id: RaftId,
-    /// Id of the cluster that this node may create.
+    /// Cluster id, used only if this node bootstraps a new cluster.
     pub cluster: ClusterId,
-    /// Epoch of the data in that cluster. Data that is restored from a backup gets a new epoch.
+    /// Random tag for the versions of a new cluster's entries, so that versions of different
+    /// clusters never match.
     pub epoch: u64,
     /// Seed for random numbers such as the election timeouts.
     pub seed: u64,
@@ -138,22 +136,22 @@ impl RandomNumbers {
     #[must_use]
     pub fn from_system() -> Self {
         let random = || getrandom::u64().expect("the system has random numbers");
-        let (id, cluster) = (RaftId(random().max(1)), ClusterId(random()));
-        Self { id, cluster, epoch: random(), seed: random() }
+        let nonzero_id = RaftId(random().max(1));
+        Self { id: nonzero_id, cluster: ClusterId(random()), epoch: random(), seed: random() }
     }
 }
 
 impl ClusterNode {
-    /// Starts a node without CRDT replicas. Otherwise, does the same as [`ClusterNode::open_on`].
+    /// Like [`ClusterNode::open_on`], but starts a node without CRDT replicas.
     ///
     /// # Errors
     /// Returns the errors of [`ClusterNode::open_on`].
     pub async fn open<D: SharedDisk + Send + 'static>(
         disk: D,
         options: NodeOptions,
-        drawn: RandomNumbers,
+        random: RandomNumbers,
     ) -> Result<Self> {
-        Self::open_on(Disks { raft: disk, crdt: None }, options, drawn).await
+        Self::open_on(Disks { raft: disk, crdt: None }, options, random).await
     }
 
     /// Starts a node that keeps its data on the given disks.
@@ -170,11 +168,11 @@ impl ClusterNode {
     pub async fn open_on<D: SharedDisk + Send + 'static>(
         disks: Disks<D>,
         options: NodeOptions,
-        drawn: RandomNumbers,
+        random: RandomNumbers,
     ) -> Result<Self> {
         let Disks { raft, crdt } = disks;
         let metadata = PublishedMetadata::from_options(&options)?.encode();
-        let (storage, recovered, identity) = open_storage(raft, options.storage, drawn.id).await?;
+        let (storage, recovered, identity) = open_storage(raft, options.storage, random.id).await?;
         let own_id = MemberId(identity.id.0);
         let replica_disk = match crdt {
             Some(disk) => Some(replica_driver::open_disk(disk, &options, own_id).await?),
@@ -183,9 +181,7 @@ impl ClusterNode {
 
         // Requests wait in these channels until the tasks of the node run.
         let (inbox, inputs) = mpsc::channel(NODE_INBOX_MAX);
-        let machine = StateMachine::new(0);
-        let published = PublishedState { machine, applied: 0, installs: 0, stopped: None };
-        let published = watch::Sender::new(published);
+        let published = watch::Sender::new(PublishedState::empty());
         let (crdt, channels) = replica_driver::channels(&options, replica_disk.is_some());
         let handle = NodeHandle {
             inbox,
@@ -196,19 +192,18 @@ impl ClusterNode {
             backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
         };
 
-        // Raft and the CRDT replicas run in separate tasks. These channels connect them: Raft
-        // decides which nodes are members, and gossip reports which nodes are up.
+        // Raft publishes the members to the CRDT replicas, and gossip reports which nodes are up.
         let members = ClusterMembers { cluster: identity.cluster, ..ClusterMembers::default() };
         let (members, members_receiver) = watch::channel(members);
         let (gossip_sender, gossip) = watch::channel(None);
 
         log_start(&options, &identity);
-        let listeners = listen(&options, &identity, &handle, &members_receiver).await?;
+        let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
         let context = replica_driver::Context {
             options: options.clone(),
             own_id,
             start_number: identity.start,
-            seed: drawn.seed,
+            seed: random.seed,
             metadata,
             links: new_links(&options, &identity, &handle),
             members: members_receiver,
@@ -222,12 +217,12 @@ impl ClusterNode {
             metrics: Arc::clone(&handle.metrics),
             inbox: inputs,
             published,
-            seed: drawn.seed,
+            random,
             gossip,
             members,
         };
         let replicas = replica_driver::start(context, channels, replica_disk);
-        let driver = tokio::spawn(driver.run(storage, recovered, (drawn.cluster, drawn.epoch)));
+        let driver = tokio::spawn(driver.run(storage, recovered));
         Ok(Self { handle, driver, listeners, replicas })
     }
 
@@ -239,15 +234,14 @@ impl ClusterNode {
 
     /// Stops the node after all queued writes are durable.
     pub async fn close(&self) {
-        // Other nodes may still request the latest writes from the CRDT replicas. These stop first,
-        // while the node accepts connections.
+        // Close the CRDT replicas before the listeners, so that other nodes can still fetch the
+        // latest writes while the replicas close.
         self.handle.crdt.close().await;
         for listener in &self.listeners {
             listener.abort();
         }
 
-        // The driver runs the Raft node. Stop it, unless it has stopped already. It publishes state
-        // until it ends, so wait until this channel closes.
+        // Stop the Raft driver, and wait for its end, which closes the channel of published states.
         let _ = self.handle.inbox.send(Input::Stop).await;
         let mut published = self.handle.published();
         while published.changed().await.is_ok() {}
@@ -285,13 +279,17 @@ impl Drop for ClusterNode {
 
 /// Logs the start of a node, with its ids and addresses.
 fn log_start(options: &NodeOptions, identity: &Identity) {
-    let (node, id, start) = (&options.name, identity.id, identity.start);
-    let cluster = identity.cluster.map(|cluster| cluster.to_string());
     let network = options.network.as_ref();
-    let members = network.map(|network| network.listen.as_str());
-    let members = members.filter(|address| !address.is_empty());
-    let clients = network.and_then(|network| network.listen_clients.as_deref());
-    info!(target: NODE, node, %id, start, cluster, members, clients, "starts");
+    info!(
+        target: NODE,
+        node = options.name,
+        id = %identity.id,
+        start = identity.start,
+        cluster = identity.cluster.map(|cluster| cluster.to_string()),
+        members = network.and_then(NetworkOptions::member_listen_address),
+        clients = network.and_then(|network| network.listen_clients.as_deref()),
+        "starts"
+    );
 }
 
 /// Opens the storage of the Raft log, and saves the identity of the node with a new start number.
@@ -302,28 +300,32 @@ async fn open_storage<D: SharedDisk + Send + 'static>(
     options: StorageOptions,
     new_id: RaftId,
 ) -> Result<(Storage<D>, Recovered, Identity)> {
-    let opening = spawn_blocking(move || -> Result<_> {
-        let opened = Storage::open(disk, options);
-        let (mut storage, recovered) = opened.map_err(|error| storage_error(&error))?;
-        let mut identity = match &recovered.identity {
-            None => Identity::new(new_id),
-            Some(bytes) => Identity::decode(bytes.clone()).map_err(|_| {
-                Error::invalid("the directory's identity can't be read: it is of another version")
-            })?,
-        };
+    let open = move || {
+        let (mut storage, recovered) =
+            Storage::open(disk, options).map_err(|error| storage_error(&error))?;
+        let mut identity = saved_identity(&recovered)?.unwrap_or_else(|| Identity::new(new_id));
 
-        // A late response to a message from before the restart must not count. It contains an old
-        // start number, so the new one must be durable before the first message.
+        // Count this start durably, so that late responses to an earlier start can be recognized.
         identity.start += 1;
-        let saved = storage.save_identity(&identity.encode());
-        saved.map_err(|error| storage_error(&error))?;
+        storage.save_identity(&identity.encode()).map_err(|error| storage_error(&error))?;
         Ok((storage, recovered, identity))
-    });
-    // The first error means that the thread has panicked.
-    opening.await.map_err(|error| Error::internal(error.to_string()))?
+    };
+    match spawn_blocking(open).await {
+        Ok(result) => result,
+        Err(panic) => Err(Error::internal(panic.to_string())),
+    }
 }
 
-/// Returns the error for a storage that cannot be opened.
+/// Decodes the node's identity from its storage. Returns None if the node has never started.
+fn saved_identity(recovered: &Recovered) -> Result<Option<Identity>> {
+    let Some(bytes) = &recovered.identity else { return Ok(None) };
+    let identity = Identity::decode(bytes.clone()).map_err(|_| {
+        Error::invalid("the directory's identity can't be read: it is of another version")
+    })?;
+    Ok(Some(identity))
+}
+
+/// Converts a storage error to the error that users see.
 #[must_use]
 pub fn storage_error(error: &StorageError) -> Error {
     let message = error.to_string();
@@ -337,15 +339,12 @@ pub fn storage_error(error: &StorageError) -> Error {
     }
 }
 
-/// Creates the outgoing connections for one task of a node.
+/// Creates a set of outgoing connections.
 ///
-/// Each task has its own, because a connection has a limited queue: while one task sends much, the
-/// other one must not wait.
+/// Raft and gossip each get their own set, so that neither can fill the other's send queues.
 fn new_links(options: &NodeOptions, identity: &Identity, node: &NodeHandle) -> Links {
-    let network = options.network.as_ref();
-    let network = network.map(|network| (network.secret.clone(), greeting(options, identity)));
-    let (inbox, metrics) = (node.inbox.downgrade(), Arc::clone(&node.metrics));
-    Links::new(network, options.dead_after(), inbox, metrics, options.probe.clone())
+    let greeting = greeting(options, identity);
+    Links::new(options, greeting, node.inbox.downgrade(), Arc::clone(&node.metrics))
 }
 
 /// Returns the description of this node that it sends when it connects to another node.
@@ -360,7 +359,7 @@ fn greeting(options: &NodeOptions, identity: &Identity) -> Greeting {
 }
 
 /// Binds the addresses of the node, and accepts connections there in new tasks.
-async fn listen(
+async fn start_listeners(
     options: &NodeOptions,
     identity: &Identity,
     node: &NodeHandle,
@@ -370,21 +369,20 @@ async fn listen(
 
     // Bind all addresses before the first connection is accepted, because one may be in use.
     let mut listeners = Vec::new();
-    let addresses = [Some(&network.listen), network.listen_clients.as_ref()];
-    for address in addresses.into_iter().flatten().filter(|address| !address.is_empty()) {
+    for address in network.listen_addresses() {
         let listener = TcpListener::bind(address).await.map_err(|error| {
             Error::unavailable(format!("cannot listen on {address}: {error}"))
-                .with_detail("address", address.clone())
+                .with_detail("address", address.to_owned())
         })?;
         listeners.push(listener);
     }
 
-    let acceptor = Listener {
+    let acceptor = Acceptor {
         secret: network.secret.clone(),
         greeting: greeting(options, identity),
         node: node.clone(),
         members: members.clone(),
-        last_warning: Arc::default(),
+        warning_limiter: Arc::default(),
     };
     let mut tasks = Vec::new();
     for listener in listeners {

@@ -31,7 +31,7 @@ pub struct NodeOptions {
     pub network: Option<NetworkOptions>,
     /// Number of nodes that create a new cluster together.
     pub bootstrap_expect: usize,
-    /// True if the node may create a new cluster. Otherwise it only joins an existing one.
+    /// True if the node may bootstrap (found) a new cluster, false if it only joins one.
     pub may_found: bool,
     /// True if the node may become a voter.
     pub is_eligible: bool,
@@ -40,28 +40,25 @@ pub struct NodeOptions {
     /// Nodes in the same domain are likely to fail together, so the leader chooses voters from
     /// different domains.
     pub failure_domain: Option<String>,
-    /// Maximum number of voters. While there are fewer, a leader with these options promotes other
-    /// members.
+    /// Maximum number of voters. The leader promotes standbys until it reaches this number.
     pub voters_max: usize,
-    /// Maximum number of standbys: members that do not vote, but can be promoted. A leader with
-    /// these options adds no further ones.
+    /// Maximum number of standbys (non-voting members that can be promoted) that the leader adds.
     pub standbys_max: usize,
-    /// Time after which a leader with these options demotes an unreachable voter, in milliseconds.
+    /// Time after which the leader demotes an unreachable voter, in milliseconds.
     pub failure_timeout_ms: u64,
     /// Options of the Raft engine.
     pub raft: raft::Options,
     /// Options of the CRDT replicas.
     pub crdt: crdt::Options,
-    /// Replica that the configuration assigns to each CRDT namespace: the durable or the volatile
-    /// one.
+    /// Configured durability of each CRDT namespace: durable or volatile.
     ///
-    /// Members publish these assignments. If they disagree, all use the assignment of the majority.
+    /// If members disagree about a namespace, the setting of the majority applies.
     pub namespaces: BTreeMap<Keyspace, ReplicaKind>,
     /// Minimum size of the durable replica's log, in bytes, before a snapshot replaces it.
     pub crdt_snapshot_bytes_min: u64,
     /// Options of the storage.
     pub storage: StorageOptions,
-    /// Observer in the same process, for simulations. None in production.
+    /// Hooks through which a simulator observes the node and injects faults. None in production.
     pub probe: Option<Arc<dyn NodeObserver>>,
 }
 
@@ -73,10 +70,9 @@ pub trait NodeObserver: Send + Sync {
     /// responses.
     fn progress(&self, progress: &StateChange);
 
-    /// Called after a CRDT replica of this node has executed a write. `value` is None for a delete.
+    /// Called after a CRDT replica of this node has executed a write. A delete has no `value`.
     ///
-    /// At this time, the write may not be durable yet, and the node has not acknowledged or
-    /// replicated it.
+    /// The write may not be durable yet, and the node has not acknowledged or replicated it.
     fn replica_written(
         &self,
         _space: ReplicaKind,
@@ -86,10 +82,10 @@ pub trait NodeObserver: Send + Sync {
     ) {
     }
 
-    /// Called after the CRDT replicas may have changed, before the node publishes them or sends
-    /// responses.
+    /// Lets the observer inspect the CRDT replicas after each step, before the node publishes them
+    /// or sends responses.
     ///
-    /// `list` contains the members of the cluster, or is None if the replicas do not know them yet.
+    /// `list` contains the members of the cluster, once the replicas know them.
     fn replicas(
         &self,
         _me: MemberId,
@@ -98,12 +94,10 @@ pub trait NodeObserver: Send + Sync {
     ) {
     }
 
-    /// Returns the time that the node waits before each write to a disk. Simulations keep their
-    /// disks in memory, and this time stands for the latency of a real one.
+    /// Returns the simulated disk latency, for which the node waits before each disk write.
     fn disk_wait(&self) -> Duration;
 
-    /// Returns false if the node must drop its messages to an address. This simulates a broken
-    /// network.
+    /// Returns true if the simulated network carries messages to an address, false to drop them.
     fn carries(&self, _address: &str) -> bool {
         true
     }
@@ -116,13 +110,25 @@ pub struct NetworkOptions {
     pub secret: Secret,
     /// Address on which the node accepts other nodes, `host:port`. Empty if it accepts none.
     pub listen: String,
-    /// Address on which the node accepts clients, `host:port`. None if clients have no address of
-    /// their own.
+    /// Separate address on which the node accepts clients, `host:port`, or None.
     pub listen_clients: Option<String>,
     /// Address at which other nodes reach this one, `host:port`.
     pub advertise: String,
     /// Addresses of other nodes, through which this node finds its cluster.
     pub join: Vec<String>,
+}
+
+impl NetworkOptions {
+    /// Returns the address on which the node accepts other nodes, or None if it accepts no nodes.
+    pub(super) fn member_listen_address(&self) -> Option<&str> {
+        if self.listen.is_empty() { None } else { Some(&self.listen) }
+    }
+
+    /// Returns all addresses on which the node accepts connections.
+    pub(super) fn listen_addresses(&self) -> impl Iterator<Item = &str> {
+        let configured = [Some(self.listen.as_str()), self.listen_clients.as_deref()];
+        configured.into_iter().flatten().filter(|address| !address.is_empty())
+    }
 }
 
 impl NodeOptions {
@@ -132,8 +138,8 @@ impl NodeOptions {
         Self {
             name: name.into(),
             clock,
-            monotonic: Arc::new(RuntimeClock(Instant::now())),
-            // The node cannot reach others, so it creates a cluster with itself as the only member.
+            monotonic: Arc::new(RuntimeClock { started: Instant::now() }),
+            // Without a network, the node bootstraps a cluster alone and is its only voter.
             network: None,
             bootstrap_expect: 1,
             may_found: true,
@@ -147,15 +153,14 @@ impl NodeOptions {
             namespaces: BTreeMap::new(),
             crdt_snapshot_bytes_min: CRDT_SNAPSHOT_BYTES_MIN,
             storage: StorageOptions::default(),
-            // Only simulations have an observer.
             probe: None,
         }
     }
 
-    /// Returns the time after which a connection to a member counts as dead if the member
-    /// acknowledges nothing.
-    pub(super) fn dead_after(&self) -> Duration {
-        DEAD_AFTER_MIN.max(Duration::from_millis(DEAD_AFTER_ELECTIONS * self.raft.election_ms()))
+    /// Returns the time without an acknowledgement after which a connection counts as dead.
+    pub(super) fn connection_timeout(&self) -> Duration {
+        let timeout_ms = CONNECTION_TIMEOUT_ELECTIONS * self.raft.election_ms();
+        Duration::from_millis(timeout_ms).max(CONNECTION_TIMEOUT_MIN)
     }
 
     /// Returns the address at which other nodes reach this one, or an empty text without a network.
@@ -174,23 +179,23 @@ impl std::fmt::Debug for NodeOptions {
     }
 }
 
-/// Monotonic clock of the async runtime. It starts at this instant.
-struct RuntimeClock(Instant);
+/// Monotonic clock that reads the time from the async runtime.
+struct RuntimeClock {
+    started: Instant,
+}
 
 impl Clock for RuntimeClock {
     fn now(&self) -> UnixMillis {
-        UnixMillis(u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX))
+        UnixMillis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 }
 
-/// Number of election timeouts without an acknowledgement after which a connection counts as dead.
+/// Connection timeout, as a multiple of the election timeout.
 ///
-/// The members then had enough time to notice a failure by themselves.
-const DEAD_AFTER_ELECTIONS: u64 = 2;
-/// Minimum time after which a connection counts as dead.
-///
-/// With short election timeouts, a busy machine would otherwise lose working connections.
-const DEAD_AFTER_MIN: Duration = Duration::from_secs(1);
+/// The factor lets Raft notice a failed member before the connection is replaced.
+const CONNECTION_TIMEOUT_ELECTIONS: u64 = 2;
+/// Lower bound for the connection timeout, so that a busy machine keeps its working connections.
+const CONNECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 const VOTERS_MAX_DEFAULT: usize = 5;
 const STANDBYS_MAX_DEFAULT: usize = 4;

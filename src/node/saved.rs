@@ -4,45 +4,41 @@
 //! the node at the same time.
 
 use super::replica_driver::read_durable_replica;
-use super::storage_error;
+use super::{saved_identity, storage_error};
 use crate::crdt::{self, Incarnation, Replica, StartOptions};
 use crate::error::{Error, Result};
 use crate::kv::StateMachine;
-use crate::raft::{Identity, machine_of_only_member};
+use crate::raft::machine_of_only_member;
 use crate::storage::{Disk, Storage, StorageOptions};
 
 /// State machine that was read from the data directory of a node.
 #[derive(Clone, Debug)]
 pub enum SavedMachine {
-    /// The node has not belonged to a cluster yet, so there is no data.
+    /// No data, because the node has not bootstrapped (founded) or joined a cluster yet.
     Unfounded,
-    /// State machine with every acknowledged write. The node is the only member of its cluster.
+    /// The whole state machine, with every acknowledged write. Only a single-member cluster can be
+    /// read this way.
     Whole(Box<StateMachine>),
-    /// The cluster has other members. Which log entries are committed depends on them too, so the
-    /// data cannot be read without them.
+    /// The data is shared with other members. One directory cannot show which entries are
+    /// committed.
     Shared,
 }
 
 /// Reads the state machine from the directory of a node's Raft log.
 ///
 /// # Errors
-/// `INVALID` if another version has written the directory. Otherwise, returns the errors of
-/// [`storage_error`].
+/// `INVALID` if the directory has another format version; the errors of [`storage_error`].
 pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
     let opened = Storage::open(disk, StorageOptions::default());
     let (_, recovered) = opened.map_err(|error| storage_error(&error))?;
 
-    // A node gets data only when it belongs to a cluster. `Unfounded` means that it does not yet.
-    let identity = recovered.identity.clone().map(Identity::decode).transpose();
-    let identity = identity.map_err(|_| {
-        Error::invalid("the directory's identity can't be read: it is of another version")
-    })?;
+    let identity = saved_identity(&recovered)?;
     let Some(identity) = identity.filter(|identity| identity.cluster.is_some()) else {
+        // The node has never belonged to a cluster.
         return Ok(SavedMachine::Unfounded);
     };
 
-    // If the node is the only member of its cluster, its log contains the whole data. Otherwise,
-    // the other members also decide which entries count, so the data cannot be read without them.
+    // Only the sole member of a cluster can tell from its own log which entries are committed.
     let machine = machine_of_only_member(&identity, recovered)
         .map_err(|error| Error::internal(format!("the data can't be read: {error}")))?;
     match machine {
@@ -60,16 +56,14 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
     let saved = read_durable_replica(disk, options.clock_bound_ms)?;
     let Some((metadata, saved_state)) = saved else { return Ok(None) };
 
-    // `Start` describes a start of the node, with its number. Here, the node does not start: the
-    // replica only serves reads of the saved data. It therefore keeps the number of an earlier
-    // start, which is saved as its incarnation.
-    let Incarnation(number) = saved_state.author().incarnation;
+    // Reading is not a restart of the node, so reuse the saved start number.
+    let Incarnation(saved_start_number) = saved_state.author().incarnation;
     let start = StartOptions {
         member: metadata.member,
-        number,
+        number: saved_start_number,
         members: metadata.member_list,
         reserved: metadata.reserved_until,
-        // A durable replica waits until its changes are on disk. This one has no changes to save.
+        // This copy is only read, so it never has to wait for a disk.
         is_durable: false,
         options,
     };

@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 
 use crate::raft::RaftId;
 
-/// Minimum number of unanswered messages on a dead connection.
+/// A connection counts as dead only after this many messages have gone unanswered.
 ///
-/// A member may ignore a single message, such as a request for votes while it has a leader.
-const MESSAGES_MIN: u32 = 2;
+/// One is not enough: a member that has a leader ignores a vote request.
+const UNANSWERED_THRESHOLD: u32 = 2;
 
-/// Counts the Raft messages that members have not answered, to find dead connections.
+/// Detects dead connections by counting the Raft messages that each member has not answered.
 #[derive(Debug)]
-pub(super) struct Unanswered {
-    /// Number of ticks without an answer after which a connection counts as dead.
-    ticks_max: u64,
+pub(super) struct DeadConnectionDetector {
+    /// Number of Raft ticks without an answer after which a connection counts as dead.
+    timeout_ticks: u64,
     /// Members that have not answered the latest messages, with the number of these messages.
     silent_members: BTreeMap<RaftId, UnansweredMessages>,
 }
@@ -33,9 +33,9 @@ struct UnansweredMessages {
     ticks: u64,
 }
 
-impl Unanswered {
-    pub const fn new(ticks_max: u64) -> Self {
-        Self { ticks_max, silent_members: BTreeMap::new() }
+impl DeadConnectionDetector {
+    pub const fn new(timeout_ticks: u64) -> Self {
+        Self { timeout_ticks, silent_members: BTreeMap::new() }
     }
 
     /// Counts a Raft message that the member must answer.
@@ -48,14 +48,13 @@ impl Unanswered {
         self.silent_members.remove(&member);
     }
 
-    /// Counts a tick, and returns the members whose connections are dead.
+    /// Advances time by one Raft tick. Returns the members whose connections have now timed out.
     pub fn tick(&mut self) -> Vec<RaftId> {
-        // A member may ignore a single message. Several without an answer show that the connection
-        // is dead.
         let mut dead = Vec::new();
         for (member, unanswered) in &mut self.silent_members {
             unanswered.ticks += 1;
-            if unanswered.ticks >= self.ticks_max && unanswered.count >= MESSAGES_MIN {
+            let has_timed_out = unanswered.ticks >= self.timeout_ticks;
+            if has_timed_out && unanswered.count >= UNANSWERED_THRESHOLD {
                 dead.push(*member);
             }
         }
@@ -74,37 +73,44 @@ mod tests {
 
     const SILENT_MEMBER: RaftId = RaftId(1);
     const ANSWERING_MEMBER: RaftId = RaftId(2);
-    const MEMBER_WITH_ONE_MESSAGE: RaftId = RaftId(3);
-    /// Number of ticks without an answer after which a connection counts as dead.
-    const TICKS_MAX: u64 = 3;
+    const TIMEOUT_TICKS: u64 = 3;
+    const NO_DEAD_CONNECTIONS: [RaftId; 0] = [];
 
     #[test]
     fn connection_is_dead_once_messages_stay_unanswered_for_long_enough() {
-        // `tick` returns the members whose connections are dead. A member may ignore one message,
-        // so the connection of a member that has received only one never counts as dead.
-        let mut unanswered = Unanswered::new(TICKS_MAX);
-        unanswered.record_message(MEMBER_WITH_ONE_MESSAGE);
-        for _ in 1..TICKS_MAX {
-            unanswered.record_message(SILENT_MEMBER);
-            unanswered.record_message(ANSWERING_MEMBER);
-            assert_eq!(unanswered.tick(), []);
-            unanswered.record_answer(ANSWERING_MEMBER);
+        let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
+        for _ in 1..TIMEOUT_TICKS {
+            detector.record_message(SILENT_MEMBER);
+            detector.record_message(ANSWERING_MEMBER);
+            assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
+            detector.record_answer(ANSWERING_MEMBER);
         }
 
-        // In the last tick, only one member has left several messages without an answer.
-        unanswered.record_message(ANSWERING_MEMBER);
-        assert_eq!(unanswered.tick(), [SILENT_MEMBER]);
-        assert_eq!(unanswered.tick(), [], "a new connection gets the whole time again");
+        detector.record_message(ANSWERING_MEMBER);
+        let dead_connections = detector.tick();
+        assert_eq!(dead_connections, [SILENT_MEMBER]);
+        assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS, "a dead connection is reported once");
+    }
+
+    #[test]
+    fn connection_survives_a_single_unanswered_message() {
+        let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
+        detector.record_message(SILENT_MEMBER);
+        for _ in 0..=TIMEOUT_TICKS {
+            assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
+        }
     }
 
     #[test]
     fn member_that_answers_late_keeps_its_connection() {
-        let mut unanswered = Unanswered::new(TICKS_MAX);
+        let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
         for _ in 0..10 {
-            unanswered.record_message(SILENT_MEMBER);
-            unanswered.record_message(SILENT_MEMBER);
-            assert_eq!([unanswered.tick(), unanswered.tick()], [[], []]);
-            unanswered.record_answer(SILENT_MEMBER);
+            detector.record_message(ANSWERING_MEMBER);
+            detector.record_message(ANSWERING_MEMBER);
+            for _ in 1..TIMEOUT_TICKS {
+                assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
+            }
+            detector.record_answer(ANSWERING_MEMBER);
         }
     }
 }

@@ -30,6 +30,14 @@ pub type Session = crate::cluster::ClusterSession;
 #[deprecated(note = "renamed to `DetailedStatus`")]
 pub type Figures = crate::node::DetailedStatus;
 
+impl crate::node::NodeHandle {
+    /// Former name of [`Self::detailed_status`].
+    #[deprecated(note = "renamed to `detailed_status`")]
+    pub async fn figures(&self) -> Option<crate::node::DetailedStatus> {
+        self.detailed_status().await
+    }
+}
+
 /// Former name of [`crate::node::PublishedState`].
 #[deprecated(note = "renamed to `PublishedState`")]
 pub type Published = crate::node::PublishedState;
@@ -37,6 +45,15 @@ pub type Published = crate::node::PublishedState;
 /// Former name of [`crate::node::HistogramSnapshot`].
 #[deprecated(note = "renamed to `HistogramSnapshot`")]
 pub type Measured = crate::node::HistogramSnapshot;
+
+impl crate::node::Histogram {
+    /// Former name of [`Self::snapshot`].
+    #[must_use]
+    #[deprecated(note = "renamed to `snapshot`")]
+    pub fn measured(&self) -> crate::node::HistogramSnapshot {
+        self.snapshot()
+    }
+}
 
 /// Former name of [`crate::node::RandomNumbers`].
 #[deprecated(note = "renamed to `RandomNumbers`")]

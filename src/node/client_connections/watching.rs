@@ -14,7 +14,7 @@ use bytes::Bytes;
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, timeout};
 
-use super::Work;
+use super::RunningRequest;
 use crate::entry::Version;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
@@ -26,140 +26,151 @@ use crate::raft::{Failure, FailureReason};
 
 /// Maximum number of changes that the node copies from the state machine at once.
 const BATCH_MAX: usize = 256;
-/// Time without a change of the watched keys after which the node sends the client the latest
-/// revision. If the connection breaks, the client continues its watch there.
+/// Interval at which an idle watch sends the latest revision, so that the client can resume from a
+/// recent position.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
 
-/// Sends the changes of a keyspace to a client until the watch has to end. Returns the last
-/// response, which contains the reason for the end.
+/// Reason why a watch ends.
+enum WatchEnd {
+    /// The node could not confirm that its state machine is up to date.
+    ReadFailed(Failure),
+    /// The state machine does not have the changes after the requested version.
+    ChangesUnavailable(Error),
+    /// The node has stopped, or the connection to the client is closed.
+    Stopped,
+}
+
+/// Streams the changes of a keyspace to a client. Returns the response that ends the watch.
 pub(super) async fn watch(
-    work: &Work,
+    request: &RunningRequest,
     keyspace: &Keyspace,
     prefix: &Bytes,
     after: Option<Version>,
 ) -> ClientResponse {
-    let _open_watch = work.node.metrics().watches.hold();
-    let Err(last_response) = send_changes(work, keyspace, prefix, after).await;
-    last_response
-}
-
-/// Sends the changes of a keyspace to a client until the watch has to end. Then returns the last
-/// response, which contains the reason.
-async fn send_changes(
-    work: &Work,
-    keyspace: &Keyspace,
-    prefix: &Bytes,
-    after: Option<Version>,
-) -> Result<Infallible, ClientResponse> {
-    // The first response contains the revision after which the changes begin.
-    let PublishedState { machine, .. } =
-        work.read_published().await.map_err(ClientResponse::Failed)?;
-    let epoch = machine.epoch();
-    let revision = start_revision(&machine, after).map_err(ClientResponse::Error)?;
-    // A watch can run for days. This copy of the state machine would keep old data in memory.
-    drop(machine);
-    work.respond(ClientResponse::Watching { epoch, revision }).await.map_err(|_| stopped())?;
-
-    // After each change, the node publishes a new state machine, which contains the latest changes.
-    let mut published = work.node.published();
-    let mut progress = Progress {
-        work,
-        epoch,
-        searched_revision: revision,
-        sent_revision: revision,
-        last_sent: Instant::now(),
-    };
-    // This loop ends only with an error: the last response to the client.
-    loop {
-        // The node cannot publish a new state while this one is borrowed, so clone it first.
-        let state = published.borrow_and_update().clone();
-        let is_stopped = state.stopped.is_some();
-        let changes = next_changes(&state.machine, epoch, progress.searched_revision);
-        drop(state);
-
-        let changes = changes.ok_or_else(|| ClientResponse::Error(compacted_error()))?;
-        if changes.is_empty() {
-            if is_stopped {
-                return Err(stopped());
-            }
-            progress.wait_for_changes(&mut published).await?;
-            continue;
+    let _open_watch = request.node.metrics().watches.hold();
+    let end = match Watch::start(request, after).await {
+        Ok(mut watch) => {
+            let Err(end) = watch.stream_changes(keyspace, prefix).await;
+            end
         }
-        for change in changes {
-            progress.advance(watched_change(&change, keyspace, prefix)).await?;
+        Err(end) => end,
+    };
+    match end {
+        WatchEnd::ReadFailed(failure) => ClientResponse::Failed(failure),
+        WatchEnd::ChangesUnavailable(error) => ClientResponse::Error(error),
+        WatchEnd::Stopped => {
+            ClientResponse::Failed(Failure::without_effect(FailureReason::Stopped))
         }
     }
 }
 
-/// Progress of a watch. The node searches all changes of the state machine, but sends only those of
-/// the watched keys.
-struct Progress<'a> {
-    work: &'a Work,
+/// Running watch. It scans all changes of the state machine, and sends those of the watched keys.
+struct Watch<'a> {
+    request: &'a RunningRequest,
+    published: Receiver<PublishedState>,
     epoch: u64,
-    /// Last revision that the node has searched for changes of the watched keys.
-    searched_revision: u64,
-    /// Last revision that the node has sent to the client.
+    /// Last revision that the watch has scanned for changes of the watched keys.
+    scanned_revision: u64,
+    /// Last revision that the watch has sent to the client.
     sent_revision: u64,
-    /// Time at which the node last sent a revision to the client.
-    last_sent: Instant,
+    last_sent_at: Instant,
 }
 
-impl Progress<'_> {
-    /// Moves to the next revision. Sends it if a watched key has changed, or if the client has
-    /// received nothing for a while.
-    async fn advance(&mut self, change: RevisionChange) -> Result<(), ClientResponse> {
-        self.searched_revision = change.revision;
-        let is_progress_due = self.last_sent.elapsed() >= PROGRESS_PERIOD;
+impl<'a> Watch<'a> {
+    /// Starts a watch, and tells the client after which revision the changes begin.
+    async fn start(request: &'a RunningRequest, after: Option<Version>) -> Result<Self, WatchEnd> {
+        let machine = request.linearizable_state().await.map_err(WatchEnd::ReadFailed)?.machine;
+        let epoch = machine.epoch();
+        let revision = start_revision(&machine, after).map_err(WatchEnd::ChangesUnavailable)?;
+        // Do not keep old data in memory while waiting for a slow client.
+        drop(machine);
+
+        let response = ClientResponse::Watching { epoch, revision };
+        request.respond(response).await.map_err(|_| WatchEnd::Stopped)?;
+        Ok(Self {
+            request,
+            published: request.node.published(),
+            epoch,
+            scanned_revision: revision,
+            sent_revision: revision,
+            last_sent_at: Instant::now(),
+        })
+    }
+
+    /// Sends the changes of the watched keys forever, unless an error ends the watch.
+    async fn stream_changes(
+        &mut self,
+        keyspace: &Keyspace,
+        prefix: &[u8],
+    ) -> Result<Infallible, WatchEnd> {
+        loop {
+            // Clone the state, because the node cannot publish a new one during a borrow.
+            let state = self.published.borrow_and_update().clone();
+            let has_node_stopped = state.stopped.is_some();
+            let changes = next_changes(&state.machine, self.epoch, self.scanned_revision);
+            drop(state);
+
+            let changes = changes.ok_or_else(|| WatchEnd::ChangesUnavailable(compacted_error()))?;
+            if changes.is_empty() {
+                if has_node_stopped {
+                    return Err(WatchEnd::Stopped);
+                }
+                self.wait_for_changes().await?;
+                continue;
+            }
+            for change in changes {
+                self.advance(filter_events(&change, keyspace, prefix)).await?;
+            }
+        }
+    }
+
+    /// Advances past a change. Sends the change if it has events, or as a progress update if the
+    /// watch has been idle.
+    async fn advance(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
+        self.scanned_revision = change.revision;
+        let is_progress_due = self.last_sent_at.elapsed() >= PROGRESS_PERIOD;
         if change.events.is_empty() && !is_progress_due {
             return Ok(());
         }
         self.send(change).await
     }
 
-    async fn send(&mut self, change: RevisionChange) -> Result<(), ClientResponse> {
+    async fn send(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
         self.sent_revision = change.revision;
-        self.last_sent = Instant::now();
-        let epoch = self.epoch;
-        let response = ClientResponse::Revision { epoch, change };
-        self.work.respond(response).await.map_err(|_| stopped())
+        self.last_sent_at = Instant::now();
+        let response = ClientResponse::Revision { epoch: self.epoch, change };
+        self.request.respond(response).await.map_err(|_| WatchEnd::Stopped)
     }
 
-    /// Waits until the state machine has changed. If no watched key has changed for a while, sends
-    /// the latest revision to the client.
-    async fn wait_for_changes(
-        &mut self,
-        published: &mut Receiver<PublishedState>,
-    ) -> Result<(), ClientResponse> {
-        // The client has received all changes of the watched keys. If no other key has changed
-        // since, it also knows the latest revision, and there is nothing to send.
-        let is_client_current = self.sent_revision == self.searched_revision;
-        if is_client_current {
-            return published.changed().await.map_err(|_| stopped());
+    /// Waits until the state machine changes, or until a progress update is due and has been sent.
+    async fn wait_for_changes(&mut self) -> Result<(), WatchEnd> {
+        let client_knows_latest_revision = self.sent_revision == self.scanned_revision;
+        if client_knows_latest_revision {
+            return self.published.changed().await.map_err(|_| WatchEnd::Stopped);
         }
 
-        // Otherwise, send the latest revision after some time, without events. If the connection
-        // breaks, the client continues there, and the node need not search older changes again.
-        let time_until_progress = time_left(self.last_sent + PROGRESS_PERIOD);
-        match timeout(time_until_progress, published.changed()).await {
-            Ok(changed) => changed.map_err(|_| stopped()),
-            Err(_) => {
-                let revision = self.searched_revision;
+        // Only unwatched keys have changed. Send the latest revision without events after a while,
+        // so that a reconnecting client can resume from a recent revision.
+        let time_until_progress = time_left(self.last_sent_at + PROGRESS_PERIOD);
+        match timeout(time_until_progress, self.published.changed()).await {
+            Ok(changed) => changed.map_err(|_| WatchEnd::Stopped),
+            Err(_timed_out) => {
+                let revision = self.scanned_revision;
                 self.send(RevisionChange { revision, events: [].into() }).await
             }
         }
     }
 }
 
-/// Returns the revision after which a watch starts: that of the version `after`, or the latest one.
+/// Returns the revision from which a watch resumes, or the latest revision for a new watch.
 ///
 /// # Errors
-/// If the state machine does not have all changes after this version.
+/// If the state machine does not have all changes since the version `after`.
 fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64> {
     let (epoch, revision) = match after {
         None => return Ok(machine.revision()),
         Some(Version::Numbered { epoch, revision }) => (epoch, revision),
-        // These versions belong to other kinds of stores. The client rejects them before it sends a
-        // request, so any error is good enough here.
+        // Only other kinds of stores have these versions, and a correct client never sends them.
         Some(Version::Unversioned | Version::Stamped { .. }) => return Err(compacted_error()),
     };
 
@@ -168,8 +179,8 @@ fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64>
         return Err(compacted_error());
     }
     if revision > machine.revision() {
-        let version = Version::Numbered { epoch, revision };
-        return Err(Error::invalid(format!("{version} is no version of this store yet")));
+        let future_version = Version::Numbered { epoch, revision };
+        return Err(Error::invalid(format!("{future_version} is no version of this store yet")));
     }
     if machine.changes_after(revision).is_none() {
         return Err(compacted_error());
@@ -187,18 +198,13 @@ fn next_changes(machine: &StateMachine, epoch: u64, after: u64) -> Option<Vec<Re
     Some(changes.take(BATCH_MAX).cloned().collect())
 }
 
-/// Returns a change with only the events of the watched keys.
-fn watched_change(change: &RevisionChange, keyspace: &Keyspace, prefix: &[u8]) -> RevisionChange {
+/// Returns a copy of a revision's change that keeps only the events of the watched keys.
+fn filter_events(change: &RevisionChange, keyspace: &Keyspace, prefix: &[u8]) -> RevisionChange {
     let is_watched = |event: &&KeyEvent| {
         event.key.keyspace() == keyspace.as_str() && event.key.key().as_bytes().starts_with(prefix)
     };
     let events = change.events.iter().filter(is_watched).cloned().collect();
     RevisionChange { revision: change.revision, events }
-}
-
-/// Returns the last response of a watch if the node has stopped.
-fn stopped() -> ClientResponse {
-    ClientResponse::Failed(Failure::without_effect(FailureReason::Stopped))
 }
 
 fn compacted_error() -> Error {

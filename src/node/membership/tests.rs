@@ -145,8 +145,10 @@ fn repeated_name_rejections_mean_that_the_member_is_alive() {
     // Returns whether the rejection is new, and whether the node must no longer replace a member.
     let mut reject_at = |second: u64| {
         let now = Now { monotonic_ms: second * 1_000, wall: UnixMillis(0) };
-        let is_new = membership.record_rejection(JoinRejection::NameTaken("host:3".into()), now);
-        (is_new, membership.cannot_replace_member)
+        let reason = JoinRejection::NameTaken("host:3".into());
+        let is_new = !membership.was_recently_rejected(&reason, now);
+        membership.record_rejection(reason, now);
+        (is_new, membership.own_attempts.cannot_replace_member)
     };
     assert_eq!(reject_at(0), (true, false));
 
@@ -240,7 +242,7 @@ fn random_cluster(
     cluster
 }
 
-/// Applies the changes that the leader proposes until there are none, and checks each of them.
+/// Applies the changes that the leader proposes until it stops, and checks each of them.
 fn apply_all_changes(mut cluster: Cluster) -> Result<Cluster, TestCaseError> {
     const CHANGES_MAX: usize = 50;
     for _ in 0..=CHANGES_MAX {
@@ -382,8 +384,8 @@ fn leader_sends_no_removal_notice_before_it_applies_its_log() {
     let mut membership = new_controller();
     let mut ask_to_join = |node: &Node, number| {
         let metadata = NodeMetadata { is_eligible: true, priority: 100, failure_domain: None };
-        let (member, applied, cannot_replace_member) = (member(number), 1, false);
-        let request = JoinRequest { member, metadata, applied, cannot_replace_member };
+        let (member, applied_index, cannot_replace_member) = (member(number), 1, false);
+        let request = JoinRequest { member, metadata, applied_index, cannot_replace_member };
         membership.handle_join_request(&request, node, None, now)
     };
     assert!(!node.members().contains_key(&RaftId(9)));

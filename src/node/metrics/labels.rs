@@ -8,7 +8,7 @@ use crate::raft::{Failure, FailureReason, Request, Success};
 pub enum RequestKind {
     /// Command for the state machine.
     Write,
-    /// Confirmation that the state machine is recent enough for a read.
+    /// Linearizable read.
     Read,
     /// Membership change.
     Change,
@@ -20,7 +20,7 @@ impl RequestKind {
     /// All kinds of requests.
     pub const ALL: [Self; 4] = [Self::Write, Self::Read, Self::Change, Self::Transfer];
 
-    /// Returns the name of this kind of request in the exported metrics (label `operation`).
+    /// Returns the value of the metric label `operation`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -31,7 +31,7 @@ impl RequestKind {
         }
     }
 
-    pub(super) const fn of(request: &Request) -> Self {
+    pub(super) const fn from_request(request: &Request) -> Self {
         match request {
             Request::Write(_) => Self::Write,
             Request::Read => Self::Read,
@@ -41,7 +41,7 @@ impl RequestKind {
     }
 }
 
-/// Result of a request.
+/// Way in which a request has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestResult {
     /// The request succeeded.
@@ -61,7 +61,7 @@ pub enum RequestResult {
 }
 
 impl RequestResult {
-    /// All results of a request.
+    /// All possible results.
     pub const ALL: [Self; 7] = [
         Self::Done,
         Self::Refused,
@@ -72,7 +72,7 @@ impl RequestResult {
         Self::Canceled,
     ];
 
-    /// Returns the name of this result of a request in the exported metrics (label `outcome`).
+    /// Returns the value of the metric label `outcome`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -86,8 +86,8 @@ impl RequestResult {
         }
     }
 
-    pub(super) const fn of(result: &Result<Success, Failure>) -> Self {
-        match result {
+    pub(super) const fn from_response(response: &Result<Success, Failure>) -> Self {
+        match response {
             // The cluster has rejected the command, for example because its condition did not hold.
             Ok(Success::Applied { reply: CommandResult::Refused(_), .. }) => Self::Refused,
             Ok(_) => Self::Done,
@@ -102,7 +102,7 @@ impl RequestResult {
     }
 }
 
-/// Kind of a connection: the other side, and which side opened it.
+/// Kind of a connection, by its direction and its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionKind {
     /// Connection that this node has opened to send messages to another node.
@@ -117,7 +117,7 @@ impl ConnectionKind {
     /// All kinds of connections.
     pub const ALL: [Self; 3] = [Self::ToMember, Self::FromMember, Self::FromClient];
 
-    /// Returns the name of this kind of connection in the exported metrics (label `side`).
+    /// Returns the value of the metric label `side`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -143,8 +143,7 @@ impl ConnectionRejection {
     /// All reasons for rejecting a connection.
     pub const ALL: [Self; 3] = [Self::Full, Self::Handshake, Self::Foreign];
 
-    /// Returns the name of this reason for rejecting a connection in the exported metrics (label
-    /// `reason`).
+    /// Returns the value of the metric label `reason`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -15,75 +15,77 @@ use tracing::{error, info};
 
 use super::Driver;
 use crate::node::async_storage::run_blocking;
-use crate::node::driver_inbox::{DetailedStatus, Input};
+use crate::node::driver_inbox::{DetailedStatus, Input, PendingRequest};
 use crate::node::events::NODE;
 use crate::node::frames::Frame;
 use crate::protocol::{NodeStatus, Phase};
-use crate::raft::{Bootstrap, BootstrapStatus, ClusterId, Failure, FailureReason, Identity};
+use crate::raft::{Bootstrap, BootstrapStatus, Failure, FailureReason, Identity};
 use crate::storage::{Recovered, SharedDisk, SnapshotMeta, Storage, StorageOptions};
 
 /// Time between two messages in which this node introduces itself to the others, in milliseconds.
-const TICK_MS: u64 = 100;
+const HELLO_INTERVAL_MS: u64 = 100;
 /// Time after which a node that sends no messages no longer counts as present, in milliseconds.
 const PEER_TIMEOUT_MS: u64 = 2_000;
 
-/// Result of a bootstrap. The node has either created a cluster with other nodes, or found one to
-/// join.
-pub(super) struct BootstrapResult<D> {
+/// Everything that a node needs to start as a member of its cluster.
+pub(super) struct MemberStart<D> {
     pub storage: Storage<D>,
-    /// Content of the storage, from which the Raft node starts.
+    /// Snapshot and log entries that were read from the storage.
     pub recovered: Recovered,
-    /// Address of the member that reported an existing cluster. None if the cluster is new.
-    pub introducer: Option<String>,
-    /// Requests that arrived before there was a cluster.
-    pub requests: Vec<Input>,
+    /// Address of the member to ask first, if this node has just discovered an existing cluster.
+    pub join_address: Option<String>,
+    /// Requests that arrived before the node had a cluster.
+    pub pending_requests: Vec<PendingRequest>,
 }
 
-/// State to save before this node starts in its cluster.
-struct InitialState {
+impl<D> MemberStart<D> {
+    pub const fn after_restart(storage: Storage<D>, recovered: Recovered) -> Self {
+        Self { storage, recovered, join_address: None, pending_requests: Vec::new() }
+    }
+}
+
+/// Result of a bootstrap: this node has created a new cluster, or discovered an existing one.
+struct BootstrapResult {
     /// Identity of this node in the cluster.
     identity: Identity,
     /// First snapshot of a new cluster. None if the cluster exists already.
     snapshot: Option<(SnapshotMeta, Bytes)>,
     /// Address of the member that reported an existing cluster. None if the cluster is new.
-    introducer: Option<String>,
+    join_address: Option<String>,
 }
 
 impl Driver {
-    /// Waits until this node has created or found a cluster. Returns None if the node is stopped
-    /// before that.
-    ///
-    /// `new_cluster` contains a random id and epoch for the case that this node creates a cluster.
+    /// Waits until this node has created or discovered a cluster. Returns None if the node is
+    /// stopped before that.
     ///
     /// # Errors
     /// Returns the reason if a disk fails.
     pub(super) async fn bootstrap<D: SharedDisk + Send + 'static>(
         &mut self,
         mut storage: Storage<D>,
-        new_cluster: (ClusterId, u64),
-    ) -> Result<Option<BootstrapResult<D>>, String> {
-        let mut bootstrap = self.new_bootstrap(new_cluster);
-        let mut requests = Vec::new();
+    ) -> Result<Option<MemberStart<D>>, String> {
+        let mut bootstrap = self.new_bootstrap();
+        let mut pending_requests = Vec::new();
         let mut logged_status = None;
-        let mut ticks = interval(Duration::from_millis(TICK_MS));
+        let mut ticks = interval(Duration::from_millis(HELLO_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    self.fail_expired(&mut requests);
+                    self.fail_expired_requests(&mut pending_requests);
                     self.send_hellos(&mut bootstrap);
                 }
                 input = self.inbox.recv() => match input {
                     None | Some(Input::Stop) => {
-                        fail_requests(requests, &FailureReason::Stopped);
+                        fail_requests(pending_requests, &FailureReason::Stopped);
                         return Ok(None);
                     }
                     Some(Input::ReplicasFailed(why)) => {
-                        fail_requests(requests, &FailureReason::Stopped);
+                        fail_requests(pending_requests, &FailureReason::Stopped);
                         return Err(why);
                     }
-                    Some(input @ Input::Request { .. }) => requests.push(input),
+                    Some(Input::Request(request)) => pending_requests.push(request),
                     Some(input) => self.handle_bootstrap_input(input, &mut bootstrap),
                 }
             }
@@ -102,63 +104,69 @@ impl Driver {
             }
 
             // Once there is a cluster, the node starts from its storage, as after a restart.
-            let Some(initial) = self.initial_state(&bootstrap, status) else { continue };
-            let InitialState { identity, snapshot, introducer } = initial;
+            let Some(result) = self.bootstrap_result(&bootstrap, status) else { continue };
+            let BootstrapResult { identity, snapshot, join_address } = result;
             storage = save(storage, identity.clone(), snapshot).await?;
             self.identity = identity;
             let (storage, recovered) = reopen(storage, self.options.storage).await?;
-            return Ok(Some(BootstrapResult { storage, recovered, introducer, requests }));
+            return Ok(Some(MemberStart { storage, recovered, join_address, pending_requests }));
         }
     }
 
-    fn new_bootstrap(&self, new_cluster: (ClusterId, u64)) -> Bootstrap {
-        let (own, identity) = (self.own_member(), self.identity.clone());
-        if !self.options.may_found {
-            return Bootstrap::joining(own, identity, PEER_TIMEOUT_MS);
+    fn new_bootstrap(&self) -> Bootstrap {
+        let own_member = self.own_member();
+        let identity = self.identity.clone();
+        let may_create_cluster = self.options.may_found;
+        if !may_create_cluster {
+            return Bootstrap::joining(own_member, identity, PEER_TIMEOUT_MS);
         }
+
         let expected_nodes = self.options.bootstrap_expect;
-        Bootstrap::new(own, identity, expected_nodes, new_cluster, PEER_TIMEOUT_MS)
+        let new_cluster = (self.random.cluster, self.random.epoch);
+        Bootstrap::new(own_member, identity, expected_nodes, new_cluster, PEER_TIMEOUT_MS)
     }
 
-    /// Handles an input that is neither a request nor a reason to stop.
+    /// Handles greetings from other nodes and status requests during the bootstrap.
     fn handle_bootstrap_input(&mut self, input: Input, bootstrap: &mut Bootstrap) {
         match input {
             Input::Hello(hello) => bootstrap.handle_hello(hello, self.now()),
-            Input::Connected(id, address) => self.links.on_connected(id, address, None),
-            Input::Status(answer) => {
-                let name = self.options.name.clone();
+            Input::Connected(id, address) => {
+                // There is no member list yet.
+                let listed_address = None;
+                self.links.handle_peer_connected(id, address, listed_address);
+            }
+            Input::Status(response_sender) => {
                 let phase = Phase::Founding(bootstrap.status(self.now()));
-                // The node does not run Raft yet, so there are no further figures.
-                let _ = answer.send(DetailedStatus::without_raft(NodeStatus {
-                    name,
-                    phase,
-                    crdt: None,
-                }));
+                let status = NodeStatus { name: self.options.name.clone(), phase, crdt: None };
+                let _ = response_sender.send(DetailedStatus::without_raft(status));
             }
             // Only a member can handle the other inputs, such as Raft messages.
             _ => {}
         }
     }
 
-    /// Returns the state with which this node starts in its cluster, or None if there is no cluster
-    /// yet.
-    fn initial_state(
+    /// Returns the result of the bootstrap, or None while it is still in progress.
+    fn bootstrap_result(
         &self,
         bootstrap: &Bootstrap,
         status: BootstrapStatus,
-    ) -> Option<InitialState> {
-        // A member of an existing cluster has responded. This node will ask to join.
+    ) -> Option<BootstrapResult> {
+        // The cluster exists already. This node will ask the member that responded to add it.
         if let BootstrapStatus::Join { cluster, via } = status {
             let identity = Identity { cluster: Some(cluster), ..self.identity.clone() };
-            return Some(InitialState { identity, snapshot: None, introducer: Some(via.address) });
+            return Some(BootstrapResult {
+                identity,
+                snapshot: None,
+                join_address: Some(via.address),
+            });
         }
 
-        // Once all expected nodes have agreed to create a cluster, each starts from this snapshot.
+        // A new cluster exists once all expected nodes have agreed to it. Until then, return None.
         let (identity, snapshot_meta, snapshot) = bootstrap.founded()?;
         let cluster = identity.cluster.expect("the node now belongs to a cluster");
         info!(target: NODE, node = self.options.name, %cluster, "has bootstrapped a cluster");
         let snapshot = Some((snapshot_meta, snapshot));
-        Some(InitialState { identity, snapshot, introducer: None })
+        Some(BootstrapResult { identity, snapshot, join_address: None })
     }
 
     /// Logs the progress of the bootstrap.
@@ -170,6 +178,7 @@ impl Driver {
                 info!(target: NODE, node, seen, expected, "waits for other nodes to bootstrap a cluster");
             }
             BootstrapStatus::Pledged { agreed } => {
+                // `agreed` counts the nodes that have committed to the same new cluster.
                 info!(target: NODE, node, agreed, "bootstraps a cluster with other nodes");
             }
             BootstrapStatus::Split => error!(
@@ -184,22 +193,29 @@ impl Driver {
         }
     }
 
-    /// Sends a message with the name and address of this node to all nodes that it knows.
-    ///
-    /// All nodes find each other if the configuration of each one contains the same single address.
+    /// Sends a hello (this node's name and address) to every known peer and seed address.
     fn send_hellos(&mut self, bootstrap: &mut Bootstrap) {
-        // Nodes find each other by a hello: a message with the name and address of its sender.
-        // `poll_transmit` returns one for each node that has already sent a hello to this node.
         let now = self.now();
-        let hello_to_new_addresses = bootstrap.hello(now);
+        let hello_for_seeds = bootstrap.hello(now);
+
+        // Greet the peers that the bootstrap protocol already knows.
         bootstrap.handle_tick(now);
-        let mut known_addresses = BTreeSet::new();
+        let mut greeted_addresses = BTreeSet::new();
         while let Some((peer, hello)) = bootstrap.poll_transmit() {
             self.links.send_frame(&peer.address, Frame::Hello(hello));
-            known_addresses.insert(peer.address);
+            greeted_addresses.insert(peer.address);
         }
 
-        // Further nodes may be at the configured addresses, or at those that gossip has discovered.
+        // Look for further peers at the remaining seed addresses.
+        for address in self.seed_addresses().difference(&greeted_addresses) {
+            self.links.send_frame(address, Frame::Hello(hello_for_seeds.clone()));
+        }
+    }
+
+    /// Returns the configured join addresses and the addresses that gossip has discovered.
+    ///
+    /// Thanks to gossip, one address that all nodes have configured is enough to connect them all.
+    fn seed_addresses(&self) -> BTreeSet<String> {
         let mut addresses = BTreeSet::new();
         if let Some(network) = &self.options.network {
             addresses.extend(network.join.clone());
@@ -207,30 +223,23 @@ impl Driver {
         if let Some(gossip) = &*self.gossip.borrow() {
             addresses.extend(gossip.live_addresses());
         }
-        for address in addresses.difference(&known_addresses) {
-            self.links.send_frame(address, Frame::Hello(hello_to_new_addresses.clone()));
-        }
+        addresses
     }
 
     /// Fails the requests whose deadline has passed, and those whose caller no longer waits.
-    fn fail_expired(&self, requests: &mut Vec<Input>) {
+    fn fail_expired_requests(&self, requests: &mut Vec<PendingRequest>) {
         let now_ms = self.now().monotonic_ms;
-        let has_expired = |input: &mut Input| match input {
-            Input::Request { deadline_ms, answer, .. } => {
-                *deadline_ms <= now_ms || answer.is_closed()
-            }
-            _ => false,
+        let has_expired = |request: &mut PendingRequest| {
+            request.deadline_ms <= now_ms || request.response_sender.is_closed()
         };
         fail_requests(requests.extract_if(.., has_expired), &FailureReason::NoLeader);
     }
 }
 
 /// Fails requests for this reason. The responses say that the requests have had no effect.
-fn fail_requests(requests: impl IntoIterator<Item = Input>, reason: &FailureReason) {
+fn fail_requests(requests: impl IntoIterator<Item = PendingRequest>, reason: &FailureReason) {
     for request in requests {
-        if let Input::Request { answer, .. } = request {
-            let _ = answer.send(Err(Failure::without_effect(reason.clone())));
-        }
+        let _ = request.response_sender.send(Err(Failure::without_effect(reason.clone())));
     }
 }
 
@@ -241,8 +250,7 @@ async fn save<D: SharedDisk + Send + 'static>(
     snapshot: Option<(SnapshotMeta, Bytes)>,
 ) -> Result<Storage<D>, String> {
     run_blocking(move || {
-        // The identity contains the cluster of this node. It is saved last: after a crash, a node
-        // with a cluster must also have the data of the cluster.
+        // Save the identity last: once it names a cluster, the data of that cluster must exist.
         if let Some((meta, bytes)) = &snapshot {
             storage.save_snapshot(*meta, bytes)?;
         }

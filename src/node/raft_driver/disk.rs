@@ -24,11 +24,11 @@ use crate::storage::{Disk, SharedDisk, SnapshotSaver, Storage, StorageError};
 
 /// Work for the task that writes the Raft log and the snapshots to disk.
 #[derive(Debug)]
-pub(super) enum Work {
-    /// Writes and syncs log entries, or installs a snapshot.
-    Persist(DiskWrite),
+pub(super) enum DiskWork {
+    /// Makes log entries durable, or a snapshot that was received from the leader.
+    Write(DiskWrite),
     /// Encodes and saves a snapshot of the state machine.
-    Snapshot(Box<SnapshotJob>),
+    SaveSnapshot(Box<SnapshotJob>),
     /// Removes the log entries up to an index.
     Compact(u64),
 }
@@ -36,22 +36,21 @@ pub(super) enum Work {
 /// Report of the disk task to the driver.
 #[derive(Debug)]
 pub(super) enum DiskEvent {
-    /// All writes up to this number are durable. The Raft node has numbered them
-    /// ([`DiskWrite::number`]).
+    /// All disk writes up to this [`DiskWrite::number`] are durable.
     Persisted(u64),
     SnapshotSaved(SavedSnapshot),
     /// An operation has failed, with this reason. The task does nothing more.
     Failed(String),
 }
 
-/// Channels to the task that writes the Raft log and the snapshots to disk.
+/// Handle of the task that writes the Raft log and the snapshots to disk.
 ///
-/// They need no bound: the Raft node waits while [`crate::limits::RAFT_PERSISTS_MAX`] of its writes
-/// are not durable yet, and saves one snapshot at a time.
+/// The channels are unbounded, because the Raft node itself limits its pending writes
+/// ([`crate::limits::RAFT_PERSISTS_MAX`]) and saves one snapshot at a time.
 pub(super) struct DiskTask {
-    pub work: mpsc::UnboundedSender<Work>,
+    pub work: mpsc::UnboundedSender<DiskWork>,
     pub events: mpsc::UnboundedReceiver<DiskEvent>,
-    /// The running task. It ends after `work` has been dropped and its queue is empty.
+    /// The running task. It ends when the work channel is closed and empty.
     pub task: JoinHandle<()>,
 }
 
@@ -59,7 +58,7 @@ impl DiskTask {
     pub fn spawn<D: SharedDisk + Send + 'static>(
         storage: Storage<D>,
         metrics: Arc<Metrics>,
-        probe: Option<Arc<dyn NodeObserver>>,
+        simulator: Option<Arc<dyn NodeObserver>>,
     ) -> Self {
         let (work, queue) = mpsc::unbounded_channel();
         let (event_sender, events) = mpsc::unbounded_channel();
@@ -67,7 +66,7 @@ impl DiskTask {
             storage: AsyncStorage::new(storage),
             events: event_sender,
             metrics,
-            probe,
+            simulator,
             background: BackgroundJobs::new(),
         };
         Self { work, events, task: tokio::spawn(worker.run(queue)) }
@@ -79,7 +78,7 @@ struct Worker<D> {
     storage: AsyncStorage<D>,
     events: mpsc::UnboundedSender<DiskEvent>,
     metrics: Arc<Metrics>,
-    probe: Option<Arc<dyn NodeObserver>>,
+    simulator: Option<Arc<dyn NodeObserver>>,
     background: BackgroundJobs,
 }
 
@@ -88,27 +87,30 @@ struct BackgroundJobs {
     /// Channel on which each job reports its result.
     result_sender: mpsc::UnboundedSender<Result<JobResult, String>>,
     results: mpsc::UnboundedReceiver<Result<JobResult, String>>,
-    /// True while a job creates the next log file.
-    is_preparing_segment: bool,
+    /// True while a job creates a spare log segment.
+    is_preparing_spare: bool,
 }
 
 /// Result of a successful background job.
 enum JobResult {
     SnapshotSaved(SavedSnapshot),
-    /// An empty file for further log entries is ready.
-    SegmentPrepared,
+    /// An empty log segment is ready for use when the current one is full.
+    SpareSegmentReady,
 }
 
 impl<D: SharedDisk + Send + 'static> Worker<D> {
-    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Work>) {
-        if let Err(why) = self.process(&mut queue).await {
+    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<DiskWork>) {
+        if let Err(why) = self.process_queue(&mut queue).await {
             self.report(DiskEvent::Failed(why));
         }
         self.background.wait_for_all().await;
     }
 
     /// Processes the queue until it is closed or an operation fails.
-    async fn process(&mut self, queue: &mut mpsc::UnboundedReceiver<Work>) -> Result<(), String> {
+    async fn process_queue(
+        &mut self,
+        queue: &mut mpsc::UnboundedReceiver<DiskWork>,
+    ) -> Result<(), String> {
         let mut waiting = VecDeque::new();
         loop {
             if waiting.is_empty() {
@@ -125,37 +127,40 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
                 }
             }
 
-            // Under constant load the queue is never empty, but background jobs must end too.
+            // Under constant load the queue is never empty, so check the background jobs here too.
             while let Ok(result) = self.background.results.try_recv() {
                 self.handle_job_result(result)?;
             }
 
-            // In a simulation, the disk is in memory, and `probe` adds the delay of a real one.
-            if let Some(probe) = &self.probe {
-                sleep(probe.disk_wait()).await;
-            }
+            self.simulate_disk_latency().await;
 
-            // Take all work that has arrived: log entries and snapshots. One disk sync can make
-            // many log entries durable.
+            // Take all queued work, so that consecutive writes can share one disk sync.
             while let Ok(work) = queue.try_recv() {
                 waiting.push_back(work);
             }
-            if let Some(work) = take_next(&mut waiting) {
+            if let Some(work) = pop_merged_work(&mut waiting) {
                 self.execute(work).await?;
             }
         }
     }
 
-    async fn execute(&mut self, work: Work) -> Result<(), String> {
+    async fn simulate_disk_latency(&mut self) {
+        if let Some(simulator) = &self.simulator {
+            sleep(simulator.disk_wait()).await;
+        }
+    }
+
+    async fn execute(&mut self, work: DiskWork) -> Result<(), String> {
         match work {
-            Work::Persist(persist) => {
-                let number = persist.number;
+            DiskWork::Write(write) => {
+                let number = write.number;
                 let metrics = Arc::clone(&self.metrics);
-                self.storage.run(move |storage| write(storage, &persist, &metrics)).await?;
+                self.storage.run(move |storage| write_durably(storage, &write, &metrics)).await?;
                 self.report(DiskEvent::Persisted(number));
-                self.prepare_segment();
+                // The write may have filled the log segment far enough to need a successor soon.
+                self.prepare_spare_segment();
             }
-            Work::Snapshot(job) => {
+            DiskWork::SaveSnapshot(job) => {
                 // A large snapshot may take seconds, and log entries must not wait for it.
                 let mut saver = self.storage.get().snapshot_saver();
                 self.background.start(move || {
@@ -163,39 +168,39 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
                     Ok(JobResult::SnapshotSaved(saved))
                 });
             }
-            Work::Compact(index) => {
+            DiskWork::Compact(index) => {
                 self.storage.run(move |storage| storage.compact(index)).await?;
             }
         }
         Ok(())
     }
 
-    /// Creates the next log file in the background, if the current one is more than half full.
-    fn prepare_segment(&mut self) {
-        // The log consists of files of a fixed size. It takes time to create one, so there is a
-        // spare file before the log needs it.
-        if self.background.is_preparing_segment {
+    /// Creates a spare log segment in the background, if the current one is more than half full.
+    ///
+    /// Segments are files of a fixed size, and no write should wait while one is created.
+    fn prepare_spare_segment(&mut self) {
+        if self.background.is_preparing_spare {
             return;
         }
-        if let Some(maker) = self.storage.get().spare_maker() {
-            self.background.is_preparing_segment = true;
+        if let Some(writer) = self.storage.get().spare_maker() {
+            self.background.is_preparing_spare = true;
             self.background.start(move || {
-                maker.make()?;
-                Ok(JobResult::SegmentPrepared)
+                writer.make()?;
+                Ok(JobResult::SpareSegmentReady)
             });
         }
     }
 
-    /// Makes the storage use the file that a background job has written.
+    /// Registers the snapshot or the spare log segment that a background job has written.
     fn handle_job_result(&mut self, result: Result<JobResult, String>) -> Result<(), String> {
+        // The job has written its file without the storage, which must now take the file over.
         match result? {
             JobResult::SnapshotSaved(saved) => {
                 self.storage.get().adopt_snapshot(saved.meta);
                 self.report(DiskEvent::SnapshotSaved(saved));
             }
-            JobResult::SegmentPrepared => {
-                self.background.is_preparing_segment = false;
-                // The log continues in the spare file when the current one is full.
+            JobResult::SpareSegmentReady => {
+                self.background.is_preparing_spare = false;
                 self.storage.get().adopt_spare();
             }
         }
@@ -211,7 +216,7 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
 impl BackgroundJobs {
     fn new() -> Self {
         let (result_sender, results) = mpsc::unbounded_channel();
-        Self { result_sender, results, is_preparing_segment: false }
+        Self { result_sender, results, is_preparing_spare: false }
     }
 
     fn start(&self, job: impl FnOnce() -> Result<JobResult, StorageError> + Send + 'static) {
@@ -231,40 +236,40 @@ impl BackgroundJobs {
     }
 }
 
-/// Takes the next piece of work from the queue. Combines log entries that follow each other.
-fn take_next(waiting: &mut VecDeque<Work>) -> Option<Work> {
-    let first = waiting.pop_front()?;
-    let Work::Persist(mut batch) = first else { return Some(first) };
+/// Removes the next work item from the queue. Consecutive log writes are merged into one item.
+fn pop_merged_work(queue: &mut VecDeque<DiskWork>) -> Option<DiskWork> {
+    let first = queue.pop_front()?;
+    let DiskWork::Write(mut merged) = first else { return Some(first) };
 
-    // All entries of a batch become durable with one disk sync.
-    let is_persist = |work: &mut Work| matches!(work, Work::Persist(_));
-    while let Some(Work::Persist(next)) = waiting.pop_front_if(is_persist) {
-        // A received snapshot cannot be combined with log entries. It stays in the queue.
-        if let Some(not_combined) = batch.join(next) {
-            waiting.push_front(Work::Persist(not_combined));
+    let is_write = |work: &mut DiskWork| matches!(work, DiskWork::Write(_));
+    while let Some(DiskWork::Write(next)) = queue.pop_front_if(is_write) {
+        // `join` hands the write back if it cannot be merged.
+        let unmerged = merged.join(next);
+        if let Some(write) = unmerged {
+            queue.push_front(DiskWork::Write(write));
             break;
         }
     }
-    Some(Work::Persist(batch))
+    Some(DiskWork::Write(merged))
 }
 
 /// Makes a received snapshot and log entries durable, in this order.
-fn write<D: Disk>(
+fn write_durably<D: Disk>(
     storage: &mut Storage<D>,
-    persist: &DiskWrite,
+    write: &DiskWrite,
     metrics: &Metrics,
 ) -> Result<(), StorageError> {
-    if let Some((meta, bytes)) = &persist.snapshot {
+    if let Some((meta, bytes)) = &write.snapshot {
         storage.save_snapshot(*meta, bytes)?;
     }
 
     let start = Instant::now();
-    storage.write(&persist.batch)?;
+    storage.write(&write.batch)?;
     storage.sync()?;
     metrics.durable_times.observe_since(start);
 
-    // A batch without entries saves only the term, the vote and the commit index, or follows a snapshot.
-    let entries = persist.batch.entries.len() as u64;
+    // Do not count batches that only save the term, the vote or the commit index.
+    let entries = write.batch.entries.len() as u64;
     if entries > 0 {
         metrics.batch_entries.observe(entries);
     }
@@ -280,18 +285,17 @@ fn save_snapshot<D: Disk>(
     job: &SnapshotJob,
 ) -> Result<SavedSnapshot, StorageError> {
     let meta = job.meta();
-    let length = job.measure();
+    let length_bytes = job.measure();
 
-    // The Raft node keeps a small snapshot in memory, and any that it is about to send to another
-    // member. The snapshot is then encoded as a whole. `append` writes data to the new file.
-    let must_return_bytes = job.is_wanted(length);
-    if must_return_bytes {
+    // Encode the snapshot in one piece if the Raft node wants to cache or send it.
+    let needs_copy_in_memory = job.is_wanted(length_bytes);
+    if needs_copy_in_memory {
         let bytes = job.encode();
-        saver.save(meta, length, |append| append(&bytes))?;
-        return Ok(SavedSnapshot { meta, length, bytes: Some(bytes) });
+        saver.save(meta, length_bytes, |append| append(&bytes))?;
+        return Ok(SavedSnapshot { meta, length: length_bytes, bytes: Some(bytes) });
     }
 
-    // Write each part as soon as it is encoded, because the whole snapshot may need much memory.
-    saver.save(meta, length, |append| job.parts().try_for_each(|part| append(&part)))?;
-    Ok(SavedSnapshot { meta, length, bytes: None })
+    // Otherwise save memory by writing each part as soon as it is encoded.
+    saver.save(meta, length_bytes, |append| job.parts().try_for_each(|part| append(&part)))?;
+    Ok(SavedSnapshot { meta, length: length_bytes, bytes: None })
 }

@@ -21,9 +21,8 @@ impl RunningMember {
         }
         if let Some(ProposedChange { changes, reason }) = actions.proposed_change {
             debug!(target: NODE, node, ?changes, why = reason, "proposes a membership change");
-            // The deadline is now: Raft must accept the change immediately or not at all, because
-            // it may be wrong later. Nothing waits for the response: a later tick checks the
-            // members again.
+            // Raft must accept the change now or never, because it may be wrong later. The response
+            // is ignored: a later tick checks the members again.
             let deadline_ms = now.monotonic_ms;
             let id = self.next_request_id();
             self.node.handle_request(id, Request::Change(changes), deadline_ms, now);
@@ -35,22 +34,26 @@ impl RunningMember {
 
     /// Reports the cluster of this node to a node that looks for one.
     pub(super) fn handle_hello(&mut self, hello: Hello, now: Now) {
-        // A node without a cluster sends a hello to find one. A hello from a member of a cluster is
-        // itself the response, and needs none.
+        // A hello that names a cluster is already a response, so do not respond again.
         let is_response = hello.cluster.is_some();
         if is_response {
             return;
         }
 
-        let response = Hello {
+        let response = self.member_hello(now);
+        self.driver.links.send_frame(&hello.member.address, Frame::Hello(response));
+    }
+
+    /// Returns a hello that names this node's cluster.
+    fn member_hello(&self, now: Now) -> Hello {
+        Hello {
             member: self.driver.own_member(),
             cluster: self.driver.identity.cluster,
-            // With these fields, nodes agree to create a new cluster. A member does not do so.
+            wall: now.wall,
+            // A member takes no part in bootstrapping (founding) another cluster.
             pledge: None,
             founds: false,
-            wall: now.wall,
-        };
-        self.driver.links.send_frame(&hello.member.address, Frame::Hello(response));
+        }
     }
 
     /// Responds to a node that asks to join the cluster, or forwards the request to the leader.
@@ -89,8 +92,9 @@ impl RunningMember {
     /// Records that the leader has rejected this node's request to join. The node will try again.
     pub(super) fn handle_join_rejection(&mut self, reason: JoinRejection, now: Now) {
         let why = reason.to_string();
-        let is_new = self.membership.record_rejection(reason, now);
-        if is_new {
+        let is_repeated = self.membership.was_recently_rejected(&reason, now);
+        self.membership.record_rejection(reason, now);
+        if !is_repeated {
             let node = &self.driver.options.name;
             info!(target: NODE, node, why, "join request rejected; retrying");
         }

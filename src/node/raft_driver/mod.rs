@@ -28,7 +28,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{debug, error, info};
 
-use super::driver_inbox::{Input, ResponseSender};
+use super::RandomNumbers;
+use super::driver_inbox::{Input, PendingRequest, ResponseSender};
 use super::events::{DISK, NET, NODE, RaftEvents, SNAPSHOT};
 use super::handle::PublishedState;
 use super::links::Links;
@@ -37,14 +38,14 @@ use super::metadata::GossipView;
 use super::metrics::Metrics;
 use super::options::NodeOptions;
 use super::replica_driver::ClusterMembers;
-use super::unanswered::Unanswered;
+use super::unanswered::DeadConnectionDetector;
 use crate::error::Outcome;
 use crate::raft::{
-    self, ClusterId, Envelope, Failure, FailureReason, Identity, Member, Now, RaftId, RequestId,
+    self, Envelope, Failure, FailureReason, Identity, Member, Now, RaftId, RequestId,
 };
 use crate::storage::{Recovered, SharedDisk, Storage};
-use bootstrap::BootstrapResult;
-use disk::{DiskEvent, DiskTask, Work};
+use bootstrap::MemberStart;
+use disk::{DiskEvent, DiskTask, DiskWork};
 
 /// Reason that callers see after the node was stopped on request, not by a failure.
 const STOPPED_ON_REQUEST: &str = "it was closed";
@@ -59,8 +60,7 @@ pub(super) struct Driver {
     pub metrics: Arc<Metrics>,
     pub inbox: mpsc::Receiver<Input>,
     pub published: watch::Sender<PublishedState>,
-    /// Seed for the random election timeouts.
-    pub seed: u64,
+    pub random: RandomNumbers,
     /// Nodes that gossip has discovered. None until gossip has started.
     pub gossip: watch::Receiver<Option<GossipView>>,
     /// Members of the cluster, for the tasks that accept connections and for the CRDT replicas.
@@ -74,12 +74,21 @@ struct RunningMember {
     disk: DiskTask,
     membership: MembershipController,
     events: RaftEvents,
-    unanswered: Unanswered,
+    dead_connections: DeadConnectionDetector,
     /// Callers that wait for the response to their request.
     waiting_callers: BTreeMap<RequestId, ResponseSender>,
     last_request_id: u64,
     /// Number of snapshots from the leader that have replaced the state machine.
-    installs: u64,
+    installed_snapshots: u64,
+}
+
+/// Event that wakes the main loop of a member.
+enum Event<'a> {
+    /// Report of the disk task, or None if the task has ended.
+    Disk(Option<DiskEvent>),
+    Tick,
+    /// Messages and requests from the inbox. Handling them empties the buffer.
+    Inputs(&'a mut Vec<Input>),
 }
 
 impl Driver {
@@ -94,9 +103,7 @@ impl Driver {
         Member { id: self.identity.id, name: self.options.name.clone(), address }
     }
 
-    /// Runs the node until it is stopped or fails. First creates or joins a cluster if necessary.
-    ///
-    /// `new_cluster` contains a random id and epoch for the case that this node creates a cluster.
+    /// Runs the node until it is stopped or fails, then publishes the reason.
     ///
     /// # Errors
     /// Returns the reason for a failure.
@@ -104,90 +111,58 @@ impl Driver {
         self,
         storage: Storage<D>,
         recovered: Recovered,
-        new_cluster: (ClusterId, u64),
     ) -> Result<(), String> {
-        let published = self.published.clone();
+        let state_sender = self.published.clone();
         let name = self.options.name.clone();
 
-        let result = self.join_and_run(storage, recovered, new_cluster).await;
+        let result = self.bootstrap_and_run(storage, recovered).await;
         match &result {
             Ok(()) => info!(target: NODE, node = name, "has stopped on request"),
             Err(why) => error!(target: NODE, node = name, why, "has stopped"),
         }
 
-        // Waiting readers learn from the published state why the node has stopped. A member has
-        // already published the reason, but a node that was still looking for a cluster has not.
+        // Tell waiting readers why the node has stopped, unless the shutdown has already done so.
         let why = result.as_ref().err().map_or(STOPPED_ON_REQUEST, String::as_str);
-        published.send_modify(|published| {
-            published.stopped.get_or_insert_with(|| why.to_owned());
+        state_sender.send_modify(|state| {
+            state.stopped.get_or_insert_with(|| why.to_owned());
         });
         result
     }
 
-    async fn join_and_run<D: SharedDisk + Send + 'static>(
+    async fn bootstrap_and_run<D: SharedDisk + Send + 'static>(
         mut self,
         storage: Storage<D>,
         recovered: Recovered,
-        new_cluster: (ClusterId, u64),
     ) -> Result<(), String> {
-        // After a restart, the node continues as a member of its cluster. It needs no introducer (a
-        // member that a new node asks to join), and has no requests from before its start.
+        // After a restart, the node already belongs to a cluster.
         if self.identity.cluster.is_some() {
-            let (introducer, requests) = (None, Vec::new());
-            return self.run_as_member(storage, recovered, introducer, requests).await;
+            return self.run_as_member(MemberStart::after_restart(storage, recovered)).await;
         }
 
-        // A new node first creates a cluster with other nodes, or finds an existing one. For the
-        // first case, `new_cluster` contains a random cluster id and a random epoch.
-        let Some(result) = self.bootstrap(storage, new_cluster).await? else {
-            // The node was stopped while it was looking for a cluster.
+        // A new node first creates a cluster with other nodes, or discovers an existing one.
+        let Some(start) = self.bootstrap(storage).await? else {
+            // The node was stopped in the meantime.
             return Ok(());
         };
-        // Requests may have arrived in the meantime. The node executes them as a member.
-        let BootstrapResult { storage, recovered, introducer, requests } = result;
-
         self.links.set_cluster(self.identity.cluster);
-        self.run_as_member(storage, recovered, introducer, requests).await
+        self.run_as_member(start).await
     }
 
     /// Runs the node as a member of its cluster until it is stopped or fails.
-    ///
-    /// `introducer` is the address of the member from which a new node learned of the cluster.
-    /// `requests` arrived before the node belonged to the cluster.
     async fn run_as_member<D: SharedDisk + Send + 'static>(
         self,
-        storage: Storage<D>,
-        recovered: Recovered,
-        introducer: Option<String>,
-        requests: Vec<Input>,
+        start: MemberStart<D>,
     ) -> Result<(), String> {
-        let raft_options = self.options.raft.clone();
-        let node = raft::Node::new(&self.identity, raft_options, recovered, self.seed, self.now())
-            .map_err(|error| error.to_string())?;
+        let MemberStart { storage, recovered, join_address, pending_requests } = start;
+        let mut member = RunningMember::new(self, storage, recovered, join_address)?;
 
-        // The silence of other members is measured in ticks of the Raft node, not in milliseconds:
-        // a pause of this process must not count as their silence.
-        let dead_after_ms = self.options.dead_after().as_millis() as u64;
-        let dead_after_ticks = dead_after_ms.div_ceil(self.options.raft.tick_ms);
-        let probe = self.options.probe.clone();
-        let mut member = RunningMember {
-            disk: DiskTask::spawn(storage, Arc::clone(&self.metrics), probe),
-            // A new node asks the introducer, a member of the cluster, to add it.
-            membership: MembershipController::new(&self.options, self.own_member(), introducer),
-            events: RaftEvents::new(&node, self.options.name.clone()),
-            // Finds dead connections by the messages that members do not answer.
-            unanswered: Unanswered::new(dead_after_ticks),
-            waiting_callers: BTreeMap::new(),
-            last_request_id: 0,
-            installs: 0,
-            node,
-            driver: self,
-        };
-
-        // Reads may see the recovered state before the node applies anything new.
-        member.publish_state(None);
+        // Make the recovered state visible to readers before the node applies anything new.
+        member.publish_state();
         member.publish_members();
-        member.process(|member| member.handle_inputs(requests));
+
+        // Execute the requests that arrived during the bootstrap.
+        let mut inputs = pending_requests.into_iter().map(Input::Request).collect();
+        member.step(Event::Inputs(&mut inputs));
 
         let result = member.run().await;
         member.shut_down().await;
@@ -196,6 +171,34 @@ impl Driver {
 }
 
 impl RunningMember {
+    /// Creates the Raft node from the recovered state, and starts the disk task.
+    fn new<D: SharedDisk + Send + 'static>(
+        driver: Driver,
+        storage: Storage<D>,
+        recovered: Recovered,
+        join_address: Option<String>,
+    ) -> Result<Self, String> {
+        let Driver { options, identity, random, metrics, .. } = &driver;
+        let node =
+            raft::Node::new(identity, options.raft.clone(), recovered, random.seed, driver.now())
+                .map_err(|error| error.to_string())?;
+
+        let connection_timeout_ms = options.connection_timeout().as_millis() as u64;
+        let connection_timeout_ticks = connection_timeout_ms.div_ceil(options.raft.tick_ms);
+        Ok(Self {
+            disk: DiskTask::spawn(storage, Arc::clone(metrics), options.probe.clone()),
+            membership: MembershipController::new(options, driver.own_member(), join_address),
+            events: RaftEvents::new(&node, options.name.clone()),
+            dead_connections: DeadConnectionDetector::new(connection_timeout_ticks),
+            waiting_callers: BTreeMap::new(),
+            last_request_id: 0,
+            installed_snapshots: 0,
+            node,
+            driver,
+        })
+    }
+
+    /// Handles events until the node is stopped or fails.
     async fn run(&mut self) -> Result<(), String> {
         // After a pause of the process, one tick stands for all missed ones. Otherwise the node
         // would time out other members whose messages it could not receive during the pause.
@@ -207,15 +210,13 @@ impl RunningMember {
             // The disk comes first, because commits and responses wait for it.
             tokio::select! {
                 biased;
-                event = self.disk.events.recv() => {
-                    self.process(|member| member.handle_disk_event(event));
-                }
-                _ = ticks.tick() => self.process(Self::tick),
+                event = self.disk.events.recv() => self.step(Event::Disk(event)),
+                _ = ticks.tick() => self.step(Event::Tick),
                 count = self.driver.inbox.recv_many(&mut inputs, INPUTS_MAX) => {
                     // The inbox is closed when all handles of the node have been dropped.
                     let is_inbox_closed = count == 0;
                     let must_stop = inputs.iter().any(|input| matches!(input, Input::Stop));
-                    self.process(|member| member.handle_inputs(inputs.drain(..)));
+                    self.step(Event::Inputs(&mut inputs));
                     if is_inbox_closed || must_stop {
                         return Ok(());
                     }
@@ -227,16 +228,20 @@ impl RunningMember {
         }
     }
 
-    /// Passes input to the Raft node by calling `handle_input`, then carries out the node's output.
-    fn process(&mut self, handle_input: impl FnOnce(&mut Self)) {
+    /// Passes an event to the Raft node, then starts the resulting disk writes and messages.
+    fn step(&mut self, event: Event<'_>) {
         let start = Instant::now();
         let applied_before = self.node.applied();
 
-        // The Raft node does no IO. Its messages and disk writes wait in output queues.
-        handle_input(self);
+        match event {
+            Event::Disk(report) => self.handle_disk_event(report),
+            Event::Tick => self.tick(),
+            Event::Inputs(inputs) => self.handle_inputs(inputs.drain(..)),
+        }
         self.process_output();
 
-        if self.node.applied() != applied_before {
+        let has_applied_entries = self.node.applied() != applied_before;
+        if has_applied_entries {
             self.driver.metrics.apply_times.observe_since(start);
         }
         self.events.after_input(&self.node, &self.driver.metrics);
@@ -255,14 +260,11 @@ impl RunningMember {
     ///
     /// The next message to such a member opens a new connection.
     fn replace_dead_connections(&mut self, now: Now) {
-        // `unanswered` counts the messages that each member has not answered, and for how long.
-        let silent_members = self.unanswered.tick();
+        let silent_members = self.dead_connections.tick();
         for id in silent_members {
-            // `disconnect` finds the connection by the address of the member: the one in the member
-            // list, unless the member itself has reported a newer one.
-            let member = self.node.members().get(&id);
-            let member_address = member.map(|member| member.address.as_str());
-            if self.driver.links.disconnect(id, member_address) {
+            let listed_address = self.node.members().get(&id).map(|member| member.address.as_str());
+            let was_connected = self.driver.links.disconnect(id, listed_address);
+            if was_connected {
                 let node = &self.driver.options.name;
                 info!(target: NET, node, %id, "reconnects to a member that does not respond");
                 self.node.handle_unreachable(id, now);
@@ -283,7 +285,7 @@ impl RunningMember {
                 debug!(target: SNAPSHOT, node, index, bytes = saved.length, "has saved a snapshot");
                 // The snapshot replaces the log entries up to this index.
                 if let Some(compact_index) = self.node.handle_snapshot_saved(saved, now) {
-                    self.send_to_disk(Work::Compact(compact_index));
+                    self.send_to_disk(DiskWork::Compact(compact_index));
                 }
             }
             Some(DiskEvent::Failed(why)) => {
@@ -309,17 +311,17 @@ impl RunningMember {
                 Input::Unreachable(id) => self.node.handle_unreachable(id, now),
 
                 // Requests of clients, and of the program that runs the node.
-                Input::Request { request, deadline_ms, answer } => {
+                Input::Request(PendingRequest { request, deadline_ms, response_sender }) => {
                     let id = self.next_request_id();
-                    self.waiting_callers.insert(id, answer);
+                    self.waiting_callers.insert(id, response_sender);
                     requests.push((id, request, deadline_ms));
                 }
-                Input::Status(answer) => {
-                    let _ = answer.send(self.status_and_metrics(now));
+                Input::Status(response_sender) => {
+                    let _ = response_sender.send(self.detailed_status(now));
                 }
 
-                // Without its CRDT replicas, the node must stop, as after a failure of its disk.
-                Input::ReplicasFailed(why) => self.node.handle_storage_error(&why),
+                // The node cannot run without its CRDT replicas.
+                Input::ReplicasFailed(why) => self.stop_raft_node(&why),
                 // The main loop stops the node after these inputs.
                 Input::Stop => {}
             }
@@ -330,21 +332,27 @@ impl RunningMember {
     fn handle_message(&mut self, envelope: Envelope, now: Now) {
         if envelope.is_answer() {
             // The answer proves that messages to this member arrive.
-            self.unanswered.record_answer(envelope.from);
+            self.dead_connections.record_answer(envelope.from);
         }
         self.node.handle_message(envelope, now);
     }
 
-    /// Handles a new connection from another node, which has reported its address.
+    /// Handles an incoming connection from another node, which has announced its address.
     fn handle_connected(&mut self, id: RaftId, address: String) {
         let member = self.node.members().get(&id);
-        let member_address = member.map(|member| member.address.clone());
-        self.driver.links.on_connected(id, address, member_address);
+        let listed_address = member.map(|member| member.address.clone());
+        self.driver.links.handle_peer_connected(id, address, listed_address);
     }
 
     const fn next_request_id(&mut self) -> RequestId {
         self.last_request_id += 1;
         RequestId(self.last_request_id)
+    }
+
+    /// Stops the Raft node for any reason, which fails its waiting requests.
+    fn stop_raft_node(&mut self, why: &str) {
+        // The Raft node has no stop method, but a storage error has the same effect.
+        self.node.handle_storage_error(why);
     }
 
     /// Stops the member: responds to all requests, and waits until the disk has finished its queue.
@@ -353,19 +361,17 @@ impl RunningMember {
         self.driver.inbox.close();
         while self.driver.inbox.try_recv().is_ok() {}
 
-        // The Raft node stops as after a disk failure, and then responds to the requests that it
-        // has not finished.
+        // Stop the Raft node, and fail all requests that it has not finished.
         let why = self.node.stopped().unwrap_or(STOPPED_ON_REQUEST).to_owned();
-        self.node.handle_storage_error(&why);
+        self.stop_raft_node(&why);
         self.process_output();
-        self.publish_state(Some(why));
-        for (_, answer) in self.waiting_callers {
+        self.publish_final_state(why);
+        for (_, response_sender) in self.waiting_callers {
             let failure = Failure { reason: FailureReason::Stopped, outcome: Outcome::Unknown };
-            let _ = answer.send(Err(failure));
+            let _ = response_sender.send(Err(failure));
         }
 
-        // The disk task ends when its queue is closed. If it has panicked, that was already
-        // reported as a disk failure.
+        // Close the disk queue and wait for its writes. A panic of the task was already reported.
         drop(self.disk.work);
         let _ = self.disk.task.await;
     }

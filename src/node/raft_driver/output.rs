@@ -6,77 +6,76 @@ use std::sync::Arc;
 use tracing::info;
 
 use super::RunningMember;
-use super::disk::Work;
+use super::disk::DiskWork;
 use crate::crdt::{MemberId, MemberList};
 use crate::node::events::SNAPSHOT;
 use crate::node::handle::PublishedState;
 use crate::node::replica_driver::ClusterMembers;
-use crate::raft::{Envelope, StateChange};
+use crate::raft::{Envelope, RaftId, StateChange};
 
 impl RunningMember {
     /// Carries out all output of the Raft node: disk writes, messages, snapshots and responses.
     pub(super) fn process_output(&mut self) {
-        // Messages leave while the disk is still writing. The Raft node holds back those that
-        // depend on the write.
-        while let Some(persist) = self.node.poll_persist() {
-            self.send_to_disk(Work::Persist(persist));
+        // Write and send in parallel. Raft withholds any message that needs a durable write first.
+        while let Some(write) = self.node.poll_persist() {
+            self.send_to_disk(DiskWork::Write(write));
         }
         while let Some(envelope) = self.node.poll_transmit() {
             self.transmit(envelope);
         }
         if let Some(job) = self.node.poll_snapshot() {
-            self.send_to_disk(Work::Snapshot(Box::new(job)));
+            self.send_to_disk(DiskWork::SaveSnapshot(Box::new(job)));
         }
 
-        // Responses come last, so that a client which has received one can read its own write.
-        while let Some(progress) = self.node.poll_progress() {
-            self.record_progress(&progress);
+        // Publish the new state before responding, so that a client can read its own write.
+        while let Some(change) = self.node.poll_progress() {
+            self.report_state_change(&change);
         }
         self.publish_changes();
         self.send_responses();
     }
 
-    pub(super) fn send_to_disk(&self, work: Work) {
+    pub(super) fn send_to_disk(&self, work: DiskWork) {
         // If the disk task has ended, the driver learns it from the closed event queue.
         let _ = self.disk.work.send(work);
     }
 
     fn transmit(&mut self, envelope: Envelope) {
-        let member = self.node.members().get(&envelope.to);
         if envelope.is_snapshot() {
-            // The data of a snapshot is sent in parts. This last message follows when the member
-            // has received all of them, and lets it install the snapshot.
-            self.driver.metrics.snapshots_sent.add(1);
-            let name = member.map_or("?", |member| member.name.as_str());
-            let (node, to) = (&self.driver.options.name, envelope.to);
-            info!(target: SNAPSHOT, node, %to, name, "a member has received a snapshot");
+            self.report_snapshot_transfer(envelope.to);
         }
-
-        // A connection counts as dead if a member leaves messages unanswered for too long.
         if envelope.expects_answer() {
-            self.unanswered.record_message(envelope.to);
+            self.dead_connections.record_message(envelope.to);
         }
 
-        // The receiver may no longer be a member. `links` then uses the address that the receiver
-        // reported when it connected to this node.
-        let member_address = member.map(|member| member.address.as_str());
-        self.driver.links.send(member_address, envelope);
+        let receiver = self.node.members().get(&envelope.to);
+        let listed_address = receiver.map(|member| member.address.as_str());
+        self.driver.links.send(listed_address, envelope);
     }
 
-    /// Counts an applied log entry or an installed snapshot. In a simulation, also reports it to
-    /// the observer.
-    fn record_progress(&mut self, progress: &StateChange) {
-        match progress {
+    /// Counts and logs a completed snapshot transfer.
+    ///
+    /// Raft sends its snapshot message only after the member has received all chunks of the data.
+    fn report_snapshot_transfer(&self, to: RaftId) {
+        self.driver.metrics.snapshots_sent.add(1);
+        let node = &self.driver.options.name;
+        let name = self.node.members().get(&to).map_or("?", |member| member.name.as_str());
+        info!(target: SNAPSHOT, node, %to, name, "a member has received a snapshot");
+    }
+
+    /// Reports an applied log entry or an installed snapshot to the metrics and to a simulator.
+    fn report_state_change(&mut self, change: &StateChange) {
+        match change {
             StateChange::Applied(_) => self.driver.metrics.applied.add(1),
             StateChange::Installed { index } => {
-                self.installs += 1;
+                self.installed_snapshots += 1;
                 self.driver.metrics.snapshots_installed.add(1);
                 let node = &self.driver.options.name;
                 info!(target: SNAPSHOT, node, index, "has installed a snapshot");
             }
         }
-        if let Some(probe) = &self.driver.options.probe {
-            probe.progress(progress);
+        if let Some(simulator) = &self.driver.options.probe {
+            simulator.progress(change);
         }
     }
 
@@ -86,26 +85,32 @@ impl RunningMember {
         if !has_applied_entries {
             return;
         }
-        self.publish_state(None);
+        self.publish_state();
 
-        // `listed_at` is the log index of the last change that added or removed a member. The
-        // published member list contains this index as its epoch.
-        let is_list_outdated = self.driver.members.borrow().list.epoch != self.node.listed_at();
-        if is_list_outdated {
+        let published_epoch = self.driver.members.borrow().list.epoch;
+        if published_epoch != self.member_list_epoch() {
             self.publish_members();
         }
     }
 
     /// Publishes the current state machine for reads.
-    ///
-    /// `stopped` is the reason why the node has stopped, or None while it runs.
-    pub(super) fn publish_state(&self, stopped: Option<String>) {
-        self.driver.published.send_replace(PublishedState {
+    pub(super) fn publish_state(&self) {
+        self.driver.published.send_replace(self.current_state());
+    }
+
+    /// Publishes the state machine for the last time, with the reason why the node has stopped.
+    pub(super) fn publish_final_state(&self, why: String) {
+        let state = PublishedState { stopped: Some(why), ..self.current_state() };
+        self.driver.published.send_replace(state);
+    }
+
+    fn current_state(&self) -> PublishedState {
+        PublishedState {
             machine: self.node.machine().clone(),
             applied: self.node.applied(),
-            installs: self.installs,
-            stopped,
-        });
+            installs: self.installed_snapshots,
+            stopped: None,
+        }
     }
 
     /// Publishes the cluster of this node and its current members, if they have changed.
@@ -114,24 +119,10 @@ impl RunningMember {
         for (id, member) in self.node.members() {
             addresses.insert(MemberId(id.0), Arc::from(member.address.as_str()));
         }
+        let cluster = self.driver.identity.cluster;
+        let members = ClusterMembers { cluster, list: self.member_list(), addresses };
 
-        // The CRDT replicas use a new member list only if its epoch is greater than that of the old
-        // one. The epoch is the log index of the last change that added or removed a member.
-        let mut list = MemberList {
-            epoch: self.node.listed_at(),
-            members: addresses.keys().copied().collect(),
-        };
-
-        // A removed node gets no more log entries, so it may never apply the one that removes it.
-        // It learns of its removal from another member. It then takes itself off the list, and
-        // raises the epoch, so that the replicas use the changed list.
-        let own_id = MemberId(self.driver.identity.id.0);
-        if self.node.is_removed() && list.members.remove(&own_id) {
-            list.epoch += 1;
-        }
-
-        // Wake the task of the CRDT replicas only if there is a difference.
-        let members = ClusterMembers { cluster: self.driver.identity.cluster, list, addresses };
+        // Wake the subscribers only if something has changed.
         self.driver.members.send_if_modified(|published| {
             let has_changed = *published != members;
             *published = members;
@@ -139,11 +130,31 @@ impl RunningMember {
         });
     }
 
+    /// Returns the member list for the CRDT replicas.
+    fn member_list(&self) -> MemberList {
+        let members = self.node.members().keys().map(|id| MemberId(id.0)).collect();
+        let mut list = MemberList { epoch: self.member_list_epoch(), members };
+
+        // A removed node may never receive the log entry that removes it, so it updates the list
+        // itself. The replicas accept a changed list only with a higher epoch.
+        let own_id = MemberId(self.driver.identity.id.0);
+        if self.node.is_removed() && list.members.contains(&own_id) {
+            list.members.remove(&own_id);
+            list.epoch += 1;
+        }
+        list
+    }
+
+    /// Returns the version of the member list: the log index of the last addition or removal.
+    fn member_list_epoch(&self) -> u64 {
+        self.node.listed_at()
+    }
+
     fn send_responses(&mut self) {
         while let Some(response) = self.node.poll_response() {
-            if let Some(answer) = self.waiting_callers.remove(&response.request) {
+            if let Some(response_sender) = self.waiting_callers.remove(&response.request) {
                 // The caller may have gone away.
-                let _ = answer.send(response.result);
+                let _ = response_sender.send(response.result);
             }
         }
     }

@@ -6,7 +6,7 @@ use crate::protocol::{MemberStatus, NodeStatus, Phase};
 use crate::raft::Now;
 
 impl RunningMember {
-    pub(super) fn status_and_metrics(&self, now: Now) -> DetailedStatus {
+    pub(super) fn detailed_status(&self, now: Now) -> DetailedStatus {
         let status = NodeStatus {
             name: self.driver.options.name.clone(),
             phase: Phase::Member(Box::new(self.member_status(now))),
@@ -15,7 +15,6 @@ impl RunningMember {
         };
         DetailedStatus {
             status,
-            // Values for the exported metrics. A node with a wrong clock must not lead.
             clock_offsets_ms: self.node.clock_offsets(now),
             is_clock_refused: self.node.is_clock_refused(now),
             log_bytes: self.node.log().bytes(),
@@ -35,9 +34,8 @@ impl RunningMember {
             entries: machine.len(),
             wall_ms: now.wall.0,
             log_time_ms: machine.log_time().0,
-            // Role and reachability of each member, and a message about what delays a change.
-            standings: self.membership.standings(node, gossip.as_ref(), now),
-            waits_for: self.membership.status_message(node, gossip.as_ref(), now),
+            standings: self.membership.member_states(node, gossip.as_ref(), now),
+            waits_for: self.membership.waiting_reason(node, gossip.as_ref(), now),
         }
     }
 }

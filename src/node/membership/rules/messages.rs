@@ -5,13 +5,13 @@ use crate::limits::RAFT_MEMBERS_MAX;
 use crate::raft::RaftId;
 
 impl ClusterView<'_> {
-    /// Returns a message about all problems that delay changes of the cluster's membership, or None
-    /// if there are none.
+    /// Returns a message about all problems that delay membership changes, or None without
+    /// problems.
     pub fn status_message(&self) -> Option<String> {
         let messages = [
             self.name_conflict_message(),
             self.unreachable_voter_message(),
-            self.lagging_standby_message(),
+            self.lagging_learner_message(),
             self.unreachable_learner_message(),
             self.cluster_full_message(),
         ];
@@ -40,16 +40,16 @@ impl ClusterView<'_> {
         Some(format!("{name} is unreachable and loses its vote in {remaining_s} s"))
     }
 
-    /// Returns a message about a standby that cannot be promoted yet although the cluster needs
-    /// another voter, or None.
-    fn lagging_standby_message(&self) -> Option<String> {
+    /// Names a learner that must catch up with the log before it can fill a vacant voter seat.
+    fn lagging_learner_message(&self) -> Option<String> {
         if self.voters.len() >= self.config.max_voters {
             return None;
         }
         for id in self.learners {
             let reachability = self.reachability.get(id);
             let is_caught_up = reachability.is_some_and(|member| member.is_caught_up);
-            if self.is_eligible(*id) && !is_caught_up && !self.exceeds_failure_timeout(*id) {
+            let may_become_voter = self.is_eligible(*id) && !self.exceeds_failure_timeout(*id);
+            if may_become_voter && !is_caught_up {
                 let name = self.name_of(*id);
                 return Some(format!("{name} must catch up with the log before it can vote"));
             }
@@ -57,10 +57,11 @@ impl ClusterView<'_> {
         None
     }
 
-    /// Returns a message about a learner that may be lost for good, or None.
+    /// Names a learner that has been unreachable for longer than the failure timeout.
+    ///
+    /// Such a learner costs memory: CRDT stores keep deleted keys until every member has the
+    /// delete.
     fn unreachable_learner_message(&self) -> Option<String> {
-        // Every member also has the CRDT stores, and these keep deleted keys until all members have
-        // received the delete. A lost learner therefore costs memory until an operator removes it.
         let (id, _) = self.longest_unreachable(self.learners)?;
         if !self.exceeds_failure_timeout(id) {
             return None;
@@ -74,8 +75,6 @@ impl ClusterView<'_> {
 
     /// Returns a message about nodes that cannot join because a limit is reached, or None.
     fn cluster_full_message(&self) -> Option<String> {
-        // The leader adds new nodes as long as there is room. The others wait until the cluster is below
-        // two limits: that of all members, and the configured one of standbys.
         let waiting =
             self.requests_from_new_nodes().filter(|request| !self.has_room_for(request)).count();
         if waiting == 0 {

@@ -184,7 +184,7 @@ impl Cluster {
         proposed.map(|proposed| proposed.changes).unwrap_or_default()
     }
 
-    /// Returns the status message of the leader, or an empty text if there is none.
+    /// Returns the status message of the leader, or an empty text without a message.
     pub fn status_message(&self) -> String {
         self.with_view(|view| view.status_message()).unwrap_or_default()
     }
@@ -283,7 +283,7 @@ impl TestNode {
         Some(JoinRequest {
             member: self.requested.clone()?,
             metadata: self.metadata.clone(),
-            applied: 0,
+            applied_index: 0,
             cannot_replace_member: self.cannot_replace_member,
         })
     }

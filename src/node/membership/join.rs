@@ -1,0 +1,137 @@
+//! Join requests, their responses, and a node's record of its own attempts to join.
+//!
+//! A new node normally replaces a lost member of the same name. But if the leader keeps rejecting
+//! the name, that member is alive, and two nodes have the same name by mistake. The new node then
+//! gives up its right to replace the member, even if the member fails later.
+
+use std::fmt;
+
+use crate::node::metadata::NodeMetadata;
+use crate::raft::{Member, Now};
+
+/// Time after which a join request and its rejection expire, in milliseconds.
+///
+/// A node that still wants to join has repeated its request by then.
+pub const JOIN_EXPIRY_MS: u64 = 3_000;
+/// Time for which the leader must keep rejecting a name before the node treats the conflict as
+/// permanent, in milliseconds.
+///
+/// A shorter rejection may only mean that the leader has not noticed the loss of the old member.
+const NAME_CONFLICT_MS: u64 = 30_000;
+
+/// Request to join the cluster, or to update the sender's name or address in the Raft log.
+///
+/// A node repeats the request until it becomes a voter. A voter sends the request only while the
+/// log has an outdated name or address for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinRequest {
+    /// The sender, with its current name and address.
+    pub member: Member,
+    pub metadata: NodeMetadata,
+    /// Last log index that the sender has applied; 0 if it was never a member.
+    pub applied_index: u64,
+    /// True if the sender must not take the place of a member that has the same name, even if that
+    /// member is unreachable.
+    pub cannot_replace_member: bool,
+}
+
+/// Response to a join request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JoinResponse {
+    /// The request is not decided yet. The sender gets no response and repeats the request.
+    Pending,
+    /// This node does not lead. It must forward the request to the leader, which decides.
+    Forward {
+        leader_address: String,
+    },
+    /// The sender was a member and has been removed.
+    Removed,
+    Rejected(JoinRejection),
+}
+
+/// Reason for the rejection of a join request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JoinRejection {
+    ClusterFull,
+    /// Address of the member that already uses the sender's name.
+    NameTaken(String),
+}
+
+impl fmt::Display for JoinRejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ClusterFull => f.write_str(
+                "the cluster is full; remove a member, or raise `cluster.raft.max_standbys`",
+            ),
+            Self::NameTaken(address) => write!(
+                f,
+                "`cluster.name`: the member at {address} has the same name; rename this node, or \
+                 restart it if that member is lost"
+            ),
+        }
+    }
+}
+
+/// State of this node's own attempts to join the cluster.
+#[derive(Debug)]
+pub struct JoinAttempts {
+    /// Addresses that receive the join request while the leader is unknown, tried in turn.
+    seeds: Vec<String>,
+    seeds_tried: usize,
+    rejections: Option<RejectionStreak>,
+    /// True if this node must not take the place of a member that has the same name.
+    pub cannot_replace_member: bool,
+}
+
+/// Consecutive rejections of this node's join request, all for the same reason.
+#[derive(Debug)]
+struct RejectionStreak {
+    reason: JoinRejection,
+    first_ms: u64,
+    last_ms: u64,
+}
+
+impl JoinAttempts {
+    pub const fn new(seeds: Vec<String>) -> Self {
+        Self { seeds, seeds_tried: 0, rejections: None, cannot_replace_member: false }
+    }
+
+    /// Returns the next seed address to ask, or None if no seeds are configured.
+    pub fn next_seed(&mut self) -> Option<String> {
+        if self.seeds.is_empty() {
+            return None;
+        }
+        self.seeds_tried += 1;
+        let index = self.seeds_tried % self.seeds.len();
+        Some(self.seeds[index].clone())
+    }
+
+    pub fn record_rejection(&mut self, reason: JoinRejection, now: Now) {
+        let now_ms = now.monotonic_ms;
+        let first_ms = match self.current_streak(now) {
+            Some(streak) if streak.reason == reason => streak.first_ms,
+            _ => now_ms,
+        };
+
+        // A name stays taken only while its owner responds. So after a long time, the owner is a
+        // live member that this node must never replace.
+        let is_name_taken = matches!(reason, JoinRejection::NameTaken(_));
+        let rejected_for_ms = now_ms - first_ms;
+        if is_name_taken && rejected_for_ms >= NAME_CONFLICT_MS {
+            self.cannot_replace_member = true;
+        }
+
+        self.rejections = Some(RejectionStreak { reason, first_ms, last_ms: now_ms });
+    }
+
+    /// Returns the reason for the last rejection, or None if that rejection has expired.
+    pub fn recent_rejection(&self, now: Now) -> Option<&JoinRejection> {
+        self.current_streak(now).map(|streak| &streak.reason)
+    }
+
+    fn current_streak(&self, now: Now) -> Option<&RejectionStreak> {
+        let streak = self.rejections.as_ref()?;
+        let age_ms = now.monotonic_ms.saturating_sub(streak.last_ms);
+        if age_ms > JOIN_EXPIRY_MS { None } else { Some(streak) }
+    }
+}
