@@ -1,4 +1,4 @@
-//! Commands of the state machine, and their replies.
+//! Commands of the state machine, and their results.
 //!
 //! Executing a command needs no clock, no random number and no configuration. The proposer has
 //! resolved all of that and checked the limits, so every replica executes the command alike.
@@ -8,14 +8,14 @@ use std::fmt;
 use super::key::QualifiedKey;
 use crate::clock::UnixMillis;
 use crate::entry::{Condition, Ttl, Version};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::limits::SESSION_REPLIES_MAX;
 use crate::value::Encoded;
 
 /// Command that all replicas of the state machine execute in the same order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// Identity that makes a retried command execute only once. None for internal commands.
+    /// Client session and sequence number, to detect retries. None for internal commands.
     pub session: Option<SessionStamp>,
     /// Operation to execute.
     pub action: Action,
@@ -34,21 +34,23 @@ impl Command {
 pub enum Action {
     /// Executes one write.
     Write {
-        /// The write.
+        /// Write to execute.
         write: Write,
-        /// True if the store is full, so that expired entries must be removed first.
+        /// Whether to remove expired entries before writing, to free space in a full store.
         make_room: bool,
     },
     /// Executes all writes if every condition holds, otherwise none. Each key may occur once.
     Transact {
-        /// The writes.
+        /// Writes to execute atomically.
         writes: Vec<Write>,
-        /// True if the store is full, so that expired entries must be removed first.
+        /// Whether to remove expired entries before writing, to free space in a full store.
         make_room: bool,
     },
-    /// Removes expired entries, at most [`crate::limits::REMOVALS_MAX`], earliest deadlines first.
+    /// Advances log time and removes expired entries, earliest deadlines first.
+    ///
+    /// One command removes at most [`crate::limits::REMOVALS_MAX`] entries.
     Advance,
-    /// Opens a client session. The reply contains its id.
+    /// Opens a client session. The result contains the session's id.
     OpenSession,
 }
 
@@ -136,7 +138,7 @@ impl Write {
 /// Identity of a client session: the epoch and log index at which it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
-    /// Epoch of the state machine.
+    /// Random number that identifies the state machine. Restoring a backup changes it.
     pub epoch: u64,
     /// Log index of the command that opened the session.
     pub index: u64,
@@ -148,14 +150,16 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// Identity of a command within a client session.
+/// Client session and sequence number of a command, by which the state machine detects a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionStamp {
-    /// The session.
+    /// Session of the client that sent the command.
     pub session: SessionId,
     /// Sequence number of the command, unique within the session.
     pub seq: u64,
-    /// Lowest sequence number that the client may still retry. Older replies can be dropped.
+    /// Lowest sequence number that the client may still retry.
+    ///
+    /// The session drops its cached results for lower sequence numbers.
     pub low: u64,
 }
 
@@ -164,7 +168,7 @@ pub struct SessionStamp {
 pub struct Execution {
     /// Log index of the command.
     pub index: u64,
-    /// Greatest timestamp of all commands up to this one.
+    /// Time of the execution: the greatest timestamp in the log up to `index`.
     pub log_time: UnixMillis,
 }
 
@@ -175,7 +179,7 @@ pub enum CommandResult {
     Written(WriteResult),
     /// Results of [`Action::Transact`], one for each write.
     Transacted(Vec<WriteResult>),
-    /// Result of [`Action::Advance`]: the number of removed entries.
+    /// Result of [`Action::Advance`], which removes expired entries: the number of entries removed.
     Advanced(usize),
     /// Result of [`Action::OpenSession`].
     SessionOpened(SessionId),
@@ -184,10 +188,17 @@ pub enum CommandResult {
 }
 
 impl CommandResult {
-    /// Returns true if the state machine rejected the command because of its session, and so did not
-    /// execute it.
+    /// Former name of [`CommandResult::is_session_rejection`].
+    #[deprecated(note = "renamed to `is_session_rejection`")] // TEMPORARY
     #[must_use]
     pub const fn is_refused_unexecuted(&self) -> bool {
+        self.is_session_rejection()
+    }
+
+    /// Returns true if the command was rejected because of an unknown session or an out-of-range
+    /// sequence number. The state machine has not executed such a command.
+    #[must_use]
+    pub const fn is_session_rejection(&self) -> bool {
         matches!(
             self,
             Self::Refused(Rejection {
@@ -219,13 +230,13 @@ pub enum WriteResult {
 /// Rejection of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// Reason of the rejection.
+    /// Why the command was rejected.
     pub reason: RejectionReason,
     /// In a transaction: position of the write whose condition does not hold, counted from 1.
     pub index: Option<usize>,
 }
 
-/// Reason of a rejection.
+/// Reason why the state machine rejected a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RejectionReason {
     /// The key must be absent, but it is present with this version.
@@ -234,19 +245,19 @@ pub enum RejectionReason {
     Absent,
     /// The key has this version instead of the required one.
     OtherVersion(Version),
-    /// The client session is unknown: it was evicted, never opened, or belongs to another epoch.
+    /// The client session was evicted, was never opened, or predates a restore from a backup.
     SessionExpired,
-    /// The client has announced that it will not retry this command, so its reply may be gone.
+    /// The sequence number is too old: the client has promised not to retry this command.
     SequenceTooLow,
-    /// The client waits for the replies of too many earlier commands.
+    /// The sequence number is too far ahead of the client's oldest unanswered command.
     SequenceTooHigh,
 }
 
 impl Rejection {
-    /// Returns the error for a client whose write of `key` was rejected.
+    /// Converts the rejection of a write to `key` into an error for the client.
     ///
-    /// The error does not say whether the write was executed. The caller adds that, because the client
-    /// may have sent the same command before.
+    /// An earlier attempt at the same command may have succeeded, so the caller must add the write's
+    /// outcome to the error.
     #[must_use]
     pub fn to_error(&self, key: &str) -> Error {
         let error = match self.reason {
@@ -267,7 +278,7 @@ impl Rejection {
                 Error::invalid("the client has given up asking about this operation")
             }
             RejectionReason::SequenceTooHigh => Error::new(
-                crate::error::ErrorKind::RateLimited,
+                ErrorKind::RateLimited,
                 format!("more than {SESSION_REPLIES_MAX} operations of the client are unresolved"),
             )
             .with_detail("limit", i64::try_from(SESSION_REPLIES_MAX).unwrap_or(i64::MAX)),

@@ -17,24 +17,29 @@ use crate::value::Encoded;
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub u128);
 
+/// Kind of the hashed data. Used as the hash seed, so equal bytes of two kinds hash differently.
+#[derive(Clone, Copy)]
+pub(super) enum ElementKind {
+    Session = 1,
+    CachedResult = 2,
+    RevisionChange = 3,
+    MachineHeader = 4,
+}
+
 impl Digest {
-    /// Returns the hash of one element of a set, such as an entry of the state machine. `bytes` is
-    /// the encoded element.
-    ///
-    /// `kind` is a number for the type of the element. It ensures that elements of different types
-    /// have different hashes even if their bytes are equal.
-    pub(super) fn of(kind: u64, bytes: &[u8]) -> Self {
-        Self(xxh3_128_with_seed(bytes, kind))
+    /// Hashes the encoding of one element of a set.
+    pub(super) fn for_element(kind: ElementKind, encoded: &[u8]) -> Self {
+        Self(xxh3_128_with_seed(encoded, kind as u64))
     }
 
-    /// Returns the digest of a set after an element with this hash was added to it.
-    pub(super) const fn plus(self, hash: Self) -> Self {
-        Self(self.0.wrapping_add(hash.0))
+    /// Updates the digest after an element was added to the set.
+    pub(super) const fn add_hash(&mut self, hash: Self) {
+        self.0 = self.0.wrapping_add(hash.0);
     }
 
-    /// Returns the digest of a set after an element with this hash was removed from it.
-    pub(super) const fn minus(self, hash: Self) -> Self {
-        Self(self.0.wrapping_sub(hash.0))
+    /// Updates the digest after an element was removed from the set.
+    pub(super) const fn remove_hash(&mut self, hash: Self) {
+        self.0 = self.0.wrapping_sub(hash.0);
     }
 }
 
@@ -58,18 +63,15 @@ pub(super) fn entry_hash(
     deadline: Option<UnixMillis>,
 ) -> Digest {
     let (epoch, revision) = match version {
-        Version::Unversioned | Version::Stamped { .. } => (0, 0),
         Version::Numbered { epoch, revision } => (epoch, revision),
+        Version::Unversioned | Version::Stamped { .. } => (0, 0),
     };
-    // 0 means no deadline, so 1 is added to each deadline.
+    // Add 1, so that the deadline 0 differs from no deadline.
     let deadline = deadline.map_or(0, |deadline| deadline.0.wrapping_add(1));
-    let mut numbers = [0; 24];
-    numbers[..8].copy_from_slice(&epoch.to_be_bytes());
-    numbers[8..16].copy_from_slice(&revision.to_be_bytes());
-    numbers[16..].copy_from_slice(&deadline.to_be_bytes());
+    let metadata = [epoch, revision, deadline].map(u64::to_be_bytes);
 
-    // Each hash is the seed of the next one, so the result depends on the numbers, key and value.
-    let numbers_hash = xxh3_64_with_seed(&numbers, 0);
-    let key_hash = xxh3_64_with_seed(key.as_bytes(), numbers_hash);
-    Digest::of(key_hash, value.as_bytes())
+    // Chain the hashes: each one is the seed of the next.
+    let metadata_hash = xxh3_64_with_seed(metadata.as_flattened(), 0);
+    let key_hash = xxh3_64_with_seed(key.as_bytes(), metadata_hash);
+    Digest(xxh3_128_with_seed(value.as_bytes(), key_hash))
 }

@@ -22,7 +22,7 @@ use crate::clock::UnixMillis;
 pub(super) struct Entries {
     map: OrdMap<QualifiedKey, Arc<Record>>,
     /// Deadlines of entries and their keys, earliest deadline first.
-    expiry: OrdSet<(UnixMillis, QualifiedKey)>,
+    by_deadline: OrdSet<(UnixMillis, QualifiedKey)>,
     /// Sum of the hashes of all entries.
     digest: Digest,
     /// Encoded size of all keys and records, in bytes.
@@ -32,17 +32,18 @@ pub(super) struct Entries {
 impl Entries {
     /// Sets the record of a key and returns the previous one.
     pub fn insert(&mut self, key: &QualifiedKey, record: Arc<Record>) -> Option<Arc<Record>> {
-        self.digest = self.digest.plus(record.hash());
+        self.digest.add_hash(record.hash());
         self.encoded_len += encoded_len(key, &record);
-        let deadline = record.deadline;
+        let new_deadline = record.deadline;
         let old = self.map.insert(key.clone(), record);
 
-        // The old deadline is removed before the new one is added, because both can be equal.
+        // Remove the old deadline before adding the new one, because the two can be equal.
         if let Some(old) = &old {
-            self.subtract(key, old);
+            self.remove_from_totals(key, old);
+            self.remove_deadline(key, old);
         }
-        if let Some(deadline) = deadline {
-            self.expiry.insert((deadline, key.clone()));
+        if let Some(deadline) = new_deadline {
+            self.by_deadline.insert((deadline, key.clone()));
         }
         old
     }
@@ -50,16 +51,19 @@ impl Entries {
     /// Removes a key and returns its record.
     pub fn remove(&mut self, key: &QualifiedKey) -> Option<Arc<Record>> {
         let old = self.map.remove(key)?;
-        self.subtract(key, &old);
+        self.remove_from_totals(key, &old);
+        self.remove_deadline(key, &old);
         Some(old)
     }
 
-    /// Removes a replaced or deleted record from the digest, the size and the index of deadlines.
-    fn subtract(&mut self, key: &QualifiedKey, old: &Record) {
-        self.digest = self.digest.minus(old.hash());
-        self.encoded_len -= encoded_len(key, old);
-        if let Some(deadline) = old.deadline {
-            self.expiry.remove(&(deadline, key.clone()));
+    fn remove_from_totals(&mut self, key: &QualifiedKey, record: &Record) {
+        self.digest.remove_hash(record.hash());
+        self.encoded_len -= encoded_len(key, record);
+    }
+
+    fn remove_deadline(&mut self, key: &QualifiedKey, record: &Record) {
+        if let Some(deadline) = record.deadline {
+            self.by_deadline.remove(&(deadline, key.clone()));
         }
     }
 
@@ -88,13 +92,13 @@ impl Entries {
 
     /// Returns the keys of expired entries, sorted by deadline, then by key.
     pub fn expired(&self, now: UnixMillis) -> impl Iterator<Item = &QualifiedKey> {
-        let expired = self.expiry.iter().take_while(move |(deadline, _)| *deadline <= now);
+        let expired = self.by_deadline.iter().take_while(move |(deadline, _)| *deadline <= now);
         expired.map(|(_, key)| key)
     }
 
     /// Returns the earliest deadline, or None if no entry has one.
     pub fn next_deadline(&self) -> Option<UnixMillis> {
-        self.expiry.get_min().map(|(deadline, _)| *deadline)
+        self.by_deadline.get_min().map(|(deadline, _)| *deadline)
     }
 
     /// Returns the number of entries, including expired ones.
@@ -104,7 +108,7 @@ impl Entries {
 
     /// Returns the number of entries with a deadline.
     pub fn expiring_len(&self) -> usize {
-        self.expiry.len()
+        self.by_deadline.len()
     }
 
     /// Returns the sum of the hashes of all entries.

@@ -9,16 +9,13 @@ use std::sync::Arc;
 use imbl::Vector;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::digest::Digest;
+use super::digest::{Digest, ElementKind};
 use super::key::QualifiedKey;
 use super::record::Record;
 use crate::entry::{Entry, Event, EventKind};
 use crate::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX};
 
-/// Hash seed for revisions. Other kinds of data have other seeds, so equal bytes hash differently.
-const CHANGE_HASH_SEED: u64 = 3;
-
-/// Changes that one command made to entries of any keyspace. Cloning copies no entries.
+/// Changes that one command made to the entries. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevisionChange {
     /// Revision of the state machine after the command.
@@ -61,29 +58,31 @@ impl KeyEvent {
     }
 
     /// Returns the size of the key and the value, in bytes.
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         let value_bytes = self.record.as_ref().map_or(0, |record| record.value.len());
         self.key.as_bytes().len() + value_bytes
     }
 }
 
 impl RevisionChange {
-    fn bytes(&self) -> usize {
-        self.events.iter().map(KeyEvent::bytes).sum()
+    fn size_bytes(&self) -> usize {
+        self.events.iter().map(KeyEvent::size_bytes).sum()
     }
 
     /// Returns a hash of the revision and its events. It depends on the order of the events.
     fn hash(&self) -> Digest {
-        // Each hash is the seed of the next one, so the last hash depends on all events.
+        const HIGHEST_BYTE_SHIFT: u32 = 56;
+
+        // Chain the hashes: each one is the seed of the next.
         let mut hash = self.revision;
         for event in &*self.events {
-            let seed = hash ^ (event.kind as u64) << 56;
-            hash = xxh3_64_with_seed(event.key.as_bytes(), seed);
+            let kind_bits = (event.kind as u64) << HIGHEST_BYTE_SHIFT;
+            hash = xxh3_64_with_seed(event.key.as_bytes(), hash ^ kind_bits);
             if let Some(record) = &event.record {
                 hash = xxh3_64_with_seed(&record.hash().0.to_be_bytes(), hash);
             }
         }
-        Digest::of(CHANGE_HASH_SEED, &hash.to_be_bytes())
+        Digest::for_element(ElementKind::RevisionChange, &hash.to_be_bytes())
     }
 }
 
@@ -91,54 +90,63 @@ impl RevisionChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StoredChange {
     change: RevisionChange,
-    bytes: usize,
+    size_bytes: usize,
     hash: Digest,
 }
 
 /// Most recent changes of the state machine, for watchers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
-    /// One element for each revision after `compacted`, oldest first.
+    /// One element for each revision after `compacted_revision`, oldest first.
     changes: Vector<StoredChange>,
-    /// Newest revision that has been dropped.
-    compacted: u64,
+    /// Newest revision that compaction has removed from the history.
+    compacted_revision: u64,
     /// Size of all keys and values in `changes`.
-    bytes: usize,
+    size_bytes: usize,
     /// Sum of the hashes in `changes`.
     digest: Digest,
 }
 
 impl History {
     /// Returns an empty history that continues after `revision`.
-    pub fn after(revision: u64) -> Self {
-        Self { compacted: revision, ..Self::default() }
+    pub fn starting_after(revision: u64) -> Self {
+        Self { compacted_revision: revision, ..Self::default() }
     }
 
-    /// Appends the next revision, and drops the oldest ones if the history exceeds its limits.
+    /// Appends the next revision, and compacts the history if it exceeds its limits.
     pub fn push(&mut self, change: RevisionChange) {
-        assert_eq!(change.revision, self.newest() + 1, "revisions are consecutive");
-        let (bytes, hash) = (change.bytes(), change.hash());
-        self.bytes += bytes;
-        self.digest = self.digest.plus(hash);
-        self.changes.push_back(StoredChange { change, bytes, hash });
+        assert_eq!(change.revision, self.newest_revision() + 1, "revisions are consecutive");
+        let stored = StoredChange { size_bytes: change.size_bytes(), hash: change.hash(), change };
+        self.size_bytes += stored.size_bytes;
+        self.digest.add_hash(stored.hash);
+        self.changes.push_back(stored);
 
-        while self.changes.len() > HISTORY_REVISIONS_MAX || self.bytes > HISTORY_BYTES_MAX {
-            let oldest = self.changes.pop_front().expect("the history contains the new revision");
-            self.bytes -= oldest.bytes;
-            self.digest = self.digest.minus(oldest.hash);
-            self.compacted = oldest.change.revision;
+        while self.exceeds_limits() {
+            self.remove_oldest();
         }
     }
 
-    /// Returns the changes after `revision`, or None if some of them have been dropped.
-    pub fn after_revision(
+    fn exceeds_limits(&self) -> bool {
+        self.changes.len() > HISTORY_REVISIONS_MAX || self.size_bytes > HISTORY_BYTES_MAX
+    }
+
+    fn remove_oldest(&mut self) {
+        let oldest = self.changes.pop_front().expect("the history is not empty");
+        self.size_bytes -= oldest.size_bytes;
+        self.digest.remove_hash(oldest.hash);
+        self.compacted_revision = oldest.change.revision;
+    }
+
+    /// Returns the changes after `revision`, or None if the history no longer goes back that far.
+    pub fn changes_after(
         &self,
         revision: u64,
     ) -> Option<impl ExactSizeIterator<Item = &RevisionChange>> {
-        // The first element of `changes` is the revision after `compacted`.
-        let known_revisions = revision.checked_sub(self.compacted)?;
-        let known_revisions = usize::try_from(known_revisions).ok()?;
-        Some(self.changes.iter().skip(known_revisions).map(|stored| &stored.change))
+        if revision < self.compacted_revision {
+            return None;
+        }
+        let changes_to_skip = usize::try_from(revision - self.compacted_revision).ok()?;
+        Some(self.changes.iter().skip(changes_to_skip).map(|stored| &stored.change))
     }
 
     /// Returns all changes in the history, in order.
@@ -146,9 +154,9 @@ impl History {
         self.changes.iter().map(|stored| &stored.change)
     }
 
-    /// Returns the newest revision that has been dropped.
-    pub const fn compacted(&self) -> u64 {
-        self.compacted
+    /// Returns the newest revision that compaction has removed from the history.
+    pub const fn compacted_revision(&self) -> u64 {
+        self.compacted_revision
     }
 
     /// Returns the sum of the hashes of all revisions in the history.
@@ -156,7 +164,7 @@ impl History {
         self.digest
     }
 
-    fn newest(&self) -> u64 {
-        self.changes.back().map_or(self.compacted, |stored| stored.change.revision)
+    fn newest_revision(&self) -> u64 {
+        self.changes.back().map_or(self.compacted_revision, |stored| stored.change.revision)
     }
 }

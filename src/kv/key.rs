@@ -12,7 +12,9 @@ use equivalent::{Comparable, Equivalent};
 use crate::entry::Key;
 use crate::keyspace::Keyspace;
 
-/// Key with its keyspace, sorted by keyspace, then by the bytes of the key. Clones share the text.
+/// Key together with the name of its keyspace. Cheap to clone.
+///
+/// Qualified keys sort by keyspace first, then by key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QualifiedKey(Arc<str>);
 
@@ -20,12 +22,7 @@ impl QualifiedKey {
     /// Combines a keyspace and a key.
     #[must_use]
     pub fn new(keyspace: &Keyspace, key: &Key) -> Self {
-        let (keyspace, key) = (keyspace.as_str(), key.as_str());
-        let mut bytes = String::with_capacity(keyspace.len() + 1 + key.len());
-        bytes.push_str(keyspace);
-        bytes.push('\0');
-        bytes.push_str(key);
-        Self(bytes.into())
+        Self([keyspace.as_str(), "\0", key.as_str()].concat().into())
     }
 
     /// Returns the name of the keyspace.
@@ -58,25 +55,30 @@ impl QualifiedKey {
         self.0.as_bytes()
     }
 
-    /// Creates a key from a text that [`QualifiedKey::check`] has accepted.
+    /// Creates a key from a text that [`QualifiedKey::checked_text`] has accepted.
     pub(crate) fn from_checked(text: &str) -> Self {
         Self(text.into())
     }
 
-    /// Returns the bytes as text if they are a valid qualified key.
-    pub(crate) fn check(bytes: &[u8]) -> Option<&str> {
+    /// Returns `bytes` as text, or None unless they are a valid keyspace, a NUL byte and a valid key.
+    pub(crate) fn checked_text(bytes: &[u8]) -> Option<&str> {
         let text = std::str::from_utf8(bytes).ok()?;
         let (keyspace, key) = text.split_once('\0')?;
-        Keyspace::check(keyspace).and_then(|()| Key::check(key)).ok()?;
-        Some(text)
+        let is_valid = Keyspace::check(keyspace).is_ok() && Key::check(key).is_ok();
+        is_valid.then_some(text)
+    }
+
+    #[deprecated(note = "renamed to `checked_text`")] // TEMPORARY
+    pub(crate) fn check(bytes: &[u8]) -> Option<&str> {
+        Self::checked_text(bytes)
     }
 
     fn parts(&self) -> (&str, &str) {
-        Self::parts_of(&self.0)
+        Self::split(&self.0)
     }
 
     /// Splits the text of a qualified key into keyspace and key.
-    pub(super) fn parts_of(text: &str) -> (&str, &str) {
+    pub(super) fn split(text: &str) -> (&str, &str) {
         text.split_once('\0').expect("a NUL byte separates the parts")
     }
 }
@@ -115,25 +117,19 @@ impl Equivalent<QualifiedKey> for KeyRef<'_> {
 
 impl Comparable<QualifiedKey> for KeyRef<'_> {
     fn compare(&self, other: &QualifiedKey) -> Ordering {
-        // `other` is the name of a keyspace, a NUL byte and a key. Compare the names first.
-        let other = other.as_bytes();
+        // `other` consists of a keyspace, a NUL byte and a key. Compare the keyspaces first.
         let keyspace = self.keyspace.as_bytes();
-        let compared = keyspace.len().min(other.len());
-        let order = keyspace[..compared].cmp(&other[..compared]);
-        if order.is_ne() {
-            return order;
-        }
+        let other = other.as_bytes();
+        let (other_start, other_rest) = other.split_at(keyspace.len().min(other.len()));
 
-        // `other` begins with the name of this keyspace, but its own keyspace can have a longer
-        // name.
-        match other.get(compared) {
-            // The NUL byte follows directly, so both keys are in the same keyspace.
-            Some(0) => self.key.cmp(&other[compared + 1..]),
-            // The shorter name comes first.
-            Some(_) => Ordering::Less,
-            // A valid key never ends before its NUL byte.
-            None => Ordering::Greater,
-        }
+        keyspace.cmp(other_start).then_with(|| match other_rest {
+            // The keyspaces are equal, so the keys decide.
+            [b'\0', other_key @ ..] => self.key.cmp(other_key),
+            // The other keyspace has a longer name.
+            [_, ..] => Ordering::Less,
+            // All of `other` is a prefix of this reference.
+            [] => Ordering::Greater,
+        })
     }
 }
 

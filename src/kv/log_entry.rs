@@ -4,19 +4,19 @@
 //!
 //! ```text
 //! format version: byte   stamp (ms): fixed
-//! session: 0, or 1 and epoch: fixed, index, seq, low
+//! session: 0, or 1 and epoch: fixed, index, seq, min retry seq
 //! action: byte, then
 //!     write         make room: byte, write
 //!     transaction   make room: byte, count, writes
 //!     advance, open session: nothing
 //! write: byte, key, then
 //!     put           value, ttl (ms): optional, condition
-//!     delete        version: 0, or 1 and version
+//!     delete        version: as a condition
 //!     check         condition
-//! condition: byte (none, absent, version), version
+//! condition: byte (none, absent, version, unversioned), then the version of a version condition
 //! ```
 //!
-//! The timestamp has a fixed position, so [`LogEntry::stamp_of`] can read it without decoding the command.
+//! The timestamp has a fixed position, so [`LogEntry::peek_stamp`] can read it without decoding the command.
 //! A command has exactly one encoding: decoding and encoding again returns the same bytes.
 
 use bytes::Bytes;
@@ -34,7 +34,7 @@ use crate::limits::TRANSACTION_OPERATIONS_MAX;
 const FORMAT_VERSION: u8 = 1;
 /// Size of the fields before the command in an encoded log entry, in bytes: the format version and
 /// the timestamp.
-const HEAD_BYTES: usize = 9;
+const HEADER_BYTES: usize = 9;
 
 const ACTION_WRITE: u8 = 0;
 const ACTION_TRANSACT: u8 = 1;
@@ -49,6 +49,9 @@ const CONDITION_NONE: u8 = 0;
 const CONDITION_ABSENT: u8 = 1;
 const CONDITION_VERSION: u8 = 2;
 const CONDITION_UNVERSIONED: u8 = 3;
+
+/// Lower bound for the size of an encoded write, in bytes.
+const WRITE_BYTES_MIN: usize = 3;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -65,13 +68,13 @@ impl LogEntry {
     /// Encodes the log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        Self::seal(self.stamp, &encode_command(&self.command))
+        Self::prepend_stamp(self.stamp, &encode_command(&self.command))
     }
 
-    /// Adds a timestamp to a command that [`encode_command`] has encoded.
+    /// Builds an encoded log entry from a timestamp and the output of [`encode_command`].
     #[must_use]
-    pub fn seal(stamp: UnixMillis, command: &[u8]) -> Bytes {
-        let mut writer = Writer::with_capacity(HEAD_BYTES + command.len());
+    pub fn prepend_stamp(stamp: UnixMillis, command: &[u8]) -> Bytes {
+        let mut writer = Writer::with_capacity(HEADER_BYTES + command.len());
         writer.byte(FORMAT_VERSION);
         writer.fixed(stamp.0);
         writer.raw(command);
@@ -95,7 +98,7 @@ impl LogEntry {
 
     /// Returns the timestamp of an encoded log entry, or None if the format version is unknown.
     #[must_use]
-    pub fn stamp_of(bytes: &[u8]) -> Option<UnixMillis> {
+    pub fn peek_stamp(bytes: &[u8]) -> Option<UnixMillis> {
         let (version, rest) = bytes.split_first()?;
         if *version != FORMAT_VERSION {
             return None;
@@ -105,33 +108,12 @@ impl LogEntry {
     }
 }
 
-/// Encodes a command without a timestamp.
+/// Encodes a command. The leader later adds a timestamp with [`LogEntry::prepend_stamp`].
 #[must_use]
 pub fn encode_command(command: &Command) -> Bytes {
     let mut writer = Writer::with_capacity(64);
-    writer.optional_with(command.session, |writer, SessionStamp { session, seq, low }| {
-        encode_session_id(writer, session);
-        writer.unsigned(seq);
-        writer.unsigned(low);
-    });
-
-    match &command.action {
-        Action::Write { write, make_room } => {
-            writer.byte(ACTION_WRITE);
-            writer.byte(u8::from(*make_room));
-            encode_write(&mut writer, write);
-        }
-        Action::Transact { writes, make_room } => {
-            writer.byte(ACTION_TRANSACT);
-            writer.byte(u8::from(*make_room));
-            writer.count(writes.len());
-            for write in writes {
-                encode_write(&mut writer, write);
-            }
-        }
-        Action::Advance => writer.byte(ACTION_ADVANCE),
-        Action::OpenSession => writer.byte(ACTION_OPEN_SESSION),
-    }
+    writer.optional_with(command.session, encode_session_stamp);
+    encode_action(&mut writer, &command.action);
     writer.finish()
 }
 
@@ -147,32 +129,66 @@ pub fn decode_command(bytes: Bytes) -> Decoded<Command> {
 }
 
 fn read_command(reader: &mut Reader) -> Decoded<Command> {
-    let session = reader.optional_with("a session", |reader| {
-        let session = decode_session_id(reader)?;
-        let seq = reader.unsigned("a sequence number")?;
-        let low = reader.unsigned("a lowest sequence number")?;
-        Ok(SessionStamp { session, seq, low })
-    })?;
+    let session = reader.optional_with("a session", decode_session_stamp)?;
+    let action = decode_action(reader)?;
+    Ok(Command { session, action })
+}
 
-    let action = match reader.byte("an action")? {
+fn encode_session_stamp(writer: &mut Writer, stamp: SessionStamp) {
+    let SessionStamp { session, seq, low: min_retry_seq } = stamp;
+    encode_session_id(writer, session);
+    writer.unsigned(seq);
+    writer.unsigned(min_retry_seq);
+}
+
+fn decode_session_stamp(reader: &mut Reader) -> Decoded<SessionStamp> {
+    Ok(SessionStamp {
+        session: decode_session_id(reader)?,
+        seq: reader.unsigned("a sequence number")?,
+        low: reader.unsigned("a lowest sequence number")?,
+    })
+}
+
+fn encode_action(writer: &mut Writer, action: &Action) {
+    match action {
+        Action::Write { write, make_room } => {
+            writer.byte(ACTION_WRITE);
+            writer.byte(u8::from(*make_room));
+            encode_write(writer, write);
+        }
+        Action::Transact { writes, make_room } => {
+            writer.byte(ACTION_TRANSACT);
+            writer.byte(u8::from(*make_room));
+            writer.count(writes.len());
+            for write in writes {
+                encode_write(writer, write);
+            }
+        }
+        Action::Advance => writer.byte(ACTION_ADVANCE),
+        Action::OpenSession => writer.byte(ACTION_OPEN_SESSION),
+    }
+}
+
+fn decode_action(reader: &mut Reader) -> Decoded<Action> {
+    Ok(match reader.byte("an action")? {
         ACTION_WRITE => {
-            let make_room = decode_flag(reader)?;
-            Action::Write { write: decode_write(reader)?, make_room }
+            Action::Write { make_room: decode_flag(reader)?, write: decode_write(reader)? }
         }
         ACTION_TRANSACT => {
-            let make_room = decode_flag(reader)?;
-            let count = reader.count(3, "the number of writes")?;
-            if count > TRANSACTION_OPERATIONS_MAX {
-                return Err(reader.expected("the number of writes"));
-            }
-            let writes = (0..count).map(|_| decode_write(reader)).collect::<Decoded<_>>()?;
-            Action::Transact { writes, make_room }
+            Action::Transact { make_room: decode_flag(reader)?, writes: decode_writes(reader)? }
         }
         ACTION_ADVANCE => Action::Advance,
         ACTION_OPEN_SESSION => Action::OpenSession,
         _ => return Err(reader.expected("an action")),
-    };
-    Ok(Command { session, action })
+    })
+}
+
+fn decode_writes(reader: &mut Reader) -> Decoded<Vec<Write>> {
+    let count = reader.count(WRITE_BYTES_MIN, "the number of writes")?;
+    if count > TRANSACTION_OPERATIONS_MAX {
+        return Err(reader.expected("the number of writes"));
+    }
+    (0..count).map(|_| decode_write(reader)).collect()
 }
 
 fn encode_write(writer: &mut Writer, write: &Write) {
@@ -204,14 +220,7 @@ fn decode_write(reader: &mut Reader) -> Decoded<Write> {
     Ok(match kind {
         WRITE_PUT => {
             let value = decode_value(reader)?;
-            let ttl = match reader.optional("a ttl")? {
-                None => None,
-                // A time to live is positive and has an upper limit.
-                Some(ms) => {
-                    let ttl = Ttl::from_ms(ms).ok().flatten();
-                    Some(ttl.ok_or(reader.expected("a ttl"))?)
-                }
-            };
+            let ttl = reader.optional_with("a ttl", decode_ttl)?;
             Write::Put { key, value, ttl, condition: decode_condition(reader)? }
         }
         WRITE_DELETE => {
@@ -226,6 +235,15 @@ fn decode_write(reader: &mut Reader) -> Decoded<Write> {
         WRITE_CHECK => Write::Check { key, condition: decode_condition(reader)? },
         _ => return Err(reader.expected("a write")),
     })
+}
+
+fn decode_ttl(reader: &mut Reader) -> Decoded<Ttl> {
+    let ttl_ms = reader.unsigned("a ttl")?;
+    match Ttl::from_ms(ttl_ms) {
+        Ok(Some(ttl)) => Ok(ttl),
+        // The time to live is zero or too long.
+        Ok(None) | Err(_) => Err(reader.expected("a ttl")),
+    }
 }
 
 fn encode_condition(writer: &mut Writer, condition: Condition) {
@@ -270,9 +288,8 @@ mod tests {
         QualifiedKey::new(&Keyspace::new("app").unwrap(), &Key::new(name).unwrap())
     }
 
+    /// Returns commands that together contain each kind of action and of write.
     fn sample_commands() -> Vec<Command> {
-        // The tests encode and decode these commands. Together, they contain each kind of action and of
-        // write.
         let version = Version::Numbered { epoch: 7, revision: 300 };
         let put = |condition| Write::Put {
             key: key("k"),
@@ -288,14 +305,12 @@ mod tests {
             check,
         ];
 
-        // The client of this session sends its third command, and may still retry those from 1 on.
         let session = SessionId { epoch: 1, index: 2 };
-        let stamp = SessionStamp { session, seq: 3, low: 1 };
+        let min_retry_seq = 1;
+        let stamp = SessionStamp { session, seq: 3, low: min_retry_seq };
         vec![
             Command::new(Action::Write { write: put(Condition::None), make_room: false }),
-            // With `make_room`, a command first removes expired entries, because the store is full.
             Command { session: Some(stamp), action: Action::Transact { writes, make_room: true } },
-            // This command only removes expired entries.
             Command::new(Action::Advance),
             Command::new(Action::OpenSession),
         ]
@@ -306,28 +321,34 @@ mod tests {
         for command in sample_commands() {
             let entry = LogEntry { stamp: UnixMillis(1_234), command: command.clone() };
             let bytes = entry.encode();
-            assert_eq!(LogEntry::stamp_of(&bytes), Some(entry.stamp));
+            assert_eq!(LogEntry::peek_stamp(&bytes), Some(entry.stamp));
             assert_eq!(LogEntry::decode(bytes), Ok(entry));
             assert_eq!(decode_command(encode_command(&command)), Ok(command));
         }
     }
 
     #[test]
-    fn damaged_entry_is_rejected_or_decodes_to_another_one() {
+    fn truncated_entry_is_rejected() {
         for command in sample_commands() {
             let bytes = LogEntry { stamp: UnixMillis(9), command }.encode();
-            for end in 0..bytes.len() {
-                assert!(LogEntry::decode(bytes.slice(..end)).is_err(), "cut at {end}");
+            for length in 0..bytes.len() {
+                assert!(LogEntry::decode(bytes.slice(..length)).is_err(), "cut at {length}");
             }
+        }
+    }
 
-            // A changed bit can result in another valid entry, but never in a second encoding of
-            // the same entry.
-            for index in 0..bytes.len() {
-                let mut changed = bytes.to_vec();
-                changed[index] ^= 1;
-                let changed = Bytes::from(changed);
-                if let Ok(entry) = LogEntry::decode(changed.clone()) {
-                    assert_eq!(entry.encode(), changed, "an entry has one encoding");
+    #[test]
+    fn entry_with_a_flipped_bit_is_rejected_or_round_trips() {
+        for command in sample_commands() {
+            let bytes = LogEntry { stamp: UnixMillis(9), command }.encode();
+            for offset in 0..bytes.len() {
+                let mut flipped = bytes.to_vec();
+                flipped[offset] ^= 1;
+                let flipped = Bytes::from(flipped);
+
+                // If the bytes are still valid, the decoded entry must encode to the same bytes.
+                if let Ok(entry) = LogEntry::decode(flipped.clone()) {
+                    assert_eq!(entry.encode(), flipped, "an entry has exactly one encoding");
                 }
             }
         }

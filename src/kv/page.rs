@@ -24,12 +24,14 @@ pub struct KeyPage<T> {
 pub struct PageQuery<'a> {
     /// Name of the keyspace.
     pub keyspace: &'a str,
-    /// Prefix, start and length of the page.
+    /// Key prefix to list, key to continue after, and maximum number of entries.
     pub query: &'a ListQuery,
 }
 
 impl<'a> PageQuery<'a> {
-    /// Returns the key at which the page starts: the prefix, or the key after the previous page.
+    /// Returns the lower bound of the page's keys.
+    ///
+    /// The first page starts at the query's key prefix. Later pages start after the previous page.
     #[must_use]
     pub fn start(self) -> Bound<KeyRef<'a>> {
         let Self { keyspace, query } = self;
@@ -40,48 +42,45 @@ impl<'a> PageQuery<'a> {
         }
     }
 
-    /// Collects a page from sorted entries that begin at [`PageQuery::start`].
+    /// Collects one page from `entries`, which are sorted and begin at [`PageQuery::start`].
     ///
-    /// - `entries` yields the text of each [`QualifiedKey`], and its data or None if the entry has expired.
-    ///   It may continue into other keyspaces.
-    /// - `is_visible` returns whether the caller may see a key. Hidden keys don't count towards the length of
-    ///   the page, so the page does not reveal them.
-    /// - `to_item` converts the data of an entry to its key, the item for the page, and the size of
-    ///   its value.
+    /// - `entries` yields `(qualified key, entry)`, with None in place of an expired entry.
+    /// - `is_visible` returns whether the client may see a key.
+    /// - `to_item` converts an entry to `(key, page item, value size in bytes)`.
+    ///
+    /// Expired and hidden entries have no effect on the page, so the page does not reveal them.
     pub fn fill<'b, StoredEntry: Copy, PageItem>(
         self,
         entries: impl Iterator<Item = (&'b str, Option<StoredEntry>)>,
         is_visible: impl Fn(&str) -> bool,
         to_item: impl Fn(StoredEntry) -> (QualifiedKey, PageItem, usize),
     ) -> KeyPage<PageItem> {
-        // Stores of different kinds share this function, so the caller defines how an entry looks
-        // in memory, and how `to_item` copies it to the page. None stands for an expired entry, and
-        // `is_visible` hides keys that a client may not read.
         let Self { keyspace, query } = self;
-        // The text of a qualified key is the keyspace, a NUL byte and the key.
-        let prefix = [keyspace.as_bytes(), b"\0", &query.prefix].concat();
+        let qualified_prefix = [keyspace.as_bytes(), b"\0", &query.prefix].concat();
         let mut page = KeyPage::default();
-        let mut bytes = 0;
-        for (qualified, data) in entries {
-            if !qualified.as_bytes().starts_with(&prefix) {
+        let mut page_bytes = 0;
+
+        for (qualified, live_entry) in entries {
+            // The entries are sorted, so the first key without the prefix ends the listing.
+            if !qualified.as_bytes().starts_with(&qualified_prefix) {
                 break;
             }
 
-            // Expired and hidden entries are skipped first, so that they have no effect on the page.
-            let (_, key) = QualifiedKey::parts_of(qualified);
-            let Some(data) = data else { continue };
+            // Skip expired entries, and keys that the client may not see.
+            let (_keyspace, key) = QualifiedKey::split(qualified);
+            let Some(entry) = live_entry else { continue };
             if !is_visible(key) {
                 continue;
             }
 
-            // The page is complete, and this entry shows that it is not the last one.
-            if page.items.len() >= query.items_max() || bytes >= PAGE_BYTES_MAX {
+            let is_full = page.items.len() >= query.items_max() || page_bytes >= PAGE_BYTES_MAX;
+            if is_full {
                 page.has_more = true;
                 break;
             }
 
-            let (qualified_key, item, value_bytes) = to_item(data);
-            bytes += key.len() + value_bytes;
+            let (qualified_key, item, value_bytes) = to_item(entry);
+            page_bytes += key.len() + value_bytes;
             page.items.push((qualified_key, item));
         }
         page

@@ -15,7 +15,7 @@ pub struct Record {
     pub version: Version,
     /// Time from which the entry counts as absent. None if it does not expire.
     pub deadline: Option<UnixMillis>,
-    /// Hash of the key and of all other fields.
+    /// Cached hash of the whole entry: its key, value, version and deadline.
     hash: Digest,
 }
 

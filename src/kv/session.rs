@@ -1,10 +1,11 @@
 //! Client sessions: they make a retried command execute at most once.
 //!
-//! A client numbers its commands and sends (session, sequence number, low), where `low` is the lowest number
-//! that it may still retry. The session stores the replies of executed commands from `low` on:
-//! - A retried command gets the stored reply.
-//! - A command below `low` is rejected, because its reply may have been dropped.
-//! - A command [`SESSION_REPLIES_MAX`] or more above `low` is rejected, which limits the stored replies.
+//! A client numbers its commands, and sends with each one the lowest sequence number that it may still
+//! retry. The session's *window* starts at that number and spans [`SESSION_REPLIES_MAX`] numbers. The
+//! session caches the results of the executed commands in its window:
+//! - A retried command gets the cached result.
+//! - A command below the window is rejected, because its result may have been dropped.
+//! - A command above the window is rejected, which limits the size of the cache.
 //! - A command of an unknown session is rejected: it may have been executed before the session was evicted.
 //!
 //! If there are too many sessions, the least recently used one is evicted. Only the order of the log decides
@@ -16,44 +17,38 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::command::{CommandResult, Execution, RejectionReason, SessionId, SessionStamp};
-use super::digest::Digest;
-use super::wire::{decode_reply, encode_reply, encode_session_id};
+use super::digest::{Digest, ElementKind};
+use super::wire::{decode_result, encode_result, encode_session_id};
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX};
-
-/// Hash seed for sessions. Other kinds of data have other seeds, so equal bytes hash differently.
-const SESSION_HASH_SEED: u64 = 1;
-/// Hash seed for the replies of a session.
-const REPLY_HASH_SEED: u64 = 2;
 
 /// State of a client session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClientSession {
     /// Lowest sequence number that the client may still retry.
-    pub low: u64,
+    pub min_retry_seq: u64,
     /// Log index of the last command of this session.
-    pub last_index: u64,
-    /// Replies of executed commands by sequence number.
-    pub replies: OrdMap<u64, Executed>,
+    pub last_used_index: u64,
+    /// Cached results of executed commands, by sequence number.
+    pub results: OrdMap<u64, CachedResult>,
 }
 
-/// Reply of an executed command, for the case that the client sends the command again.
+/// Result of an executed command, cached in case the client retries the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Executed {
+pub(super) struct CachedResult {
     pub execution: Execution,
-    pub reply: CommandResult,
+    pub result: CommandResult,
 }
 
-/// Decision about a command of a session.
+/// Decision whether to execute a client's command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// Execute the command, then pass its reply to [`Sessions::record`].
+    /// The command is new. Execute it, then call [`Sessions::cache_result`].
     Execute,
-    /// Do not execute the command, because it was executed before. Return this reply again.
-    Repeat(Executed),
-    /// Reject the command.
-    Refuse(RejectionReason),
+    /// The command was executed before, and returned this result.
+    Duplicate(CachedResult),
+    Reject(RejectionReason),
 }
 
 /// All client sessions.
@@ -61,52 +56,52 @@ pub(super) enum Admission {
 pub(super) struct Sessions {
     sessions: OrdMap<SessionId, Arc<ClientSession>>,
     /// Log index of each session's last command, to find the least recently used session.
-    usage: OrdSet<(u64, SessionId)>,
-    /// Sum of the hashes of all sessions and their replies.
+    by_last_use: OrdSet<(u64, SessionId)>,
+    /// Sum of the hashes of all sessions and their cached results.
     digest: Digest,
 }
 
 impl Sessions {
     /// Opens a session. If there are too many, the least recently used one is evicted.
     pub fn open(&mut self, id: SessionId) {
-        self.replace(id, ClientSession { last_index: id.index, ..ClientSession::default() });
+        self.upsert(id, ClientSession { last_used_index: id.index, ..ClientSession::default() });
         if self.sessions.len() > CLIENT_SESSIONS_MAX {
-            let (_, evicted) = self.usage.get_min().cloned().expect("a session was just added");
-            self.remove(evicted);
+            self.evict_least_recently_used();
         }
     }
 
-    /// Decides whether to execute a command of a client session, which is at `index` in the log.
+    /// Decides whether to execute the client command at `index` of the log.
     ///
-    /// Also drops the stored replies to earlier commands that the client will not send again.
+    /// Also marks the session as used, and drops the cached results that the client no longer needs.
     pub fn admit(&mut self, index: u64, stamp: SessionStamp) -> Admission {
-        // An unknown session may have been evicted after it had executed this command.
-        let Some(session) = self.sessions.get(&stamp.session) else {
-            return Admission::Refuse(RejectionReason::SessionExpired);
+        let SessionStamp { session: id, seq, low: min_retry_seq } = stamp;
+
+        // An unknown session may have executed this command before it was evicted.
+        let Some(session) = self.sessions.get(&id) else {
+            return Admission::Reject(RejectionReason::SessionExpired);
         };
         let mut session = ClientSession::clone(session);
-        session.last_index = index;
+        session.last_used_index = index;
+        session.min_retry_seq = session.min_retry_seq.max(min_retry_seq);
 
-        // The client does not retry commands below `low`. Remove their replies, and their hashes
-        // from the digest.
-        session.low = session.low.max(stamp.low);
-        while let Some((seq, executed)) = session.replies.get_min().cloned()
-            && seq < stamp.low
+        // Drop the results of commands that the client will not retry.
+        while let Some((oldest_seq, cached)) = session.results.get_min().cloned()
+            && oldest_seq < min_retry_seq
         {
-            session.replies.remove(&seq);
-            self.digest = self.digest.minus(reply_hash(stamp.session, seq, &executed));
+            session.results.remove(&oldest_seq);
+            self.digest.remove_hash(result_hash(id, oldest_seq, &cached));
         }
 
-        let admission = decide(&session, stamp.seq);
-        self.replace(stamp.session, session);
+        let admission = session.admission_for(seq);
+        self.upsert(id, session);
         admission
     }
 
-    /// Stores the reply of an executed command, so that a retry gets the same reply.
-    pub fn record(&mut self, stamp: SessionStamp, executed: Executed) {
+    /// Caches the result of an executed command, so that a retry gets the same result.
+    pub fn cache_result(&mut self, stamp: SessionStamp, cached: CachedResult) {
         let Some(session) = self.sessions.get_mut(&stamp.session) else { return };
-        self.digest = self.digest.plus(reply_hash(stamp.session, stamp.seq, &executed));
-        let previous = Arc::make_mut(session).replies.insert(stamp.seq, executed);
+        self.digest.add_hash(result_hash(stamp.session, stamp.seq, &cached));
+        let previous = Arc::make_mut(session).results.insert(stamp.seq, cached);
         debug_assert!(previous.is_none(), "a command is executed at most once");
     }
 
@@ -117,10 +112,10 @@ impl Sessions {
 
     /// Adds a session from a snapshot.
     pub fn insert(&mut self, id: SessionId, session: ClientSession) {
-        for (seq, executed) in &session.replies {
-            self.digest = self.digest.plus(reply_hash(id, *seq, executed));
+        for (seq, cached) in &session.results {
+            self.digest.add_hash(result_hash(id, *seq, cached));
         }
-        self.replace(id, session);
+        self.upsert(id, session);
     }
 
     /// Returns the number of sessions.
@@ -128,82 +123,86 @@ impl Sessions {
         self.sessions.len()
     }
 
-    /// Returns the sum of the hashes of all sessions and their replies.
+    /// Returns the sum of the hashes of all sessions and their cached results.
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Adds a session, or replaces the one with the same id.
-    fn replace(&mut self, id: SessionId, session: ClientSession) {
-        // The digest shows whether replicas have equal sessions. Each stored reply has a hash of
-        // its own there, which the caller updates.
-        let last_index = session.last_index;
-        self.digest = self.digest.plus(session_hash(id, &session));
-        self.usage.insert((last_index, id));
-        let Some(old) = self.sessions.insert(id, Arc::new(session)) else { return };
+    /// Adds or replaces a session. The caller updates the digest for the session's cached results.
+    fn upsert(&mut self, id: SessionId, session: ClientSession) {
+        let last_used_index = session.last_used_index;
+        self.digest.add_hash(session_hash(id, &session));
+        let replaced = self.sessions.insert(id, Arc::new(session));
 
-        self.digest = self.digest.minus(session_hash(id, &old));
-        if old.last_index != last_index {
-            self.usage.remove(&(old.last_index, id));
+        if let Some(replaced) = replaced {
+            self.digest.remove_hash(session_hash(id, &replaced));
+            self.by_last_use.remove(&(replaced.last_used_index, id));
         }
+        self.by_last_use.insert((last_used_index, id));
     }
 
-    fn remove(&mut self, id: SessionId) {
+    fn evict_least_recently_used(&mut self) {
+        let (_, id) = self.by_last_use.remove_min().expect("at least one session is open");
         let Some(session) = self.sessions.remove(&id) else { return };
-        self.usage.remove(&(session.last_index, id));
-        self.digest = self.digest.minus(session_hash(id, &session));
-        for (seq, executed) in &session.replies {
-            self.digest = self.digest.minus(reply_hash(id, *seq, executed));
+        self.digest.remove_hash(session_hash(id, &session));
+        for (seq, cached) in &session.results {
+            self.digest.remove_hash(result_hash(id, *seq, cached));
         }
     }
 }
 
-/// Decides whether to execute the command with the sequence number `seq`.
-fn decide(session: &ClientSession, seq: u64) -> Admission {
-    // A client may send a command again if it has received no reply. The session stores the reply,
-    // so that the command is not executed twice. `low` is the lowest sequence number that the
-    // client may still send again. Replies below it have been dropped, so nobody knows whether a
-    // command with a lower number was executed.
-    if let Some(executed) = session.replies.get(&seq) {
-        Admission::Repeat(executed.clone())
-    } else if seq < session.low {
-        Admission::Refuse(RejectionReason::SequenceTooLow)
-    } else if seq - session.low >= SESSION_REPLIES_MAX {
-        Admission::Refuse(RejectionReason::SequenceTooHigh)
-    } else {
+impl ClientSession {
+    /// Returns whether `seq` is among the sequence numbers that the client may currently use.
+    pub const fn is_in_window(&self, seq: u64) -> bool {
+        seq >= self.min_retry_seq && seq - self.min_retry_seq < SESSION_REPLIES_MAX
+    }
+
+    /// Decides whether to execute the command with the sequence number `seq`.
+    fn admission_for(&self, seq: u64) -> Admission {
+        if let Some(cached) = self.results.get(&seq) {
+            return Admission::Duplicate(cached.clone());
+        }
+        // An old command may have been executed, although its result is no longer cached.
+        if seq < self.min_retry_seq {
+            return Admission::Reject(RejectionReason::SequenceTooLow);
+        }
+        // Limit the number of cached results.
+        if !self.is_in_window(seq) {
+            return Admission::Reject(RejectionReason::SequenceTooHigh);
+        }
         Admission::Execute
     }
 }
 
-impl Executed {
+impl CachedResult {
     pub fn encode(&self, writer: &mut Writer) {
         writer.unsigned(self.execution.index);
         writer.unsigned(self.execution.log_time.0);
-        encode_reply(writer, &self.reply);
+        encode_result(writer, &self.result);
     }
 
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let index = reader.unsigned("where a command was executed")?;
         let log_time = UnixMillis(reader.unsigned("when a command was executed")?);
         let execution = Execution { index, log_time };
-        Ok(Self { execution, reply: decode_reply(reader)? })
+        Ok(Self { execution, result: decode_result(reader)? })
     }
 }
 
-/// Returns the hash of a session without its replies.
+/// Returns the hash of a session without its cached results.
 fn session_hash(id: SessionId, session: &ClientSession) -> Digest {
     let mut writer = Writer::with_capacity(40);
     encode_session_id(&mut writer, id);
-    writer.unsigned(session.low);
-    writer.unsigned(session.last_index);
-    Digest::of(SESSION_HASH_SEED, writer.as_slice())
+    writer.unsigned(session.min_retry_seq);
+    writer.unsigned(session.last_used_index);
+    Digest::for_element(ElementKind::Session, writer.as_slice())
 }
 
-/// Returns the hash of a stored reply.
-fn reply_hash(id: SessionId, seq: u64, executed: &Executed) -> Digest {
+/// Returns the hash of a cached result.
+fn result_hash(id: SessionId, seq: u64, cached: &CachedResult) -> Digest {
     let mut writer = Writer::with_capacity(64);
     encode_session_id(&mut writer, id);
     writer.unsigned(seq);
-    executed.encode(&mut writer);
-    Digest::of(REPLY_HASH_SEED, writer.as_slice())
+    cached.encode(&mut writer);
+    Digest::for_element(ElementKind::CachedResult, writer.as_slice())
 }

@@ -6,8 +6,8 @@
 //! "PLIMKV"  format version: byte
 //! epoch: fixed  revision  log time (ms)
 //! entries: count, each: key, value, epoch: fixed, revision, deadline: optional     in key order
-//! sessions: count, each: epoch: fixed, index, low, used at, replies: count, each: seq,
-//!           index, log time (ms), reply                                    in order of id and seq
+//! sessions: count, each: epoch: fixed, index, min retry seq, last used index,      in id order
+//!           results: count, each: seq, index, log time (ms), result                in seq order
 //! compacted revision, changes: count, each: events: count, each: kind: byte, key, [record]
 //! digest of the state: 16 bytes
 //! ```
@@ -29,7 +29,7 @@ use super::history::{History, KeyEvent, RevisionChange};
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
 use super::record::Record;
-use super::session::{ClientSession, Executed, Sessions};
+use super::session::{CachedResult, ClientSession, Sessions};
 use super::wire::{
     decode_events, decode_key, decode_record, decode_session_id, encode_events, encode_key,
     encode_record, encode_session_id,
@@ -43,6 +43,7 @@ mod tests;
 
 const MAGIC: &[u8] = b"PLIMKV";
 const FORMAT_VERSION: u8 = 1;
+const DIGEST_BYTES: usize = 16;
 /// Size of one part of a snapshot, in bytes.
 const PART_BYTES: usize = 64 << 10;
 
@@ -50,7 +51,7 @@ const PART_BYTES: usize = 64 << 10;
 // a number of items, the decoder rejects that number.
 const ENTRY_BYTES_MIN: usize = 2;
 const SESSION_BYTES_MIN: usize = 12;
-const REPLY_BYTES_MIN: usize = 4;
+const RESULT_BYTES_MIN: usize = 4;
 const CHANGE_BYTES_MIN: usize = 1;
 
 type Decoded<T> = Result<T, DecodeError>;
@@ -70,8 +71,8 @@ impl StateMachine {
     #[must_use]
     pub fn snapshot_len(&self) -> usize {
         let mut writer = Writer::new();
-        self.encode_head(&mut writer);
-        self.encode_tail(&mut writer);
+        self.encode_header(&mut writer);
+        self.encode_trailer(&mut writer);
         writer.len() + self.entries.encoded_len()
     }
 
@@ -83,7 +84,7 @@ impl StateMachine {
     }
 
     /// Encodes the part of the snapshot before the entries.
-    fn encode_head(&self, writer: &mut Writer) {
+    fn encode_header(&self, writer: &mut Writer) {
         writer.raw(MAGIC);
         writer.byte(FORMAT_VERSION);
         writer.fixed(self.epoch);
@@ -93,7 +94,7 @@ impl StateMachine {
     }
 
     /// Encodes the part of the snapshot after the entries.
-    fn encode_tail(&self, writer: &mut Writer) {
+    fn encode_trailer(&self, writer: &mut Writer) {
         encode_sessions(writer, &self.sessions);
         encode_history(writer, &self.history);
         writer.raw(&self.digest().0.to_be_bytes());
@@ -114,7 +115,7 @@ impl StateMachine {
         let epoch = reader.fixed("the epoch")?;
         let revision = reader.unsigned("the revision")?;
         if revision > REVISION_MAX {
-            return Err(reader.expected("a revision that can go on"));
+            return Err(reader.expected("a revision within the limit"));
         }
         let log_time = UnixMillis(reader.unsigned("the log time")?);
         let entries = decode_entries(&mut reader)?;
@@ -122,9 +123,8 @@ impl StateMachine {
         let history = decode_history(&mut reader, revision, &entries)?;
         let machine = Self { epoch, revision, log_time, entries, sessions, history };
 
-        // The digest detects damaged bytes. The invariants also reject a state that no commands
-        // produce, even if its digest is correct.
-        if reader.raw(16, "the digest")? != machine.digest().0.to_be_bytes()[..] {
+        // The digest detects damaged bytes, and the invariants detect impossible states.
+        if reader.raw(DIGEST_BYTES, "the digest")? != machine.digest().0.to_be_bytes()[..] {
             return Err(reader.expected("a snapshot that matches its digest"));
         }
         machine.check_invariants().map_err(|expected| reader.expected(expected))?;
@@ -132,16 +132,17 @@ impl StateMachine {
         Ok(machine)
     }
 
-    /// Restores a backup as a new state machine with a new epoch.
+    /// Creates a state machine from a backup. `epoch` is a new random number, which keeps future
+    /// versions distinct from all versions that the old state machine has handed out.
     ///
-    /// Entries keep their versions. Sessions and the history start empty, so clients and watchers of the old
-    /// state machine can't continue.
+    /// Entries keep their versions. Client sessions and recent changes are discarded, so clients and
+    /// watchers of the old state machine can't continue.
     ///
     /// # Errors
     /// See [`StateMachine::from_snapshot`].
     pub fn restore(bytes: Bytes, epoch: u64) -> Decoded<Self> {
         let machine = Self::from_snapshot(bytes)?;
-        let history = History::after(machine.revision);
+        let history = History::starting_after(machine.revision);
         Ok(Self { epoch, sessions: Sessions::default(), history, ..machine })
     }
 }
@@ -155,12 +156,12 @@ pub struct SnapshotParts {
     progress: Progress,
 }
 
-/// Amount of a snapshot that has been encoded.
+/// How far [`SnapshotParts`] has encoded the snapshot.
 #[derive(Clone, Debug)]
 enum Progress {
     NotStarted,
-    /// All entries up to this key have been encoded.
-    UpTo(QualifiedKey),
+    /// The parts so far contain all entries up to and including this key.
+    EncodedThrough(QualifiedKey),
     Finished,
 }
 
@@ -168,47 +169,62 @@ impl Iterator for SnapshotParts {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
+        // Leave room for the last entry, which takes the part beyond `PART_BYTES`.
         let mut writer = Writer::with_capacity(PART_BYTES + PART_BYTES / 4);
-        // Encode the next part of the snapshot: all that remains, unless it becomes too large.
-        let progress = std::mem::replace(&mut self.progress, Progress::Finished);
-        let start = match &progress {
+        let start = match &self.progress {
             Progress::NotStarted => {
-                self.machine.encode_head(&mut writer);
+                self.machine.encode_header(&mut writer);
                 Bound::Unbounded
             }
-            Progress::UpTo(last_key) => {
-                let (keyspace, key) = (last_key.keyspace(), last_key.key().as_bytes());
-                Bound::Excluded(KeyRef { keyspace, key })
+            Progress::EncodedThrough(key) => {
+                Bound::Excluded(KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() })
             }
             Progress::Finished => return None,
         };
 
-        for (key, record) in self.machine.entries.range(start) {
-            encode_key(&mut writer, key);
-            encode_record(&mut writer, record);
-            if writer.len() >= PART_BYTES {
-                // The next part continues after this key.
-                self.progress = Progress::UpTo(key.clone());
-                return Some(writer.finish());
+        // Encode entries until the part is full.
+        let full_at_key = encode_entries(&mut writer, &self.machine.entries, start);
+        self.progress = match full_at_key {
+            Some(key) => Progress::EncodedThrough(key),
+            None => {
+                self.machine.encode_trailer(&mut writer);
+                Progress::Finished
             }
-        }
-        self.machine.encode_tail(&mut writer);
+        };
         Some(writer.finish())
     }
 }
 
+/// Encodes entries from `start` on. Returns the key that filled the part, or None if space remains.
+fn encode_entries(
+    writer: &mut Writer,
+    entries: &Entries,
+    start: Bound<KeyRef<'_>>,
+) -> Option<QualifiedKey> {
+    for (key, record) in entries.range(start) {
+        encode_key(writer, key);
+        encode_record(writer, record);
+        if writer.len() >= PART_BYTES {
+            return Some(key.clone());
+        }
+    }
+    None
+}
+
 fn decode_entries(reader: &mut Reader) -> Decoded<Entries> {
     let mut entries = Entries::default();
-    let mut previous: Option<QualifiedKey> = None;
+    let mut previous_key: Option<QualifiedKey> = None;
     for _ in 0..reader.count(ENTRY_BYTES_MIN, "the number of entries")? {
+        // Keys must be strictly ascending, so that each state has exactly one snapshot.
         let key = decode_key(reader)?;
-        // Only one order is valid, so equal states have equal snapshots. It also excludes duplicates.
-        if previous.as_ref().is_some_and(|previous| *previous >= key) {
+        if previous_key.is_some_and(|previous| previous >= key) {
             return Err(reader.expected("keys in order"));
         }
-        let record = decode_record(reader, &key)?;
-        entries.insert(&key, Arc::new(record.detached()));
-        previous = Some(key);
+
+        // Copy the value, because a slice would keep the whole snapshot in memory.
+        let record = decode_record(reader, &key)?.detached();
+        entries.insert(&key, Arc::new(record));
+        previous_key = Some(key);
     }
     Ok(entries)
 }
@@ -217,94 +233,90 @@ fn encode_sessions(writer: &mut Writer, sessions: &Sessions) {
     writer.count(sessions.len());
     for (id, session) in sessions.iter() {
         encode_session_id(writer, *id);
-        writer.unsigned(session.low);
-        writer.unsigned(session.last_index);
-        writer.count(session.replies.len());
-        for (seq, executed) in &session.replies {
+        writer.unsigned(session.min_retry_seq);
+        writer.unsigned(session.last_used_index);
+        writer.count(session.results.len());
+        for (seq, cached) in &session.results {
             writer.unsigned(*seq);
-            executed.encode(writer);
+            cached.encode(writer);
         }
     }
 }
 
 fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
-    // A client session stores the replies to the recent commands of one client. If the client sends
-    // a command again, it gets the same reply, and the command is not executed twice.
-    let mut sessions = Sessions::default();
-    let mut previous: Option<SessionId> = None;
     let count = reader.count(SESSION_BYTES_MIN, "the number of sessions")?;
-    // A state machine never keeps more sessions than this.
     if count > CLIENT_SESSIONS_MAX {
-        return Err(reader.expected("as many sessions as are kept"));
+        return Err(reader.expected("a session count within the limit"));
     }
 
-    // The sessions must be sorted by id, which also excludes duplicates.
+    let mut sessions = Sessions::default();
+    let mut previous_id: Option<SessionId> = None;
     for _ in 0..count {
         let id = decode_session_id(reader)?;
-        if previous.is_some_and(|previous| previous >= id) {
+        if previous_id.is_some_and(|previous| previous >= id) {
             return Err(reader.expected("sessions in order"));
         }
 
-        // `low` is the lowest sequence number of a command that the client may still send again.
-        let low = reader.unsigned("a session's low")?;
-        let last_index = reader.unsigned("a session's last use")?;
-        let replies = decode_replies(reader)?;
-        sessions.insert(id, ClientSession { low, last_index, replies });
-        previous = Some(id);
+        let session = ClientSession {
+            min_retry_seq: reader.unsigned("a session's lowest sequence number")?,
+            last_used_index: reader.unsigned("a session's last use")?,
+            results: decode_cached_results(reader)?,
+        };
+        sessions.insert(id, session);
+        previous_id = Some(id);
     }
     Ok(sessions)
 }
 
-fn decode_replies(reader: &mut Reader) -> Decoded<OrdMap<u64, Executed>> {
-    // A client session stores the replies to recent commands by their sequence number.
-    let mut replies = OrdMap::new();
-    for _ in 0..reader.count(REPLY_BYTES_MIN, "the number of replies")? {
+fn decode_cached_results(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResult>> {
+    let mut results = OrdMap::new();
+    for _ in 0..reader.count(RESULT_BYTES_MIN, "the number of replies")? {
         let seq = reader.unsigned("a sequence number")?;
-        if replies.get_max().is_some_and(|(previous, _)| *previous >= seq) {
+        if results.get_max().is_some_and(|(previous_seq, _)| *previous_seq >= seq) {
             return Err(reader.expected("sequence numbers in order"));
         }
-        replies.insert(seq, Executed::decode(reader)?);
+        results.insert(seq, CachedResult::decode(reader)?);
     }
-    Ok(replies)
+    Ok(results)
 }
 
 fn encode_history(writer: &mut Writer, history: &History) {
-    writer.unsigned(history.compacted());
+    writer.unsigned(history.compacted_revision());
     writer.count(history.iter().len());
     for change in history.iter() {
         encode_events(writer, &change.events);
     }
 }
 
-/// Decodes the recent changes. The last one must have created the revision `newest`.
-fn decode_history(reader: &mut Reader, newest: u64, entries: &Entries) -> Decoded<History> {
-    // The history contains the most recent changes, for watchers. `compacted` is the last revision
-    // that it no longer contains. One change follows for each later revision, without its number.
-    let compacted = reader.unsigned("the compacted revision")?;
+/// Decodes the history of recent changes, which must end at `current_revision`.
+fn decode_history(
+    reader: &mut Reader,
+    current_revision: u64,
+    entries: &Entries,
+) -> Decoded<History> {
+    // The snapshot has one change for each revision after the compacted one.
+    let compacted_revision = reader.unsigned("the compacted revision")?;
     let count = reader.count(CHANGE_BYTES_MIN, "the number of changes")?;
-    if compacted.checked_add(count as u64) != Some(newest) {
-        return Err(reader.expected("a history up to the revision"));
+    if compacted_revision.checked_add(count as u64) != Some(current_revision) {
+        return Err(reader.expected("a history that ends at the current revision"));
     }
 
-    let mut history = History::after(compacted);
-    for revision in compacted + 1..=newest {
-        // The decoded events refer to the bytes of the whole snapshot. To free these bytes, use the
-        // records of the entries instead, or copies.
+    let mut history = History::starting_after(compacted_revision);
+    for revision in compacted_revision + 1..=current_revision {
+        // Detach the events from the input, so that the snapshot's bytes can be freed.
         let events = decode_events(reader)?;
         let events = events.iter().map(|event| detach_event(event, entries)).collect();
         history.push(RevisionChange { revision, events });
 
-        // A history that becomes too long drops its oldest revision. No valid snapshot is that
-        // long.
-        let has_dropped_revision = history.compacted() != compacted;
-        if has_dropped_revision {
+        // `push` compacts a history that is too large, which a valid snapshot never contains.
+        if history.compacted_revision() != compacted_revision {
             return Err(reader.expected("a history within its limits"));
         }
     }
     Ok(history)
 }
 
-/// Returns a copy of a decoded event that does not keep the bytes of the snapshot in memory.
+/// Copies a decoded event, so that its value no longer points into the decoder's input buffer.
 fn detach_event(event: &KeyEvent, entries: &Entries) -> KeyEvent {
     let Some(record) = &event.record else { return event.clone() };
     let record = match entries.get(&event.key) {

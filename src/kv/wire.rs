@@ -1,4 +1,4 @@
-//! Encoding of keys, records, versions, replies and events. Snapshots and the messages between nodes and
+//! Encoding of keys, records, versions, results and events. Snapshots and the messages between nodes and
 //! clients contain them.
 //!
 //! Format, with the primitives of [`crate::codec`]:
@@ -8,13 +8,13 @@
 //! version             epoch: fixed, revision
 //! record              value: bytes, version, deadline (ms): optional
 //! events: count, each: kind: byte (put, delete, expire), key, of a put the record
-//! written: byte (put, deleted nothing, deleted, checked), of a put version and deadline: optional
-//! reply: byte, then
-//!     written         written
-//!     transacted      count, each: written
+//! write result: byte (put, deleted nothing, deleted, checked), of a put version and deadline: optional
+//! command result: byte, then
+//!     written         write result
+//!     transacted      count, each: write result
 //!     advanced        how many
 //!     session opened  epoch: fixed, index
-//!     refused         which write: optional, reason: byte (exists, absent, other version, session
+//!     rejected         which write: optional, reason: byte (exists, absent, other version, session
 //!                     expired, sequence too low, too high), of the first and the third a version
 //! ```
 //!
@@ -31,16 +31,18 @@ use crate::codec::{DecodeError, Reader, Writer, varint_len};
 use crate::entry::{EventKind, Version};
 use crate::value::Encoded;
 
-const REPLY_WRITTEN: u8 = 0;
-const REPLY_TRANSACTED: u8 = 1;
-const REPLY_ADVANCED: u8 = 2;
-const REPLY_SESSION_OPENED: u8 = 3;
-const REPLY_REFUSED: u8 = 4;
+pub use crate::old_names::kv::wire_functions::*;
 
-const WRITTEN_PUT: u8 = 0;
-const WRITTEN_DELETED_NOTHING: u8 = 1;
-const WRITTEN_DELETED: u8 = 2;
-const WRITTEN_CHECKED: u8 = 3;
+const RESULT_WRITTEN: u8 = 0;
+const RESULT_TRANSACTED: u8 = 1;
+const RESULT_ADVANCED: u8 = 2;
+const RESULT_SESSION_OPENED: u8 = 3;
+const RESULT_REJECTED: u8 = 4;
+
+const WRITE_RESULT_PUT: u8 = 0;
+const WRITE_RESULT_KEY_WAS_ABSENT: u8 = 1;
+const WRITE_RESULT_DELETED: u8 = 2;
+const WRITE_RESULT_CONDITION_HELD: u8 = 3;
 
 const REASON_EXISTS: u8 = 0;
 const REASON_ABSENT: u8 = 1;
@@ -48,6 +50,14 @@ const REASON_OTHER_VERSION: u8 = 2;
 const REASON_SESSION_EXPIRED: u8 = 3;
 const REASON_SEQUENCE_TOO_LOW: u8 = 4;
 const REASON_SEQUENCE_TOO_HIGH: u8 = 5;
+
+const EVENT_PUT: u8 = EventKind::Put as u8;
+const EVENT_DELETE: u8 = EventKind::Delete as u8;
+const EVENT_EXPIRE: u8 = EventKind::Expire as u8;
+
+// Lower bounds for the size of encoded items, in bytes.
+const EVENT_BYTES_MIN: usize = 2;
+const WRITE_RESULT_BYTES_MIN: usize = 1;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -62,10 +72,11 @@ pub fn encode_key(writer: &mut Writer, key: &QualifiedKey) {
 /// If the bytes are not a valid key.
 pub fn decode_key(reader: &mut Reader) -> Decoded<QualifiedKey> {
     let bytes = reader.bytes("a key")?;
-    QualifiedKey::check(&bytes).map(QualifiedKey::from_checked).ok_or(reader.expected("a key"))
+    let text = QualifiedKey::checked_text(&bytes).ok_or(reader.expected("a key"))?;
+    Ok(QualifiedKey::from_checked(text))
 }
 
-/// Decodes a value. It is a slice of the input, and keeps the input in memory.
+/// Decodes a value without copying it. The returned value shares the reader's buffer.
 pub(crate) fn decode_value(reader: &mut Reader) -> Decoded<Encoded> {
     let value = reader.bytes("a value")?;
     Encoded::from_bytes(value).map_err(|_| reader.expected("a value"))
@@ -91,12 +102,12 @@ pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
     };
     let version_len = 8 + varint_len(revision);
 
-    // The first byte of a deadline tells whether there is one.
+    // An optional deadline starts with a flag byte.
     let deadline_len = 1 + record.deadline.map_or(0, |deadline| varint_len(deadline.0));
     key_len + value_len + version_len + deadline_len
 }
 
-/// Decodes the record of `key`. Its value is a slice of the input, and keeps the input in memory.
+/// Decodes the record of `key`. The record's value shares the reader's buffer.
 ///
 /// # Errors
 /// If the bytes are not a valid record.
@@ -158,15 +169,15 @@ pub fn encode_events(writer: &mut Writer, events: &[KeyEvent]) {
 /// # Errors
 /// If the bytes are not valid events.
 pub fn decode_events(reader: &mut Reader) -> Decoded<Arc<[KeyEvent]>> {
-    let count = reader.count(2, "the number of events")?;
+    let count = reader.count(EVENT_BYTES_MIN, "the number of events")?;
     (0..count).map(|_| decode_event(reader)).collect()
 }
 
 fn decode_event(reader: &mut Reader) -> Decoded<KeyEvent> {
     let kind = match reader.byte("an event")? {
-        0 => EventKind::Put,
-        1 => EventKind::Delete,
-        2 => EventKind::Expire,
+        EVENT_PUT => EventKind::Put,
+        EVENT_DELETE => EventKind::Delete,
+        EVENT_EXPIRE => EventKind::Expire,
         _ => return Err(reader.expected("an event")),
     };
     let key = decode_key(reader)?;
@@ -177,62 +188,62 @@ fn decode_event(reader: &mut Reader) -> Decoded<KeyEvent> {
     Ok(KeyEvent { kind, key, record })
 }
 
-/// Encodes the reply to a command. The digest of a client session is the hash of the same bytes.
-pub fn encode_reply(writer: &mut Writer, reply: &CommandResult) {
-    match reply {
-        CommandResult::Written(written) => {
-            writer.byte(REPLY_WRITTEN);
-            encode_written(writer, *written);
+/// Encodes the result of a command.
+///
+/// State digests hash this encoding, so changing the encoding changes the digests.
+pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
+    match result {
+        CommandResult::Written(write_result) => {
+            writer.byte(RESULT_WRITTEN);
+            encode_write_result(writer, *write_result);
         }
-        CommandResult::Transacted(all) => {
-            writer.byte(REPLY_TRANSACTED);
-            writer.count(all.len());
-            for written in all {
-                encode_written(writer, *written);
+        CommandResult::Transacted(write_results) => {
+            writer.byte(RESULT_TRANSACTED);
+            writer.count(write_results.len());
+            for write_result in write_results {
+                encode_write_result(writer, *write_result);
             }
         }
         CommandResult::Advanced(removed_entries) => {
-            writer.byte(REPLY_ADVANCED);
+            writer.byte(RESULT_ADVANCED);
             writer.count(*removed_entries);
         }
         CommandResult::SessionOpened(id) => {
-            writer.byte(REPLY_SESSION_OPENED);
+            writer.byte(RESULT_SESSION_OPENED);
             encode_session_id(writer, *id);
         }
         CommandResult::Refused(Rejection { reason, index }) => {
-            writer.byte(REPLY_REFUSED);
+            writer.byte(RESULT_REJECTED);
             writer.optional(index.map(|index| index as u64));
             encode_reason(writer, *reason);
         }
     }
 }
 
-/// Decodes the reply to a command.
+/// Decodes the result of a command.
 ///
 /// # Errors
-/// If the bytes are not a valid reply.
-pub fn decode_reply(reader: &mut Reader) -> Decoded<CommandResult> {
+/// If the bytes are not a valid result.
+pub fn decode_result(reader: &mut Reader) -> Decoded<CommandResult> {
     Ok(match reader.byte("a reply")? {
-        REPLY_WRITTEN => CommandResult::Written(decode_written(reader)?),
-        REPLY_TRANSACTED => {
-            let count = reader.count(1, "the number of writes")?;
-            CommandResult::Transacted(
-                (0..count).map(|_| decode_written(reader)).collect::<Decoded<_>>()?,
-            )
-        }
-        REPLY_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
-        REPLY_SESSION_OPENED => CommandResult::SessionOpened(decode_session_id(reader)?),
-        REPLY_REFUSED => {
-            let index = match reader.optional("the index of a refusal")? {
-                None => None,
-                Some(index) => {
-                    Some(usize::try_from(index).map_err(|_| reader.expected("an index"))?)
-                }
-            };
-            CommandResult::Refused(Rejection { index, reason: decode_reason(reader)? })
-        }
+        RESULT_WRITTEN => CommandResult::Written(decode_write_result(reader)?),
+        RESULT_TRANSACTED => CommandResult::Transacted(decode_write_results(reader)?),
+        RESULT_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
+        RESULT_SESSION_OPENED => CommandResult::SessionOpened(decode_session_id(reader)?),
+        RESULT_REJECTED => CommandResult::Refused(decode_rejection(reader)?),
         _ => return Err(reader.expected("a reply")),
     })
+}
+
+fn decode_write_results(reader: &mut Reader) -> Decoded<Vec<WriteResult>> {
+    let count = reader.count(WRITE_RESULT_BYTES_MIN, "the number of writes")?;
+    (0..count).map(|_| decode_write_result(reader)).collect()
+}
+
+fn decode_rejection(reader: &mut Reader) -> Decoded<Rejection> {
+    let index = reader.optional("the index of a refusal")?;
+    let index = index.map(usize::try_from).transpose().map_err(|_| reader.expected("an index"))?;
+    Ok(Rejection { index, reason: decode_reason(reader)? })
 }
 
 fn decode_usize(reader: &mut Reader) -> Decoded<usize> {
@@ -240,28 +251,28 @@ fn decode_usize(reader: &mut Reader) -> Decoded<usize> {
     usize::try_from(number).map_err(|_| reader.expected("a number"))
 }
 
-fn encode_written(writer: &mut Writer, written: WriteResult) {
-    match written {
+fn encode_write_result(writer: &mut Writer, result: WriteResult) {
+    match result {
         WriteResult::Put { version, deadline } => {
-            writer.byte(WRITTEN_PUT);
+            writer.byte(WRITE_RESULT_PUT);
             encode_version(writer, version);
             writer.optional(deadline.map(|deadline| deadline.0));
         }
-        WriteResult::Deleted(false) => writer.byte(WRITTEN_DELETED_NOTHING),
-        WriteResult::Deleted(true) => writer.byte(WRITTEN_DELETED),
-        WriteResult::Checked => writer.byte(WRITTEN_CHECKED),
+        WriteResult::Deleted(false) => writer.byte(WRITE_RESULT_KEY_WAS_ABSENT),
+        WriteResult::Deleted(true) => writer.byte(WRITE_RESULT_DELETED),
+        WriteResult::Checked => writer.byte(WRITE_RESULT_CONDITION_HELD),
     }
 }
 
-fn decode_written(reader: &mut Reader) -> Decoded<WriteResult> {
+fn decode_write_result(reader: &mut Reader) -> Decoded<WriteResult> {
     Ok(match reader.byte("a write")? {
-        WRITTEN_PUT => WriteResult::Put {
+        WRITE_RESULT_PUT => WriteResult::Put {
             version: decode_version(reader)?,
             deadline: reader.optional("a deadline")?.map(UnixMillis),
         },
-        WRITTEN_DELETED_NOTHING => WriteResult::Deleted(false),
-        WRITTEN_DELETED => WriteResult::Deleted(true),
-        WRITTEN_CHECKED => WriteResult::Checked,
+        WRITE_RESULT_KEY_WAS_ABSENT => WriteResult::Deleted(false),
+        WRITE_RESULT_DELETED => WriteResult::Deleted(true),
+        WRITE_RESULT_CONDITION_HELD => WriteResult::Checked,
         _ => return Err(reader.expected("a write")),
     })
 }

@@ -7,13 +7,20 @@ use super::*;
 use crate::entry::{EventKind, Key, Version};
 use crate::keyspace::Keyspace;
 use crate::kv::history::KeyEvent;
-use crate::kv::wire::encode_reply;
+use crate::kv::wire::encode_result;
 use crate::kv::{CommandResult, Execution, Rejection, RejectionReason, WriteResult};
 use crate::limits::{
     HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, REMOVALS_MAX, SESSION_REPLIES_MAX, TTL_MS_MAX,
     VALUE_BYTES_MAX,
 };
 use crate::value::Encoded;
+
+const EPOCH: u64 = 7;
+const OLD_EPOCH: u64 = 6;
+const LOG_TIME: u64 = 50;
+const DEADLINE: u64 = 60;
+/// Log index at which one client session of the valid snapshot opened a second session.
+const CHILD_SESSION_INDEX: u64 = 9;
 
 /// Content of a snapshot. It can be invalid, for example unsorted or with duplicates.
 #[derive(Clone)]
@@ -22,7 +29,7 @@ struct Parts {
     log_time: u64,
     entries: Vec<(QualifiedKey, Arc<Record>)>,
     sessions: Vec<Session>,
-    compacted: u64,
+    compacted_revision: u64,
     changes: Vec<Vec<KeyEvent>>,
 }
 
@@ -30,9 +37,9 @@ struct Parts {
 #[derive(Clone)]
 struct Session {
     id: SessionId,
-    low: u64,
-    last_index: u64,
-    replies: Vec<(u64, Executed)>,
+    min_retry_seq: u64,
+    last_used_index: u64,
+    results: Vec<(u64, CachedResult)>,
 }
 
 /// Returns a valid state with four revisions. The history no longer contains the first one.
@@ -40,38 +47,40 @@ struct Session {
 /// Key `a` was written in an earlier epoch, `b` has a deadline, `c` was deleted and written again, and `d`
 /// has expired.
 fn valid_parts() -> Parts {
-    // One reply of each kind. The sequence numbers range from the lowest to the highest valid one.
-    let written = |revision| CommandResult::Written(put_reply(revision, None));
-    let refused = |reason| CommandResult::Refused(Rejection { reason, index: Some(1) });
-    let replies = [
-        (3, written(1)),
-        (4, CommandResult::Transacted(vec![put_reply(2, Some(60)), WriteResult::Checked])),
-        (6, CommandResult::Advanced(REMOVALS_MAX)),
-        (7, CommandResult::SessionOpened(session_id(9))),
-        (8, refused(RejectionReason::OtherVersion(version(OLD_EPOCH, 1)))),
-        (2 + SESSION_REPLIES_MAX, refused(RejectionReason::Absent)),
-    ]
-    .map(|(seq, reply)| (seq, executed(12, 50, reply)));
-
+    let unused_session = Session::unused(CHILD_SESSION_INDEX);
     Parts {
         revision: 4,
-        log_time: 50,
+        log_time: LOG_TIME,
         entries: vec![
             (key("a"), record("a", version(OLD_EPOCH, 1), None)),
-            (key("b"), record("b", version(EPOCH, 2), Some(60))),
+            (key("b"), record("b", version(EPOCH, 2), Some(DEADLINE))),
             (key("c"), record("c", version(EPOCH, 4), None)),
         ],
-        sessions: vec![
-            Session { id: session_id(5), low: 3, last_index: 12, replies: replies.into() },
-            Session { id: session_id(9), low: 0, last_index: 9, replies: Vec::new() },
-        ],
-        compacted: 1,
+        sessions: vec![session_with_each_kind_of_result(), unused_session],
+        compacted_revision: 1,
         changes: vec![
-            vec![put("b", 2, Some(60))],
+            vec![put("b", 2, Some(DEADLINE))],
             vec![remove(EventKind::Delete, "c"), remove(EventKind::Expire, "d")],
             vec![put("c", 4, None)],
         ],
     }
+}
+
+fn session_with_each_kind_of_result() -> Session {
+    let min_retry_seq = 3;
+    let max_seq = min_retry_seq + SESSION_REPLIES_MAX - 1;
+    let results_by_seq = [
+        (min_retry_seq, CommandResult::Written(put_result(1, None))),
+        (4, CommandResult::Transacted(vec![put_result(2, Some(DEADLINE)), WriteResult::Checked])),
+        (6, CommandResult::Advanced(REMOVALS_MAX)),
+        (7, CommandResult::SessionOpened(session_id(CHILD_SESSION_INDEX))),
+        (8, rejected(RejectionReason::OtherVersion(version(OLD_EPOCH, 1)), Some(1))),
+        (max_seq, rejected(RejectionReason::Absent, Some(1))),
+    ];
+
+    let last_used_index = 12;
+    let results = results_by_seq.map(|(seq, result)| (seq, cached_at(last_used_index, result)));
+    Session { id: session_id(5), min_retry_seq, last_used_index, results: results.into() }
 }
 
 /// Error of the decoder, and a mistake in a valid snapshot that causes it.
@@ -79,106 +88,120 @@ type InvalidCase = (&'static str, fn(&mut Parts));
 
 /// Mistakes in the revision and in the entries.
 const ENTRY_CASES: &[InvalidCase] = &[
-    ("a revision that can go on", |parts| {
-        *parts = Parts { revision: u64::MAX, compacted: u64::MAX, ..empty() };
+    ("a revision within the limit", |parts| {
+        *parts = Parts { revision: u64::MAX, compacted_revision: u64::MAX, ..empty() };
     }),
-    ("a revision that can go on", |parts| {
-        *parts = Parts { revision: REVISION_MAX + 1, compacted: REVISION_MAX + 1, ..empty() };
+    ("a revision within the limit", |parts| {
+        *parts =
+            Parts { revision: REVISION_MAX + 1, compacted_revision: REVISION_MAX + 1, ..empty() };
     }),
     ("keys in order", |parts| parts.entries.swap(0, 1)),
     ("keys in order", |parts| parts.entries.insert(1, parts.entries[0].clone())),
-    ("a version that was given", |parts| set_record(parts, 0, version(OLD_EPOCH, 5), None)),
-    ("a version that was given", |parts| set_record(parts, 0, version(EPOCH, 5), None)),
-    ("a version that was given", |parts| set_record(parts, 0, version(OLD_EPOCH, 0), None)),
-    ("a deadline within a time to live", |parts| {
-        set_record(parts, 0, version(EPOCH, 1), Some(50 + TTL_MS_MAX + 1));
+    ("a version up to the current revision", |parts| {
+        set_record(parts, 0, version(OLD_EPOCH, 5), None)
     }),
-    ("a deadline within a time to live", |parts| set_record(parts, 0, version(EPOCH, 1), Some(0))),
+    ("a version up to the current revision", |parts| set_record(parts, 0, version(EPOCH, 5), None)),
+    ("a version up to the current revision", |parts| {
+        set_record(parts, 0, version(OLD_EPOCH, 0), None)
+    }),
+    ("a deadline within the maximum TTL", |parts| {
+        set_record(parts, 0, version(EPOCH, 1), Some(LOG_TIME + TTL_MS_MAX + 1));
+    }),
+    ("a deadline within the maximum TTL", |parts| set_record(parts, 0, version(EPOCH, 1), Some(0))),
 ];
 
 /// Mistakes in the client sessions.
 const SESSION_CASES: &[InvalidCase] = &[
     ("sessions in order", |parts| parts.sessions.swap(0, 1)),
     ("sessions in order", |parts| parts.sessions[1].id = session_id(5)),
-    ("as many sessions as are kept", |parts| {
-        let session = |index| {
-            let id = session_id(index);
-            Session { id, low: 0, last_index: index, replies: Vec::new() }
+    ("a session count within the limit", |parts| {
+        parts.sessions = (1..=CLIENT_SESSIONS_MAX as u64 + 1).map(Session::unused).collect();
+    }),
+    ("a session of the current epoch", |parts| parts.sessions[0].id.epoch = OLD_EPOCH),
+    ("a session used after it was opened", |parts| parts.sessions[1].last_used_index = 8),
+    ("a session used after it was opened", |parts| parts.sessions[1].min_retry_seq = 1),
+    ("a session used after it was opened", |parts| {
+        parts.sessions[1]
+            .results
+            .push((0, cached_at(CHILD_SESSION_INDEX, CommandResult::Advanced(0))));
+    }),
+    ("a session used after it was opened", |parts| {
+        parts.sessions[1] = Session {
+            id: session_id(u64::MAX),
+            min_retry_seq: 1,
+            last_used_index: u64::MAX,
+            results: Vec::new(),
         };
-        parts.sessions = (1..=CLIENT_SESSIONS_MAX as u64 + 1).map(session).collect();
     }),
-    ("a session of this epoch", |parts| parts.sessions[0].id.epoch = OLD_EPOCH),
-    ("a session used after it was opened", |parts| parts.sessions[1].last_index = 8),
-    ("a session used after it was opened", |parts| parts.sessions[1].low = 1),
-    ("a session used after it was opened", |parts| {
-        parts.sessions[1].replies.push((0, executed(9, 50, CommandResult::Advanced(0))));
+    ("sequence numbers in order", |parts| parts.sessions[0].results.swap(0, 1)),
+    ("sequence numbers in order", |parts| parts.sessions[0].results[1].0 = 3),
+    ("a sequence number within the window", |parts| parts.sessions[0].min_retry_seq = 4),
+    ("a sequence number within the window", |parts| parts.sessions[0].min_retry_seq = 2),
+    ("a command executed during its session", |parts| {
+        parts.sessions[0].results[0].1.execution.index = 5
     }),
-    ("a session used after it was opened", |parts| {
-        parts.sessions[1] =
-            Session { id: session_id(u64::MAX), low: 1, last_index: u64::MAX, replies: Vec::new() };
+    ("a command executed during its session", |parts| {
+        parts.sessions[0].results[0].1.execution.index = 13
     }),
-    ("sequence numbers in order", |parts| parts.sessions[0].replies.swap(0, 1)),
-    ("sequence numbers in order", |parts| parts.sessions[0].replies[1].0 = 3),
-    ("a sequence number within the window", |parts| parts.sessions[0].low = 4),
-    ("a sequence number within the window", |parts| parts.sessions[0].low = 2),
-    ("a command executed since", |parts| parts.sessions[0].replies[0].1.execution.index = 5),
-    ("a command executed since", |parts| parts.sessions[0].replies[0].1.execution.index = 13),
-    ("a command executed since", |parts| {
-        parts.sessions[0].replies[0].1.execution.log_time = UnixMillis(51);
+    ("a command executed during its session", |parts| {
+        parts.sessions[0].results[0].1.execution.log_time = UnixMillis(LOG_TIME + 1);
     }),
-    ("a version that was given", |parts| {
-        set_reply(parts, CommandResult::Written(put_reply(5, None)))
+    ("a version up to the current revision", |parts| {
+        set_result(parts, CommandResult::Written(put_result(5, None)))
     }),
-    ("a version that was given", |parts| {
-        set_reply(parts, CommandResult::Written(put_reply(0, None)))
+    ("a version up to the current revision", |parts| {
+        set_result(parts, CommandResult::Written(put_result(0, None)))
     }),
-    ("a version that was given", |parts| {
-        set_reply(parts, refusal(RejectionReason::Exists(version(OLD_EPOCH, 5)), None));
+    ("a version up to the current revision", |parts| {
+        set_result(parts, rejected(RejectionReason::Exists(version(OLD_EPOCH, 5)), None));
     }),
-    ("a deadline within a time to live", |parts| {
-        set_reply(parts, CommandResult::Written(put_reply(1, Some(50 + TTL_MS_MAX + 1))));
+    ("a deadline within the maximum TTL", |parts| {
+        set_result(parts, CommandResult::Written(put_result(1, Some(LOG_TIME + TTL_MS_MAX + 1))));
     }),
-    ("one version for one command", |parts| {
-        set_reply(parts, CommandResult::Transacted(vec![put_reply(1, None), put_reply(2, None)]));
+    ("one version of the current epoch per command", |parts| {
+        set_result(
+            parts,
+            CommandResult::Transacted(vec![put_result(1, None), put_result(2, None)]),
+        );
     }),
-    ("one version for one command", |parts| {
+    ("one version of the current epoch per command", |parts| {
         let version = version(OLD_EPOCH, 1);
-        set_reply(parts, CommandResult::Written(WriteResult::Put { version, deadline: None }));
+        set_result(parts, CommandResult::Written(WriteResult::Put { version, deadline: None }));
     }),
-    ("as many removals as a command makes", |parts| {
-        set_reply(parts, CommandResult::Advanced(REMOVALS_MAX + 1));
+    ("a removal count within the limit", |parts| {
+        set_result(parts, CommandResult::Advanced(REMOVALS_MAX + 1));
     }),
-    ("a session opened through this one", |parts| {
-        set_reply(parts, CommandResult::SessionOpened(session_id(5)));
+    ("a session opened during its parent session", |parts| {
+        set_result(parts, CommandResult::SessionOpened(session_id(5)));
     }),
-    ("a session opened through this one", |parts| {
-        set_reply(parts, CommandResult::SessionOpened(session_id(13)));
+    ("a session opened during its parent session", |parts| {
+        set_result(parts, CommandResult::SessionOpened(session_id(13)));
     }),
-    ("a session opened through this one", |parts| {
-        set_reply(parts, CommandResult::SessionOpened(SessionId { epoch: OLD_EPOCH, index: 9 }));
+    ("a session opened during its parent session", |parts| {
+        set_result(parts, CommandResult::SessionOpened(SessionId { epoch: OLD_EPOCH, index: 9 }));
     }),
-    ("operations counted from 1", |parts| {
-        set_reply(parts, refusal(RejectionReason::Absent, Some(0)))
+    ("a write position counted from 1", |parts| {
+        set_result(parts, rejected(RejectionReason::Absent, Some(0)))
     }),
-    ("a refusal that is kept", |parts| {
-        set_reply(parts, refusal(RejectionReason::SessionExpired, None))
+    ("a rejection for a failed condition", |parts| {
+        set_result(parts, rejected(RejectionReason::SessionExpired, None))
     }),
-    ("a refusal that is kept", |parts| {
-        set_reply(parts, refusal(RejectionReason::SequenceTooLow, None))
+    ("a rejection for a failed condition", |parts| {
+        set_result(parts, rejected(RejectionReason::SequenceTooLow, None))
     }),
-    ("a refusal that is kept", |parts| {
-        set_reply(parts, refusal(RejectionReason::SequenceTooHigh, None))
+    ("a rejection for a failed condition", |parts| {
+        set_result(parts, rejected(RejectionReason::SequenceTooHigh, None))
     }),
 ];
 
 /// Mistakes in the history, and contradictions between the history and the entries.
 const HISTORY_CASES: &[InvalidCase] = &[
-    ("a history up to the revision", |parts| parts.compacted = 2),
-    ("a history up to the revision", |parts| parts.compacted = u64::MAX),
+    ("a history that ends at the current revision", |parts| parts.compacted_revision = 2),
+    ("a history that ends at the current revision", |parts| parts.compacted_revision = u64::MAX),
     ("a history within its limits", |parts| {
         let changes = vec![vec![remove(EventKind::Delete, "x")]; HISTORY_REVISIONS_MAX + 1];
         let revision = 1 + changes.len() as u64;
-        *parts = Parts { revision, compacted: 1, changes, ..empty() };
+        *parts = Parts { revision, compacted_revision: 1, changes, ..empty() };
     }),
     ("a history within its limits", |parts| {
         let value = Encoded::new(&vec![b'x'; VALUE_BYTES_MAX - 4].into()).unwrap();
@@ -199,31 +222,31 @@ const HISTORY_CASES: &[InvalidCase] = &[
         parts.changes[2] = vec![KeyEvent::put(key("c"), Arc::clone(&old))];
         parts.entries[2].1 = old;
     }),
-    ("a deadline within a time to live", |parts| {
-        parts.changes[0].insert(0, put("b", 2, Some(50 + TTL_MS_MAX + 1)));
+    ("a deadline within the maximum TTL", |parts| {
+        parts.changes[0].insert(0, put("b", 2, Some(LOG_TIME + TTL_MS_MAX + 1)));
     }),
-    ("a removal of what was there", |parts| {
+    ("a removal of an existing entry", |parts| {
         parts.changes[2].insert(0, remove(EventKind::Delete, "d"));
     }),
-    ("a removal of what was there", |parts| {
+    ("a removal of an existing entry", |parts| {
         parts.changes[1].push(remove(EventKind::Expire, "b"));
         parts.entries.remove(1);
     }),
-    ("a removal of what was there", |parts| {
+    ("a removal of an existing entry", |parts| {
         let changes = vec![vec![remove(EventKind::Delete, "x")]];
         *parts = Parts { revision: 1, changes, ..empty() };
     }),
-    ("entries that the history has made", |parts| drop(parts.entries.remove(1))),
-    ("entries that the history has made", |parts| {
-        set_record(parts, 1, version(EPOCH, 2), Some(61));
+    ("entries that match the history", |parts| drop(parts.entries.remove(1))),
+    ("entries that match the history", |parts| {
+        set_record(parts, 1, version(EPOCH, 2), Some(DEADLINE + 1));
     }),
-    ("entries that the history has made", |parts| {
+    ("entries that match the history", |parts| {
         parts.changes[2].push(remove(EventKind::Delete, "a"));
     }),
-    ("a history of all that was written since it begins", |parts| {
+    ("an event for each recently written entry", |parts| {
         set_record(parts, 0, version(EPOCH, 3), None);
     }),
-    ("a history of all that was written since it begins", |parts| {
+    ("an event for each recently written entry", |parts| {
         set_record(parts, 0, version(OLD_EPOCH, 3), None);
     }),
 ];
@@ -245,16 +268,15 @@ fn snapshot_with_impossible_state_is_rejected() {
 fn snapshot_of_a_real_state_is_accepted() {
     // As many sessions as possible, and the latest possible deadline.
     let mut at_limits = valid_parts();
-    let session =
-        |index| Session { id: session_id(index), low: 0, last_index: index, replies: Vec::new() };
-    at_limits.sessions = (1..=CLIENT_SESSIONS_MAX as u64).map(session).collect();
-    set_record(&mut at_limits, 0, version(EPOCH, 1), Some(50 + TTL_MS_MAX));
+    at_limits.sessions = (1..=CLIENT_SESSIONS_MAX as u64).map(Session::unused).collect();
+    set_record(&mut at_limits, 0, version(EPOCH, 1), Some(LOG_TIME + TTL_MS_MAX));
 
     // The lowest and the highest possible revision.
     let changes = vec![vec![put("b", 1, None)]];
     let entries = vec![(key("b"), record("b", version(EPOCH, 1), None))];
     let first_revision = Parts { revision: 1, entries, changes, ..empty() };
-    let last_revision = Parts { revision: REVISION_MAX, compacted: REVISION_MAX, ..empty() };
+    let last_revision =
+        Parts { revision: REVISION_MAX, compacted_revision: REVISION_MAX, ..empty() };
 
     for parts in [valid_parts(), at_limits, first_revision, last_revision, empty()] {
         let bytes = parts.encode();
@@ -285,7 +307,7 @@ impl Parts {
             session.encode(&mut writer);
         }
 
-        writer.unsigned(self.compacted);
+        writer.unsigned(self.compacted_revision);
         writer.count(self.changes.len());
         for events in &self.changes {
             writer.count(events.len());
@@ -309,32 +331,40 @@ impl Parts {
             entries.insert(key, Arc::clone(record));
         }
         let mut sessions = Sessions::default();
-        for Session { id, low, last_index, replies } in &self.sessions {
-            let replies = replies.iter().cloned().collect();
-            sessions.insert(*id, ClientSession { low: *low, last_index: *last_index, replies });
+        for Session { id, min_retry_seq, last_used_index, results } in self.sessions.clone() {
+            let results = results.into_iter().collect();
+            sessions.insert(id, ClientSession { min_retry_seq, last_used_index, results });
         }
-        let mut history = History::after(self.compacted);
-        for (events, previous) in self.changes.iter().zip(self.compacted..=REVISION_MAX) {
-            let change = RevisionChange { revision: previous + 1, events: events.clone().into() };
+        let mut history = History::starting_after(self.compacted_revision);
+        for (events, previous_revision) in
+            self.changes.iter().zip(self.compacted_revision..=REVISION_MAX)
+        {
+            let change =
+                RevisionChange { revision: previous_revision + 1, events: events.clone().into() };
             history.push(change);
         }
-        let (revision, log_time) = (self.revision, UnixMillis(self.log_time));
-        StateMachine { epoch: EPOCH, revision, log_time, entries, sessions, history }
+        let log_time = UnixMillis(self.log_time);
+        StateMachine { epoch: EPOCH, revision: self.revision, log_time, entries, sessions, history }
     }
 }
 
 impl Session {
+    fn unused(opened_index: u64) -> Self {
+        let id = session_id(opened_index);
+        Self { id, min_retry_seq: 0, last_used_index: opened_index, results: Vec::new() }
+    }
+
     fn encode(&self, writer: &mut Writer) {
         writer.fixed(self.id.epoch);
         writer.unsigned(self.id.index);
-        writer.unsigned(self.low);
-        writer.unsigned(self.last_index);
-        writer.count(self.replies.len());
-        for (seq, Executed { execution, reply }) in &self.replies {
+        writer.unsigned(self.min_retry_seq);
+        writer.unsigned(self.last_used_index);
+        writer.count(self.results.len());
+        for (seq, CachedResult { execution, result }) in &self.results {
             writer.unsigned(*seq);
             writer.unsigned(execution.index);
             writer.unsigned(execution.log_time.0);
-            encode_reply(writer, reply);
+            encode_result(writer, result);
         }
     }
 }
@@ -345,7 +375,7 @@ fn empty() -> Parts {
         log_time: 0,
         entries: Vec::new(),
         sessions: Vec::new(),
-        compacted: 0,
+        compacted_revision: 0,
         changes: Vec::new(),
     }
 }
@@ -356,20 +386,21 @@ fn set_record(parts: &mut Parts, index: usize, version: Version, deadline: Optio
     *stored = record(key.key(), version, deadline);
 }
 
-/// Replaces the first stored reply of the first session.
-fn set_reply(parts: &mut Parts, reply: CommandResult) {
-    parts.sessions[0].replies[0].1.reply = reply;
+/// Replaces the first cached result of the first session.
+fn set_result(parts: &mut Parts, result: CommandResult) {
+    parts.sessions[0].results[0].1.result = result;
 }
 
-fn executed(index: u64, log_time: u64, reply: CommandResult) -> Executed {
-    Executed { execution: Execution { index, log_time: UnixMillis(log_time) }, reply }
+/// Returns the cached result of a command that was executed at `index` of the log.
+fn cached_at(index: u64, result: CommandResult) -> CachedResult {
+    CachedResult { execution: Execution { index, log_time: UnixMillis(LOG_TIME) }, result }
 }
 
-fn refusal(reason: RejectionReason, index: Option<usize>) -> CommandResult {
+fn rejected(reason: RejectionReason, index: Option<usize>) -> CommandResult {
     CommandResult::Refused(Rejection { reason, index })
 }
 
-fn put_reply(revision: u64, deadline: Option<u64>) -> WriteResult {
+fn put_result(revision: u64, deadline: Option<u64>) -> WriteResult {
     WriteResult::Put { version: version(EPOCH, revision), deadline: deadline.map(UnixMillis) }
 }
 
@@ -397,6 +428,3 @@ const fn session_id(index: u64) -> SessionId {
 const fn version(epoch: u64, revision: u64) -> Version {
     Version::Numbered { epoch, revision }
 }
-
-const EPOCH: u64 = 7;
-const OLD_EPOCH: u64 = 6;
