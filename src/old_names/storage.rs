@@ -1,5 +1,7 @@
 //! Former names in `storage`.
 
+use crate::storage::{SharedDisk, SpareSegmentWriter, Storage};
+
 pub use crate::storage::UnsyncedChange as Unsynced;
 
 /// Former name of [`crate::storage::SnapshotSink`].
@@ -9,3 +11,11 @@ pub type Sink<'a> = crate::storage::SnapshotSink<'a>;
 /// Former name of [`crate::storage::SpareSegmentWriter`].
 #[deprecated(note = "renamed to `SpareSegmentWriter`")]
 pub type SpareMaker<D> = crate::storage::SpareSegmentWriter<D>;
+
+impl<D: SharedDisk> Storage<D> {
+    /// Former name of [`Storage::spare_segment_writer`].
+    #[deprecated(note = "renamed to `spare_segment_writer`")]
+    pub fn spare_maker(&self) -> Option<SpareSegmentWriter<D>> {
+        self.spare_segment_writer()
+    }
+}

@@ -1,15 +1,15 @@
 //! Batches: the data that is written and synced together, and its encoding.
 //!
 //! ```text
-//! kind: byte                                        0 a batch, 1 the end of a segment
-//! end of the log before it: index, term             what a lost part would contradict
+//! kind: byte                                        0 a batch, 1 the end marker of a segment
+//! end of the log before it: index, term             reveals a missing earlier batch
 //! hard state: term: fixed, vote: fixed, commit: fixed
-//! reset: byte, [index, term]                        0 none, 1 the log begins after this index
+//! installed snapshot: byte, [index, term]           0 none, 1 the log restarts after this index
 //! entries: count, [first index], each: term, kind: byte, context, data
 //! ```
 //!
 //! The encoding uses the primitives of [`crate::codec`]. The first index is present only if there
-//! are entries. The end of a segment has no reset and no entries. Every batch repeats the hard
+//! are entries. An end marker has no snapshot and no entries. Every batch repeats the hard
 //! state, so that old segments can be removed.
 //!
 //! Checksums and lengths are part of the sectors that contain the batch.
@@ -45,17 +45,18 @@ pub struct StoredEntry {
     pub data: Bytes,
 }
 
-/// Data that is written and synced together. It takes effect in the order of the fields.
+/// Changes to the Raft log that are written and synced together.
+///
+/// They apply in this order: `hard_state`, `reset`, `entries`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// New hard state, or None if it has not changed.
+    /// New term, vote and commit index, or None if they have not changed.
     pub hard_state: Option<HardState>,
-    /// Index and term of an installed snapshot, or None. The log drops all its entries and restarts
-    /// after this index.
+    /// Resets the log to a snapshot with this last index and term, or None to keep the log.
     ///
-    /// The snapshot must be saved before the batch is written.
+    /// A reset drops all log entries. Save the snapshot before you write the reset.
     pub reset: Option<(u64, u64)>,
-    /// Log entries with consecutive indexes. The first one replaces all entries from its index on.
+    /// Consecutive entries to append. The log is first truncated at the first entry's index.
     pub entries: Vec<StoredEntry>,
 }
 
@@ -66,17 +67,16 @@ pub(super) struct Position {
     pub term: u64,
 }
 
-/// Batch as it is stored in the log.
+/// Batch of log entries, as decoded from a log file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoredBatch {
     /// True if this batch only marks the end of its file. The log continues in the next file.
-    pub ends_segment: bool,
+    pub is_end_marker: bool,
     /// Last log entry before the batch.
     pub previous_entry: Position,
     pub hard_state: HardState,
-    /// Last index and term of a snapshot that has replaced the whole log before this batch, or
-    /// None.
-    pub reset: Option<Position>,
+    /// Last index and term of a snapshot that replaces all earlier log entries, or None.
+    pub installed_snapshot: Option<Position>,
     pub entries: Vec<StoredEntry>,
 }
 
@@ -84,20 +84,21 @@ pub(super) struct StoredBatch {
 pub(super) fn encode(
     previous_entry: Position,
     hard_state: HardState,
-    reset: Option<Position>,
+    installed_snapshot: Option<Position>,
     entries: &[StoredEntry],
 ) -> Writer {
-    // A batch contains the log entries that are written and synced together. It repeats the last
-    // index and term of the log before it, so that recovery notices if an earlier batch is missing.
-    let bytes: usize = entries.iter().map(|e| e.context.len() + e.data.len() + 24).sum();
-    let mut writer = Writer::with_capacity(bytes + 80);
-    encode_head(&mut writer, KIND_BATCH, previous_entry, hard_state);
+    let entry_bytes =
+        entries.iter().map(|entry| ENTRY_OVERHEAD_BYTES + entry.context.len() + entry.data.len());
+    let mut writer = Writer::with_capacity(BATCH_OVERHEAD_BYTES + entry_bytes.sum::<usize>());
 
-    // If a member has received a snapshot, the snapshot replaces its whole log. The log then starts
-    // again after `reset`, the index and term of the last entry that the snapshot covers.
-    writer.optional_with(reset, encode_position);
+    encode_header(&mut writer, KIND_BATCH, previous_entry, hard_state);
+    writer.optional_with(installed_snapshot, encode_position);
+    encode_entries(&mut writer, entries);
+    writer
+}
 
-    // The indexes of the entries are consecutive, so only the first one is stored.
+fn encode_entries(writer: &mut Writer, entries: &[StoredEntry]) {
+    // The indexes are consecutive, so only the first one is stored.
     writer.count(entries.len());
     if let Some(first) = entries.first() {
         writer.unsigned(first.index);
@@ -108,17 +109,16 @@ pub(super) fn encode(
         writer.bytes(&entry.context);
         writer.bytes(&entry.data);
     }
-    writer
 }
 
 /// Encodes the batch that marks the end of a segment.
-pub(super) fn encode_end(previous_entry: Position, hard_state: HardState) -> Writer {
-    let mut writer = Writer::with_capacity(80);
-    encode_head(&mut writer, KIND_END, previous_entry, hard_state);
+pub(super) fn encode_end_marker(previous_entry: Position, hard_state: HardState) -> Writer {
+    let mut writer = Writer::with_capacity(BATCH_OVERHEAD_BYTES);
+    encode_header(&mut writer, KIND_END_MARKER, previous_entry, hard_state);
     writer
 }
 
-fn encode_head(writer: &mut Writer, kind: u8, previous_entry: Position, hard_state: HardState) {
+fn encode_header(writer: &mut Writer, kind: u8, previous_entry: Position, hard_state: HardState) {
     writer.byte(kind);
     encode_position(writer, previous_entry);
     encode_hard_state(writer, hard_state);
@@ -138,23 +138,23 @@ pub(super) fn encode_hard_state(writer: &mut Writer, hard_state: HardState) {
 /// Decodes a batch. The entries are slices of the input and keep it in memory.
 pub(super) fn decode(bytes: Bytes) -> Result<StoredBatch, DecodeError> {
     let mut reader = Reader::new(bytes);
-    let ends_segment = match reader.byte("kind of a batch")? {
+    let is_end_marker = match reader.byte("kind of a batch")? {
         KIND_BATCH => false,
-        KIND_END => true,
+        KIND_END_MARKER => true,
         _ => return Err(reader.expected("kind of a batch")),
     };
     let previous_entry = decode_position(&mut reader)?;
     let hard_state = decode_hard_state(&mut reader)?;
 
-    // If a snapshot from another member has replaced the log, `reset` is the last entry that the
-    // snapshot covers. A batch that marks the end of a segment has no further fields.
-    let (mut reset, mut entries) = (None, Vec::new());
-    if !ends_segment {
-        reset = reader.optional_with("reset", decode_position)?;
+    // The marker at the end of a log file has no further fields.
+    let mut installed_snapshot = None;
+    let mut entries = Vec::new();
+    if !is_end_marker {
+        installed_snapshot = reader.optional_with("installed snapshot", decode_position)?;
         entries = decode_entries(&mut reader)?;
     }
     reader.finish("end of a batch")?;
-    Ok(StoredBatch { ends_segment, previous_entry, hard_state, reset, entries })
+    Ok(StoredBatch { is_end_marker, previous_entry, hard_state, installed_snapshot, entries })
 }
 
 fn decode_entries(reader: &mut Reader) -> Result<Vec<StoredEntry>, DecodeError> {
@@ -195,7 +195,11 @@ pub(super) fn decode_hard_state(reader: &mut Reader) -> Result<HardState, Decode
 }
 
 const KIND_BATCH: u8 = 0;
-const KIND_END: u8 = 1;
+const KIND_END_MARKER: u8 = 1;
 
 /// Smallest size of an entry: one byte each for the term, the kind and two lengths.
 const ENTRY_BYTES_MIN: usize = 4;
+
+// Estimated size of the fields besides the entries' context and data. Used to size buffers.
+const BATCH_OVERHEAD_BYTES: usize = 80;
+const ENTRY_OVERHEAD_BYTES: usize = 24;

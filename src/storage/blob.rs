@@ -24,12 +24,12 @@ use crate::codec::{DecodeError, Reader, Writer};
 /// File name of the identity.
 pub(super) const IDENTITY: &str = "identity";
 
-/// Name of an unfinished identity file.
-pub(super) const IDENTITY_NEW: &str = "identity.new";
-/// Name of an unfinished snapshot file.
-pub(super) const SNAPSHOT_NEW: &str = "snapshot.new";
-/// Name of an unfinished snapshot file that another thread saves while the log is being written.
-pub(super) const BACKGROUND_SNAPSHOT_NEW: &str = "beside.new";
+/// Temporary name of the identity file while it is being written.
+pub(super) const IDENTITY_TEMP: &str = "identity.new";
+/// Temporary name of a snapshot file while it is being written.
+pub(super) const SNAPSHOT_TEMP: &str = "snapshot.new";
+/// Temporary name of a snapshot file while a background thread writes it.
+pub(super) const BACKGROUND_SNAPSHOT_TEMP: &str = "beside.new";
 
 /// Returns the file name of a snapshot.
 pub(super) fn snapshot_name(index: u64) -> String {
@@ -37,7 +37,7 @@ pub(super) fn snapshot_name(index: u64) -> String {
 }
 
 /// Returns the log index in a snapshot's file name, or None if the file is not a snapshot.
-pub(super) fn snapshot_index(name: &str) -> Option<u64> {
+pub(super) fn parse_snapshot_name(name: &str) -> Option<u64> {
     let index = u64::from_str_radix(name.strip_prefix(SNAPSHOT_PREFIX)?, 16).ok()?;
     (snapshot_name(index) == name).then_some(index)
 }
@@ -45,9 +45,25 @@ pub(super) fn snapshot_index(name: &str) -> Option<u64> {
 /// Function that writes the next part of a snapshot to the disk.
 pub type SnapshotSink<'a> = dyn FnMut(&[u8]) -> Result<(), StorageError> + 'a;
 
-/// Saves the identity or a snapshot under `name`. It is durable when this function returns.
+/// Atomically and durably replaces the file that holds the Raft member's id and cluster.
+pub(super) fn save_identity<D: Disk>(disk: &mut D, identity: &[u8]) -> Result<(), StorageError> {
+    // The identity file has the format of a snapshot file, with index and term 0.
+    let meta = SnapshotMeta::default();
+    save(disk, IDENTITY_TEMP, IDENTITY, meta, identity.len() as u64, |write| write(identity))
+}
+
+/// Atomically and durably saves a snapshot that is completely in memory.
+pub(super) fn save_snapshot<D: Disk>(
+    disk: &mut D,
+    meta: SnapshotMeta,
+    bytes: &[u8],
+) -> Result<(), StorageError> {
+    let name = snapshot_name(meta.index);
+    save(disk, SNAPSHOT_TEMP, &name, meta, bytes.len() as u64, |write| write(bytes))
+}
+
+/// Atomically saves a file: writes it as `temporary_name`, syncs it, and renames it to `name`.
 ///
-/// The file is called `temporary_name` while it is unfinished. `meta` is zero for the identity.
 /// `write_content` passes the content to the [`SnapshotSink`], in parts.
 ///
 /// # Panics
@@ -61,7 +77,7 @@ pub(super) fn save<D: Disk>(
     write_content: impl FnOnce(&mut SnapshotSink<'_>) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let mut header = Writer::with_capacity(HEADER_BYTES);
-    header.raw(magic_of(name));
+    header.raw(magic_bytes_for(name));
     header.byte(FORMAT_VERSION);
     for number in [meta.index, meta.term, length] {
         header.fixed(number);
@@ -70,34 +86,29 @@ pub(super) fn save<D: Disk>(
     checksum.update(header.as_slice());
     disk.write(temporary_name, 0, header.as_slice())?;
 
-    // A large snapshot may not fit into memory. The caller therefore passes a function that
-    // produces the content in parts, and calls `write_part` for each of them.
-    let mut end = HEADER_BYTES as u64;
+    // Write the content in parts, because a large snapshot may not fit into memory.
+    let mut offset = HEADER_BYTES as u64;
     let mut write_part = |part: &[u8]| -> Result<(), StorageError> {
         checksum.update(part);
-        disk.write(temporary_name, end, part)?;
-        end += part.len() as u64;
+        disk.write(temporary_name, offset, part)?;
+        offset += part.len() as u64;
         Ok(())
     };
     write_content(&mut write_part)?;
-    assert_eq!(end, HEADER_BYTES as u64 + length, "all of it was given");
-    disk.write(temporary_name, end, &checksum.digest128().to_be_bytes())?;
+    assert_eq!(offset, HEADER_BYTES as u64 + length, "the content has the announced length");
+    disk.write(temporary_name, offset, &checksum.digest128().to_be_bytes())?;
 
-    // The file gets its final name only when it is durable. After a crash, the name refers to
-    // either the old or the new file, never to an incomplete one.
+    // Sync before renaming, so that a crash never leaves an incomplete file under the final name.
     disk.sync(temporary_name)?;
     disk.rename(temporary_name, name)?;
     Ok(disk.sync_names()?)
 }
 
-/// Reads an identity or a snapshot and verifies its checksum.
-///
-/// Returns the index and term that a snapshot covers, and the content.
+/// Reads a file that [`save`] has written, verifies its checksum, and returns its metadata and content.
 pub(super) fn load<D: Disk>(disk: &D, name: &str) -> Result<(SnapshotMeta, Bytes), StorageError> {
-    // The file starts with its magic bytes and the format version. A later version of the program
-    // may have written it. That is not damage.
+    // Report an unknown format version separately: a newer program may have written the file.
     let bytes = disk.read(name)?;
-    let magic = magic_of(name);
+    let magic = magic_bytes_for(name);
     if bytes.starts_with(magic)
         && let Some(&version) = bytes.get(magic.len())
         && version != FORMAT_VERSION
@@ -111,26 +122,26 @@ pub(super) fn load<D: Disk>(disk: &D, name: &str) -> Result<(SnapshotMeta, Bytes
 }
 
 fn decode(magic: &[u8], file: Bytes) -> Result<(SnapshotMeta, Bytes), DecodeError> {
-    // The file starts with 7 bytes that identify its kind. The eighth byte is the format version,
-    // which `load` has already checked.
     let mut reader = Reader::new(file.clone());
-    if reader.raw(8, "head")?[..7] != *magic {
-        return Err(reader.expected("head"));
+    // The caller has already checked the version byte.
+    let magic_and_version = reader.raw(magic.len() + 1, "header")?;
+    if !magic_and_version.starts_with(magic) {
+        return Err(reader.expected("header"));
     }
     let meta = SnapshotMeta { index: reader.fixed("index")?, term: reader.fixed("term")? };
     let length = usize::try_from(reader.fixed("length")?).map_err(|_| reader.expected("length"))?;
-    let bytes = reader.raw(length, "bytes")?;
+    let content = reader.raw(length, "bytes")?;
 
     let checksum = xxh3_128(&file[..HEADER_BYTES + length]).to_be_bytes();
-    if reader.raw(16, "checksum")? != checksum[..] {
+    if reader.raw(checksum.len(), "checksum")? != checksum[..] {
         return Err(reader.expected("checksum"));
     }
     reader.finish("end of the file")?;
-    Ok((meta, bytes))
+    Ok((meta, content))
 }
 
 /// Returns the bytes with which the identity file or a snapshot file starts.
-fn magic_of(name: &str) -> &'static [u8] {
+fn magic_bytes_for(name: &str) -> &'static [u8] {
     if name == IDENTITY { b"PLIMIDN" } else { b"PLIMSNP" }
 }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 /// Size of a sector in bytes. A disk writes a sector completely or not at all.
 pub const SECTOR_BYTES: usize = 512;
 
-/// Folder of files. File names contain no path.
+/// Disk interface of the storage. A disk has one folder of files, so file names contain no path.
 pub trait Disk {
     /// Returns the names of all files in ascending order.
     ///
@@ -55,17 +55,18 @@ pub trait Disk {
     /// If the file does not exist or cannot be removed.
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
 
-    /// Makes all created, changed and removed file names durable.
+    /// Syncs the folder, which makes the creation, renaming and removal of files durable.
     ///
     /// # Errors
     /// As for [`Disk::sync`].
     fn sync_names(&mut self) -> Result<(), DiskError>;
 }
 
-/// Folder that two handles can use at the same time, if each uses its own files.
+/// Disk that two threads can use at the same time, as long as they use different files.
 pub trait SharedDisk: Disk + Sized {
-    /// Returns another handle on the same folder. File names that one handle makes durable are
-    /// durable for both.
+    /// Returns a second handle to the same folder, for use beside this one.
+    ///
+    /// [`Disk::sync_names`] on either handle syncs the folder for both.
     #[must_use]
     fn beside(&self) -> Self;
 }
@@ -106,7 +107,7 @@ impl<D: Disk> Disk for &mut D {
 pub struct DiskError {
     /// Kind of the error.
     pub kind: DiskErrorKind,
-    /// Failed operation, its file and the message of the system.
+    /// Description of the failure: the operation, the file and the operating system's message.
     pub what: String,
 }
 

@@ -73,7 +73,7 @@ impl fmt::Display for StorageError {
             Self::Version { file, version } => {
                 write!(f, "{file} is of version {version} of the format, which is unknown here")
             }
-            Self::Failed => f.write_str("storage failed before and takes nothing more"),
+            Self::Failed => f.write_str("storage rejects all operations after an earlier failure"),
         }
     }
 }

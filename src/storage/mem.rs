@@ -14,18 +14,16 @@
 //! After a failed sync, the disk behaves like a Linux file system: it treats the unsynced writes as
 //! done. Reads return them and later syncs skip them, but a crash may lose them. To make the data
 //! durable, it must be written to the same place again and synced.
-//!
-//! Invariant: until a sync fails, the durable content of a file and its unsynced writes together
-//! give its current content.
+
+mod file;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, DiskError, DiskErrorKind, SECTOR_BYTES};
+use file::File;
 
 /// Simulated disk in memory. A clone is an independent copy, including counters and faults.
 #[derive(Clone, Debug, Default)]
@@ -57,13 +55,12 @@ pub enum UnsyncedChange<'a> {
         /// Index of the sector in the file.
         sector: usize,
     },
-    /// New length of a file that has grown. If only the length survives a crash and not the new
-    /// data, the file ends with zeros.
+    /// Growth of a file. A crash can keep the new length but lose the data, which then reads as zeros.
     Length {
         /// Name of the file.
         name: &'a str,
     },
-    /// Created, changed or removed file name.
+    /// Creation, renaming or removal of a file.
     Name {
         /// Name of the file. For a renamed file, the new name.
         name: &'a str,
@@ -73,21 +70,7 @@ pub enum UnsyncedChange<'a> {
 /// Identity of a file. It stays the same when the file is renamed.
 type FileId = u64;
 
-/// File with its current content, and the content that a simulated power failure restores.
-#[derive(Clone, Debug, Default)]
-struct File {
-    /// Current content. Clones of the disk share it until one of them writes.
-    bytes: Arc<Vec<u8>>,
-    /// Content that remains if a simulated power failure loses all unsynced writes.
-    durable_bytes: Arc<Vec<u8>>,
-    /// Unsynced writes, oldest first, each with its offset. After a failed sync, the writes before
-    /// that sync are missing.
-    writes: Vec<(usize, Vec<u8>)>,
-    /// True if a sync has failed since the last simulated power failure.
-    has_sync_failed: bool,
-}
-
-/// Change of a file name.
+/// Change to the folder: a file was created, renamed or removed.
 #[derive(Clone, Debug)]
 enum NameChange {
     Created { name: String, file: FileId },
@@ -121,18 +104,16 @@ impl MemDisk {
     ///
     /// This clears all faults. The operation counter keeps its value.
     pub fn crash(&mut self, mut survives: impl FnMut(UnsyncedChange<'_>) -> bool) {
-        // After a power failure, this simulated disk contains everything that was synced. The test
-        // decides with `survives` which other changes had reached the disk too. Begin with the
-        // files that were created, renamed or removed.
+        // Decide which creations, renames and removals of files had reached the disk.
         for change in std::mem::take(&mut self.name_changes) {
             if survives(UnsyncedChange::Name { name: change.name() }) {
                 change.apply(&mut self.durable_names);
             }
         }
         self.names.clone_from(&self.durable_names);
-        self.remove_unnamed_files();
+        self.free_removed_files();
 
-        // Then do the same with the content of each file.
+        // Decide which writes to each remaining file had reached the disk.
         for (name, file) in &self.names {
             let file = self.files.get_mut(file).expect("a file with a name exists");
             file.crash(name, &mut survives);
@@ -151,15 +132,16 @@ impl MemDisk {
         self.crash(|_| false);
     }
 
-    /// Returns the number of writes, syncs, renames and removals since the disk was created,
-    /// including failed ones, but not those after [`MemDisk::stop_after`].
+    /// Returns the number of writes, syncs, renames and removals so far, including failed ones.
+    ///
+    /// The count stops at the limit that [`MemDisk::stop_after`] sets.
     #[must_use]
     pub const fn operations(&self) -> u64 {
         self.operations
     }
 
-    /// Makes all writes, syncs, renames and removals fail as soon as there have been this many of
-    /// them since the disk was created.
+    /// Breaks the disk after a total of `operations` writes, syncs, renames and removals. All later
+    /// ones fail.
     pub fn stop_after(&mut self, operations: u64) {
         self.faults.operations_max = Some(operations);
     }
@@ -169,28 +151,35 @@ impl MemDisk {
         self.faults.next_write_fails = true;
     }
 
-    /// Makes the next sync fail, whether it is that of a file or that of the folder.
+    /// Makes the next sync of a file or of the folder fail.
     ///
-    /// The next crash then decides which of the unsynced data survives. Before the crash, a file's
-    /// data becomes durable if it is written again and synced. This does not work for file names.
+    /// The data of the failed sync stays readable, but a crash may lose it. Rewriting and syncing
+    /// makes a file's content durable again. A failed sync of the folder cannot be repaired.
     pub fn fail_next_sync(&mut self) {
         self.faults.next_sync_fails = true;
     }
 
-    /// Returns true if a sync of the folder has failed since the last crash, so that it is unknown
-    /// which files the next crash restores or removes. A real file system would then be read-only.
+    /// Returns true if a sync of the folder has failed since the last crash.
+    ///
+    /// A real file system would then be read-only until the computer restarts.
     #[must_use]
-    pub const fn has_doubtful_names(&self) -> bool {
+    pub const fn has_folder_sync_failed(&self) -> bool {
         self.has_folder_sync_failed
     }
 
-    /// Makes one write, sync, rename or removal fail. `operations` is its number, counted from 0
-    /// since the disk was created.
+    /// Former name of [`MemDisk::has_folder_sync_failed`].
+    #[deprecated(note = "renamed to `has_folder_sync_failed`")] // TEMPORARY
+    #[must_use]
+    pub const fn has_doubtful_names(&self) -> bool {
+        self.has_folder_sync_failed()
+    }
+
+    /// Makes the write, sync, rename or removal with this number fail. The disk's first is number 0.
     ///
     /// A write or sync fails as in [`MemDisk::fail_next_write`] or [`MemDisk::fail_next_sync`]. A
     /// rename or removal has no effect.
-    pub fn fail_operation(&mut self, operations: u64) {
-        self.faults.failing_operation = Some(operations);
+    pub fn fail_operation(&mut self, number: u64) {
+        self.faults.failing_operation = Some(number);
     }
 
     /// Limits the total size of all files in bytes. None removes the limit.
@@ -198,19 +187,21 @@ impl MemDisk {
         self.faults.capacity = bytes;
     }
 
-    /// Redirects the next write to another offset of its file, without an error.
+    /// Simulates a misdirected write: the next write reports success, but lands at `offset`.
     pub fn misdirect_next_write(&mut self, offset: u64) {
         self.faults.misdirected_offset = Some(offset);
     }
 
-    /// Changes a byte in the middle of a sector, durably and without an error. Returns false if the
-    /// file does not have that byte.
+    /// Simulates silent corruption: flips the bits `xor` of the middle byte of a sector.
+    ///
+    /// Returns false if the file is missing or too short.
     pub fn corrupt(&mut self, name: &str, sector: usize, xor: u8) -> bool {
         self.corrupt_byte(name, sector * SECTOR_BYTES + SECTOR_BYTES / 2, xor)
     }
 
-    /// Changes one byte, durably and without an error. Returns false if the file does not have that
-    /// byte.
+    /// Simulates silent corruption: flips the bits `xor` of the byte at `offset`.
+    ///
+    /// Returns false if the file is missing or too short.
     pub fn corrupt_byte(&mut self, name: &str, offset: usize, xor: u8) -> bool {
         let file = self.names.get(name).and_then(|file| self.files.get_mut(file));
         file.is_some_and(|file| file.corrupt(offset, xor))
@@ -240,23 +231,28 @@ impl MemDisk {
         digest.digest128()
     }
 
-    /// Counts a write, sync, rename or removal. Returns true if a test wants this one to fail.
-    ///
-    /// The caller then executes a part of the operation and returns an error.
-    fn count_operation(&mut self, action: &str, name: &str) -> Result<bool, DiskError> {
+    /// Assigns the next number to a write, sync, rename or removal. Fails if the disk has stopped.
+    fn begin_operation(&mut self, action: &str, name: &str) -> Result<u64, DiskError> {
         if self.faults.operations_max.is_some_and(|max| self.operations >= max) {
             let what = format!("stopped ({action} {name})");
             return Err(DiskError::new(DiskErrorKind::Failed, what));
         }
-        let must_fail = self.faults.failing_operation == Some(self.operations);
+        let number = self.operations;
         self.operations += 1;
-        Ok(must_fail)
+        Ok(number)
     }
 
-    /// Counts a rename or removal. Returns an error if a test wants this one to fail.
-    fn count_name_change(&mut self, action: &str, name: &str) -> Result<(), DiskError> {
-        let must_fail = self.count_operation(action, name)?;
-        if must_fail { Err(injected_failure(action, name)) } else { Ok(()) }
+    /// Begins a rename or removal. Returns an error if a test has injected a failure for it.
+    fn begin_name_change(&mut self, action: &str, name: &str) -> Result<(), DiskError> {
+        let operation = self.begin_operation(action, name)?;
+        if self.faults.fails_operation(operation) {
+            return Err(injected_failure(action, name));
+        }
+        Ok(())
+    }
+
+    fn file_mut(&mut self, id: FileId) -> &mut File {
+        self.files.get_mut(&id).expect("the id refers to an existing file")
     }
 
     fn find(&self, name: &str) -> Result<FileId, DiskError> {
@@ -286,8 +282,8 @@ impl MemDisk {
         grown == 0 || self.faults.capacity.is_none_or(|max| self.bytes() + grown <= max)
     }
 
-    /// Discards the content of removed files, unless a crash could undo the removal.
-    fn remove_unnamed_files(&mut self) {
+    /// Frees the content of files that are removed both in the current and in the durable folder.
+    fn free_removed_files(&mut self) {
         let mut named: BTreeSet<FileId> = self.names.values().copied().collect();
         named.extend(self.durable_names.values());
         self.files.retain(|file, _| named.contains(file));
@@ -305,13 +301,10 @@ impl Disk for MemDisk {
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        // This disk is simulated, and a test can request faults. It can choose the failing
-        // operation by its number, or make the next write fail.
-        let is_chosen_operation = self.count_operation("writing", name)?;
-        let is_chosen_write = std::mem::take(&mut self.faults.next_write_fails);
-        let must_fail = is_chosen_operation || is_chosen_write;
+        let operation = self.begin_operation("writing", name)?;
+        let must_fail = self.faults.take_write_failure(operation);
 
-        // A test can also redirect the next write to a wrong offset, without an error.
+        // A test can redirect the write to a wrong offset.
         let offset = self.faults.misdirected_offset.take().unwrap_or(offset);
         let offset = usize::try_from(offset).expect("a file in memory is addressable");
         let file = self.find_or_create(name);
@@ -319,134 +312,76 @@ impl Disk for MemDisk {
             return Err(DiskError::new(DiskErrorKind::Full, format!("writing {name}")));
         }
 
-        // As on a real disk, a failed write can have changed a part of the file. This part ends at
-        // the end of a sector, which depends on the offset.
-        let written = if must_fail { first_half(offset, bytes) } else { bytes };
-        self.files.get_mut(&file).expect("it was found").write(offset, written);
-        if must_fail { Err(injected_failure("writing", name)) } else { Ok(()) }
+        // As on a real disk, a failed write still changes some sectors.
+        if must_fail {
+            self.file_mut(file).write(offset, first_half_in_whole_sectors(offset, bytes));
+            return Err(injected_failure("writing", name));
+        }
+        self.file_mut(file).write(offset, bytes);
+        Ok(())
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        // A test can choose the failing operation by its number, or make the next sync fail.
-        let is_chosen_operation = self.count_operation("syncing", name)?;
-        let is_chosen_sync = std::mem::take(&mut self.faults.next_sync_fails);
+        let operation = self.begin_operation("syncing", name)?;
+        let must_fail = self.faults.take_sync_failure(operation);
         let file = self.find(name)?;
-        let file = self.files.get_mut(&file).expect("it was found");
-        if is_chosen_operation || is_chosen_sync {
-            file.fail_sync();
+        if must_fail {
+            self.file_mut(file).fail_sync();
             return Err(injected_failure("syncing", name));
         }
-        file.sync();
+        self.file_mut(file).sync();
         Ok(())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.count_name_change("renaming", from)?;
+        self.begin_name_change("renaming", from)?;
         let file = self.find(from)?;
         self.change_names(NameChange::Renamed { from: from.to_owned(), to: to.to_owned(), file });
         Ok(())
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        self.count_name_change("removing", name)?;
+        self.begin_name_change("removing", name)?;
         let file = self.find(name)?;
         self.change_names(NameChange::Removed { name: name.to_owned(), file });
         Ok(())
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
-        // This simulated disk behaves like Linux: a created, renamed or removed file is durable
-        // only after a sync of its folder, which contains the file names. A test can choose the
-        // failing operation by its number, or make the next sync fail.
-        let is_chosen_operation = self.count_operation("syncing", "the names")?;
-        let is_chosen_sync = std::mem::take(&mut self.faults.next_sync_fails);
-        if is_chosen_operation || is_chosen_sync {
+        let operation = self.begin_operation("syncing", "the names")?;
+        let must_fail = self.faults.take_sync_failure(operation);
+        if must_fail {
             self.has_folder_sync_failed = true;
             return Err(injected_failure("syncing", "the names"));
         }
 
-        // Make the changes of file names durable. After a failed sync, Linux no longer does this:
-        // later syncs return no error, but a crash can still undo the changes.
-        if !self.has_folder_sync_failed {
-            for change in self.name_changes.drain(..) {
-                change.apply(&mut self.durable_names);
-            }
-            self.remove_unnamed_files();
+        // As on Linux, syncs of the folder after a failed one succeed but make nothing durable.
+        if self.has_folder_sync_failed {
+            return Ok(());
         }
+        for change in self.name_changes.drain(..) {
+            change.apply(&mut self.durable_names);
+        }
+        self.free_removed_files();
         Ok(())
     }
 }
 
-impl File {
-    fn write(&mut self, offset: usize, bytes: &[u8]) {
-        write_at(Arc::make_mut(&mut self.bytes), offset, bytes);
-        self.writes.push((offset, bytes.to_vec()));
+impl Faults {
+    fn fails_operation(&self, number: u64) -> bool {
+        self.failing_operation == Some(number)
     }
 
-    fn sync(&mut self) {
-        for (offset, bytes) in self.writes.drain(..) {
-            write_at(Arc::make_mut(&mut self.durable_bytes), offset, &bytes);
-        }
+    /// Returns whether the write with this operation number must fail, and clears a one-time fault.
+    fn take_write_failure(&mut self, operation: u64) -> bool {
+        let was_requested = std::mem::take(&mut self.next_write_fails);
+        was_requested || self.fails_operation(operation)
     }
 
-    /// Simulates a failed sync: treats the unsynced writes as done without making them durable, as
-    /// Linux does.
-    fn fail_sync(&mut self) {
-        self.writes.clear();
-        self.has_sync_failed = true;
-    }
-
-    /// Simulates damage on the disk by changing one byte. Returns false if the file has no byte at
-    /// this offset.
-    fn corrupt(&mut self, offset: usize, xor: u8) -> bool {
-        let Some(byte) = Arc::make_mut(&mut self.bytes).get_mut(offset) else { return false };
-        *byte ^= xor;
-
-        // The damage must remain after a simulated power failure, which restores the durable
-        // content and some of the unsynced writes.
-        if let Some(byte) = Arc::make_mut(&mut self.durable_bytes).get_mut(offset) {
-            *byte ^= xor;
-        }
-        for (start, bytes) in &mut self.writes {
-            if offset >= *start
-                && let Some(byte) = bytes.get_mut(offset - *start)
-            {
-                *byte ^= xor;
-            }
-        }
-        true
-    }
-
-    /// Simulates a power failure. `survives` decides for each unsynced sector whether it remains.
-    fn crash(&mut self, name: &str, survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool) {
-        // The file goes back to the content of its last sync. Of the writes since then, each sector
-        // can survive or be lost. The test decides.
-        let bytes_before = std::mem::replace(&mut self.bytes, Arc::clone(&self.durable_bytes));
-        let mut writes = std::mem::take(&mut self.writes);
-
-        // A failed sync has removed writes from this list, although they are not durable. So all
-        // sectors that differ from the durable content count as a single write.
-        let has_sync_failed = std::mem::take(&mut self.has_sync_failed);
-        if has_sync_failed {
-            writes = vec![(0, bytes_before.to_vec())];
-        }
-        for (write, (offset, bytes)) in writes.iter().enumerate() {
-            for range in split_into_sectors(*offset, bytes.len()) {
-                let sector = range.start / SECTOR_BYTES;
-                let written = &bytes[range.start - offset..range.end - offset];
-                let is_unchanged =
-                    has_sync_failed && self.bytes.get(range.clone()) == Some(written);
-                if !is_unchanged && survives(UnsyncedChange::Sector { name, write, sector }) {
-                    write_at(Arc::make_mut(&mut self.bytes), range.start, written);
-                }
-            }
-        }
-
-        // The length of a file can survive without the data. The missing bytes are then zeros.
-        if self.bytes.len() < bytes_before.len() && survives(UnsyncedChange::Length { name }) {
-            Arc::make_mut(&mut self.bytes).resize(bytes_before.len(), 0);
-        }
-        self.durable_bytes = Arc::clone(&self.bytes);
+    /// Returns whether the sync with this operation number must fail, and clears a one-time fault.
+    fn take_sync_failure(&mut self, operation: u64) -> bool {
+        let was_requested = std::mem::take(&mut self.next_sync_fails);
+        was_requested || self.fails_operation(operation)
     }
 }
 
@@ -458,12 +393,11 @@ impl NameChange {
         }
     }
 
-    /// Creates, renames or removes a file in `names`, the names of all files in the folder.
+    /// Applies this creation, rename or removal to a folder's map from file names to files.
     fn apply(&self, names: &mut BTreeMap<String, FileId>) {
-        // A crash can lose a change and keep a later one. Suppose that a new file replaces "log"
-        // and is then removed. If only the removal survives, it must not remove the old "log". So
-        // each file has an id, which stays the same when its name changes.
-        let mut remove = |name: &String, file| {
+        // Remove a name only if it refers to the expected file. If a crash has lost an earlier
+        // change, the name can still belong to an older file.
+        let mut remove_if_same_file = |name: &String, file| {
             if names.get(name) == Some(file) {
                 names.remove(name);
             }
@@ -471,44 +405,19 @@ impl NameChange {
         match self {
             Self::Created { name, file } => _ = names.insert(name.clone(), *file),
             Self::Renamed { from, to, file } => {
-                remove(from, file);
+                remove_if_same_file(from, file);
                 names.insert(to.clone(), *file);
             }
-            Self::Removed { name, file } => remove(name, file),
+            Self::Removed { name, file } => remove_if_same_file(name, file),
         }
     }
 }
 
-/// Writes bytes at an offset of a file. A gap between the file and the new bytes becomes zeros.
-fn write_at(bytes: &mut Vec<u8>, offset: usize, new: &[u8]) {
-    let end = offset + new.len();
-    if offset == bytes.len() {
-        bytes.extend_from_slice(new);
-        return;
-    }
-    if end > bytes.len() {
-        bytes.resize(end, 0);
-    }
-    bytes[offset..end].copy_from_slice(new);
-}
-
-/// Splits a range of a file at the boundaries of its sectors.
-fn split_into_sectors(offset: usize, length: usize) -> Vec<Range<usize>> {
-    let mut parts = Vec::new();
-    let mut start = offset;
-    while start < offset + length {
-        let sector_end = (start / SECTOR_BYTES + 1) * SECTOR_BYTES;
-        let end = sector_end.min(offset + length);
-        parts.push(start..end);
-        start = end;
-    }
-    parts
-}
-
-/// Returns about the first half of a write, up to the end of a sector.
-fn first_half(offset: usize, bytes: &[u8]) -> &[u8] {
-    let middle = (offset + bytes.len() / 2) / SECTOR_BYTES * SECTOR_BYTES;
-    &bytes[..middle.saturating_sub(offset)]
+/// Returns the first half of a write at `offset`, cut back to the previous sector boundary.
+fn first_half_in_whole_sectors(offset: usize, bytes: &[u8]) -> &[u8] {
+    let middle = offset + bytes.len() / 2;
+    let sector_boundary = middle - middle % SECTOR_BYTES;
+    &bytes[..sector_boundary.saturating_sub(offset)]
 }
 
 /// Returns the error of an operation that fails because a test wants it to fail.

@@ -4,6 +4,14 @@
 //! whole. The write-ahead log contains hard states and log entries. Storage has no threads, queues
 //! or clocks: the caller decides when it uses the disk.
 //!
+//! # Terms
+//! - The *identity* is a few bytes in which the caller records the member's id and cluster.
+//! - The *hard state* is the member's term, vote and commit index.
+//! - A *batch* is a hard state and log entries that are written with one sync.
+//! - A *segment* is one file of the log, divided into *sectors* of 512 bytes.
+//! - A *spare* segment is a preallocated file of zeros that can become the next segment.
+//! - A *torn* batch is one whose write a crash interrupted, so only some of its sectors exist.
+//!
 //! # Duties of the caller
 //! 1. [`Storage::open`] returns a prefix of everything that was written, including all acknowledged
 //!    data, or rejects the folder. A rejected folder stays unchanged.
@@ -28,6 +36,7 @@ mod batch;
 mod blob;
 mod disk;
 mod error;
+mod files;
 mod mem;
 mod recovery;
 mod sector;
@@ -40,10 +49,12 @@ pub use batch::{Batch, HardState, StoredEntry};
 pub use blob::SnapshotSink;
 pub use disk::{Disk, DiskError, DiskErrorKind, SECTOR_BYTES, SharedDisk};
 pub use error::{Damage, StorageError};
+pub(crate) use files::FileRole;
 pub use mem::{MemDisk, UnsyncedChange};
 
 use crate::limits::{IDENTITY_BYTES_MAX, SEGMENT_BYTES};
 use batch::Position;
+use files::Files;
 use recovery::RecoveredLog;
 use wal::Wal;
 
@@ -71,12 +82,12 @@ pub struct SnapshotMeta {
     pub term: u64,
 }
 
-/// Data of a Raft member that its folder contained when it was opened.
+/// Persistent state of a Raft member, as [`Storage::open`] has read it from disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Last saved identity, or None.
+    /// Encoded id and cluster of the Raft member, or None if they were never saved.
     pub identity: Option<Bytes>,
-    /// Last written hard state.
+    /// Last written term, vote and commit index.
     pub hard_state: HardState,
     /// Newest snapshot, or None.
     pub snapshot: Option<(SnapshotMeta, Bytes)>,
@@ -90,7 +101,7 @@ pub struct Storage<D> {
     disk: D,
     wal: Wal,
     /// Log indexes of the saved snapshots, in ascending order.
-    snapshots: Vec<u64>,
+    snapshot_indexes: Vec<u64>,
     /// True after an operation has failed. Storage then rejects all further operations.
     has_failed: bool,
 }
@@ -102,9 +113,8 @@ impl<D: Disk> Storage<D> {
     /// If the disk fails, if the folder contains a file of another program, or if a required file
     /// is damaged, missing or of another format version.
     pub fn open(mut disk: D, options: StorageOptions) -> Result<(Self, Recovered), StorageError> {
-        // Read and check all files before the first change, so that a rejected folder is unchanged.
-        // The folder contains the identity of a Raft member, its snapshots and its log.
-        let files = Files::of(&disk)?;
+        // Read and check all files before the first change, so a rejected folder stays unchanged.
+        let files = Files::list(&disk)?;
         let identity = files.load_identity(&disk)?;
         let snapshot = files.load_snapshot(&disk)?;
         let snapshot_position =
@@ -112,65 +122,42 @@ impl<D: Disk> Storage<D> {
         let is_new_folder = identity.is_none() && snapshot.is_none();
         let log = recovery::read(&disk, &files.segments, snapshot_position, is_new_folder)?;
 
-        // A crash can leave a torn batch at the end of the log, of which only a part was written.
-        // `Wal::resume` removes it. Meanwhile, a marker file exists. If there is one already, an
-        // earlier start has not finished the removal, so this start repeats it.
-        let has_torn_batch = log.as_ref().is_some_and(RecoveredLog::has_torn_batch);
-        let has_removal_marker = files.temporary.iter().any(|name| name == wal::REMOVAL_MARKER);
-
-        // All other temporary files are not needed: unfinished files, or a spare segment.
-        for name in files.temporary.iter().filter(|name| *name != wal::REMOVAL_MARKER) {
-            disk.remove(name)?;
-        }
+        let wal = repair_and_open_wal(&mut disk, &files, log.as_ref(), options.segment_bytes)?;
 
         let mut recovered = Recovered { identity, snapshot, ..Recovered::default() };
-        let wal = if let Some(log) = log {
-            let segment_bytes = options.segment_bytes;
-            let wal = Wal::resume(&mut disk, segment_bytes, &log, has_removal_marker)?;
+        if let Some(log) = log {
             recovered.hard_state = log.content.hard_state;
-            recovered.entries = log.entries;
-            wal
-        } else {
-            // A crash may have interrupted the creation of the first segment.
-            if !files.segments.is_empty() {
-                disk.remove(&segment::name_of(1))?;
-                disk.sync_names()?;
-            }
-            Wal::create(&mut disk, options.segment_bytes)?
-        };
-
-        // The removal of the torn batch is durable now, so the marker is no longer needed.
-        if has_torn_batch || has_removal_marker {
-            disk.remove(wal::REMOVAL_MARKER)?;
+            recovered.entries = log.entries_after_snapshot;
         }
-        disk.sync_names()?;
-        let storage = Self { disk, wal, snapshots: files.snapshots, has_failed: false };
+        let storage = Self { disk, wal, snapshot_indexes: files.snapshots, has_failed: false };
         Ok((storage, recovered))
     }
 
-    /// Writes a batch. The batch is durable only after [`Storage::sync`].
+    /// Writes a batch of log entries. The batch is durable only after [`Storage::sync`].
     ///
     /// # Errors
     /// If the disk fails or is full.
     ///
     /// # Panics
-    /// If the previous batch was not synced, if the entries do not follow the log, or if the commit
-    /// index is beyond both the log and the newest snapshot.
+    /// - If the previous batch was not synced.
+    /// - If the batch would leave a gap in the log.
+    /// - If the commit index refers to an entry that is neither in the log nor in a snapshot.
     pub fn write(&mut self, batch: &Batch) -> Result<(), StorageError> {
-        let snapshot_index = self.snapshots.last().copied().unwrap_or(0);
-        self.attempt(|storage| storage.wal.write(&mut storage.disk, batch, snapshot_index))
+        let snapshot_index = self.newest_snapshot_index();
+        self.run_unless_failed(|storage| {
+            storage.wal.write(&mut storage.disk, batch, snapshot_index)
+        })
     }
 
     /// Makes the last written batch durable.
     ///
     /// # Errors
-    /// If the disk fails. It is then unknown whether the batch is durable, until the folder is
-    /// opened again.
+    /// If the disk fails. Only reopening the storage then shows whether the batch is durable.
     pub fn sync(&mut self) -> Result<(), StorageError> {
-        self.attempt(|storage| storage.wal.sync(&mut storage.disk))
+        self.run_unless_failed(|storage| storage.wal.sync(&mut storage.disk))
     }
 
-    /// Replaces the identity. The new identity is durable when this method returns.
+    /// Durably replaces the Raft member's identity: its encoded id and cluster.
     ///
     /// # Errors
     /// If the disk fails or is full.
@@ -179,15 +166,7 @@ impl<D: Disk> Storage<D> {
     /// If the identity is longer than [`IDENTITY_BYTES_MAX`].
     pub fn save_identity(&mut self, identity: &[u8]) -> Result<(), StorageError> {
         assert!(identity.len() <= IDENTITY_BYTES_MAX, "the caller keeps the identity small");
-        let length = identity.len() as u64;
-        self.attempt(|storage| {
-            // The file has the format of a snapshot, but covers no part of the log.
-            let disk = &mut storage.disk;
-            let meta = SnapshotMeta::default();
-            blob::save(disk, blob::IDENTITY_NEW, blob::IDENTITY, meta, length, |write_part| {
-                write_part(identity)
-            })
-        })
+        self.run_unless_failed(|storage| blob::save_identity(&mut storage.disk, identity))
     }
 
     /// Saves a snapshot. It is durable when this method returns.
@@ -199,24 +178,15 @@ impl<D: Disk> Storage<D> {
     /// # Errors
     /// If the disk fails or is full.
     pub fn save_snapshot(&mut self, meta: SnapshotMeta, bytes: &[u8]) -> Result<(), StorageError> {
-        let newest = self.snapshots.last().copied();
-        if newest.is_some_and(|newest| meta.index < newest) {
-            // The snapshot is not needed. After a failure, storage must still reject the operation.
-            return if self.has_failed { Err(StorageError::Failed) } else { Ok(()) };
-        }
-
-        let name = blob::snapshot_name(meta.index);
-        let length = bytes.len() as u64;
-        self.attempt(|storage| {
-            let disk = &mut storage.disk;
-            blob::save(disk, blob::SNAPSHOT_NEW, &name, meta, length, |write_part| {
-                write_part(bytes)
-            })
-        })?;
-        if newest != Some(meta.index) {
-            self.snapshots.push(meta.index);
-        }
-        Ok(())
+        self.run_unless_failed(|storage| {
+            let is_outdated = meta.index < storage.newest_snapshot_index();
+            if is_outdated {
+                return Ok(());
+            }
+            blob::save_snapshot(&mut storage.disk, meta, bytes)?;
+            storage.adopt_snapshot(meta);
+            Ok(())
+        })
     }
 
     /// Returns a handle that can save snapshots on another thread while the log is being written.
@@ -232,21 +202,21 @@ impl<D: Disk> Storage<D> {
     ///
     /// A spare segment is a file of zeros that can become the next segment of the log. Writing the
     /// zeros takes time, so it is better done before the log needs the segment.
-    pub fn spare_maker(&self) -> Option<SpareSegmentWriter<D>>
+    pub fn spare_segment_writer(&self) -> Option<SpareSegmentWriter<D>>
     where
         D: SharedDisk,
     {
-        let sectors = self.wal.needed_spare()?;
+        let sectors = self.wal.needed_spare_sectors()?;
         Some(SpareSegmentWriter { disk: self.disk.beside(), sectors })
     }
 
-    /// Creates a spare segment now, if one is needed.
+    /// Preallocates the next log file now, if the log will need one soon.
     ///
     /// # Errors
     /// If the disk fails or is full.
     pub fn make_spare(&mut self) -> Result<(), StorageError> {
-        let Some(sectors) = self.wal.needed_spare() else { return Ok(()) };
-        self.attempt(|storage| wal::create_spare(&mut storage.disk, sectors))?;
+        let Some(sectors) = self.wal.needed_spare_sectors() else { return Ok(()) };
+        self.run_unless_failed(|storage| wal::create_spare(&mut storage.disk, sectors))?;
         self.adopt_spare();
         Ok(())
     }
@@ -259,8 +229,8 @@ impl<D: Disk> Storage<D> {
     /// Reports that a [`SnapshotSaver`] has saved a snapshot. From now on, the log may be compacted
     /// up to it.
     pub fn adopt_snapshot(&mut self, meta: SnapshotMeta) {
-        if let Err(position) = self.snapshots.binary_search(&meta.index) {
-            self.snapshots.insert(position, meta.index);
+        if let Err(position) = self.snapshot_indexes.binary_search(&meta.index) {
+            self.snapshot_indexes.insert(position, meta.index);
         }
     }
 
@@ -273,13 +243,12 @@ impl<D: Disk> Storage<D> {
     /// # Panics
     /// If no saved snapshot covers `index`.
     pub fn compact(&mut self, index: u64) -> Result<(), StorageError> {
-        let newest = self.snapshots.last().copied().unwrap_or(0);
-        assert!(index <= newest, "only what a snapshot covers is forgotten");
-        self.attempt(|storage| {
-            let old_snapshots = storage.snapshots.len().saturating_sub(1);
-            for index in storage.snapshots.drain(..old_snapshots) {
-                storage.disk.remove(&blob::snapshot_name(index))?;
-            }
+        assert!(
+            index <= self.newest_snapshot_index(),
+            "a snapshot must cover the compacted entries"
+        );
+        self.run_unless_failed(|storage| {
+            storage.remove_old_snapshots()?;
             storage.wal.compact(&mut storage.disk, index)
         })
     }
@@ -296,16 +265,29 @@ impl<D: Disk> Storage<D> {
         &mut self.disk
     }
 
-    /// Runs an operation of the storage, unless an earlier one has failed. Records whether this
-    /// operation fails.
-    fn attempt(
+    /// Returns the last log index that the newest snapshot covers, or 0 without a snapshot.
+    fn newest_snapshot_index(&self) -> u64 {
+        self.snapshot_indexes.last().copied().unwrap_or(0)
+    }
+
+    /// Removes all snapshots except the newest.
+    fn remove_old_snapshots(&mut self) -> Result<(), StorageError> {
+        let old_count = self.snapshot_indexes.len().saturating_sub(1);
+        for index in self.snapshot_indexes.drain(..old_count) {
+            self.disk.remove(&blob::snapshot_name(index))?;
+        }
+        Ok(())
+    }
+
+    /// Runs a disk operation. Once an operation has failed, all later ones are rejected.
+    fn run_unless_failed(
         &mut self,
-        action: impl FnOnce(&mut Self) -> Result<(), StorageError>,
+        operation: impl FnOnce(&mut Self) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         if self.has_failed {
             return Err(StorageError::Failed);
         }
-        let result = action(self);
+        let result = operation(self);
         self.has_failed = result.is_err();
         result
     }
@@ -335,15 +317,14 @@ impl<D: Disk> SnapshotSaver<D> {
         length: u64,
         write_content: impl FnOnce(&mut SnapshotSink<'_>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        // Another thread may be saving a snapshot from the leader at the same time. Both files are
-        // unfinished then, so they need different temporary names.
-        let temporary_name = blob::BACKGROUND_SNAPSHOT_NEW;
+        // Use a separate temporary file, because `Storage::save_snapshot` may run concurrently.
+        let temporary_name = blob::BACKGROUND_SNAPSHOT_TEMP;
         let name = blob::snapshot_name(meta.index);
         blob::save(&mut self.disk, temporary_name, &name, meta, length, write_content)
     }
 }
 
-/// Creates one spare segment. Call [`Storage::adopt_spare`] afterwards.
+/// Preallocates the next log file on another thread, by filling it with zeros.
 #[derive(Debug)]
 pub struct SpareSegmentWriter<D> {
     disk: D,
@@ -352,7 +333,7 @@ pub struct SpareSegmentWriter<D> {
 }
 
 impl<D: Disk> SpareSegmentWriter<D> {
-    /// Creates the spare segment. It is durable when this method returns.
+    /// Creates and syncs the preallocated log file. Call [`Storage::adopt_spare`] afterwards.
     ///
     /// # Errors
     /// If the disk fails or is full.
@@ -361,92 +342,36 @@ impl<D: Disk> SpareSegmentWriter<D> {
     }
 }
 
-/// Names of unfinished files. Such files are removed when the folder is opened.
-const TEMPORARY: [&str; 5] = [
-    blob::IDENTITY_NEW,
-    blob::SNAPSHOT_NEW,
-    blob::BACKGROUND_SNAPSHOT_NEW,
-    wal::SPARE,
-    wal::REMOVAL_MARKER,
-];
+/// Cleans up after a crash, and opens the log for writing. Without `log`, creates a new log.
+fn repair_and_open_wal<D: Disk>(
+    disk: &mut D,
+    files: &Files,
+    log: Option<&RecoveredLog>,
+    segment_bytes: usize,
+) -> Result<Wal, StorageError> {
+    // A marker file exists while a torn (half-written) batch is being overwritten with zeros.
+    let has_zeroing_marker = files.temporary.iter().any(|name| name == wal::ZEROING_MARKER);
+    let has_torn_batch = log.is_some_and(RecoveredLog::has_torn_batch);
 
-/// Role of a file in a data folder, by its name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FileRole {
-    Identity,
-    /// Snapshot up to this log index.
-    Snapshot(u64),
-    /// Log segment with this number.
-    Segment(u64),
-    /// Unfinished file. It counts only after it has been renamed.
-    Temporary,
-    /// File of another program.
-    Foreign,
-}
-
-impl FileRole {
-    pub(crate) fn of(name: &str) -> Self {
-        if name == blob::IDENTITY {
-            Self::Identity
-        } else if TEMPORARY.contains(&name) {
-            Self::Temporary
-        } else if let Some(index) = blob::snapshot_index(name) {
-            Self::Snapshot(index)
-        } else {
-            segment::number_of(name).map_or(Self::Foreign, Self::Segment)
-        }
-    }
-}
-
-/// Files of a data folder.
-#[derive(Debug, Default)]
-struct Files {
-    has_identity: bool,
-    /// Log indexes of the snapshots, in ascending order.
-    snapshots: Vec<u64>,
-    /// Numbers of the log segments, in ascending order.
-    segments: Vec<u64>,
-    /// Names of unfinished files.
-    temporary: Vec<String>,
-}
-
-impl Files {
-    /// Lists the files in the data folder of a Raft member. Returns an error if the folder contains
-    /// a file of another program.
-    fn of<D: Disk>(disk: &D) -> Result<Self, StorageError> {
-        let mut files = Self::default();
-        for name in disk.names()? {
-            match FileRole::of(&name) {
-                FileRole::Identity => files.has_identity = true,
-                FileRole::Temporary => files.temporary.push(name),
-                FileRole::Snapshot(index) => files.snapshots.push(index),
-                FileRole::Segment(number) => files.segments.push(number),
-                FileRole::Foreign => return Err(StorageError::Foreign { file: name }),
-            }
-        }
-        Ok(files)
+    for name in files.temporary.iter().filter(|name| *name != wal::ZEROING_MARKER) {
+        disk.remove(name)?;
     }
 
-    fn load_identity<D: Disk>(&self, disk: &D) -> Result<Option<Bytes>, StorageError> {
-        if !self.has_identity {
-            return Ok(None);
+    let wal = if let Some(log) = log {
+        Wal::resume(disk, segment_bytes, log, has_zeroing_marker)?
+    } else {
+        // A crash may have interrupted the creation of the first segment.
+        if !files.segments.is_empty() {
+            disk.remove(&segment::segment_name(segment::FIRST_SEGMENT))?;
+            disk.sync_names()?;
         }
-        let (_, bytes) = blob::load(disk, blob::IDENTITY)?;
-        Ok(Some(bytes))
-    }
+        Wal::create(disk, segment_bytes)?
+    };
 
-    /// Loads the newest snapshot. Returns None if the folder contains none.
-    fn load_snapshot<D: Disk>(
-        &self,
-        disk: &D,
-    ) -> Result<Option<(SnapshotMeta, Bytes)>, StorageError> {
-        let Some(&index) = self.snapshots.last() else { return Ok(None) };
-        let name = blob::snapshot_name(index);
-        let (meta, bytes) = blob::load(disk, &name)?;
-        if meta.index != index {
-            let what = "it is another snapshot than its name tells".to_owned();
-            return Err(StorageError::Damaged(Damage { file: name, sector: None, what }));
-        }
-        Ok(Some((meta, bytes)))
+    // The zeros are durable now, so the marker can go.
+    if has_torn_batch || has_zeroing_marker {
+        disk.remove(wal::ZEROING_MARKER)?;
     }
+    disk.sync_names()?;
+    Ok(wal)
 }

@@ -26,17 +26,17 @@ use super::disk::SECTOR_BYTES;
 /// Format version of all files.
 pub(super) const FORMAT_VERSION: u8 = 1;
 
-/// Number of batch bytes in one sector.
-pub(super) const PAYLOAD_BYTES: usize = SECTOR_BYTES - HEAD_BYTES;
+/// Number of bytes that a sector can hold after its header.
+pub(super) const PAYLOAD_BYTES: usize = SECTOR_BYTES - HEADER_BYTES;
 
-/// Result of [`check`].
+/// Content of a sector that was read from a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sector {
     /// The sector contains only zeros: it was never written, or was cleared.
     Empty,
-    /// The sector is a valid part of this batch.
+    /// The sector is valid, and holds a part of a batch of log entries.
     Batch(BatchSectors),
-    /// The sector has this unknown format version.
+    /// The sector has an unknown format version.
     UnknownVersion(u8),
     /// The sector is damaged, for the given reason.
     Damaged(&'static str),
@@ -55,41 +55,46 @@ pub(super) const fn count_for(bytes: usize) -> usize {
     bytes.div_ceil(PAYLOAD_BYTES)
 }
 
-/// Splits a batch into sectors, which replace the content of `buffer`.
+/// Splits the encoded batch `bytes` into checksummed sectors, and stores them in `output`.
 ///
-/// `first` is the index of the batch's first sector in the segment.
-pub(super) fn encode(buffer: &mut Vec<u8>, segment: u64, first: u32, batch: u64, bytes: &[u8]) {
-    // The log consists of files, the segments, which are divided into sectors. A batch contains log
-    // entries that are written together. It occupies one or more consecutive sectors of a segment.
-    buffer.clear();
-    buffer.resize(count_for(bytes.len()) * SECTOR_BYTES, 0);
-    let last = first + count_for(bytes.len()) as u32 - 1;
-    let sectors = buffer.chunks_exact_mut(SECTOR_BYTES);
-    let payloads = bytes.chunks(PAYLOAD_BYTES);
+/// The previous content of `output` is discarded.
+pub(super) fn encode(
+    output: &mut Vec<u8>,
+    segment_number: u64,
+    first_sector: u32,
+    batch_number: u64,
+    bytes: &[u8],
+) {
+    let sector_count = count_for(bytes.len());
+    let last_sector = first_sector + sector_count as u32 - 1;
+    output.clear();
+    output.resize(sector_count * SECTOR_BYTES, 0);
 
-    for (index, (sector, payload)) in (first..).zip(sectors.zip(payloads)) {
+    let sectors = output.chunks_exact_mut(SECTOR_BYTES);
+    let payloads = bytes.chunks(PAYLOAD_BYTES);
+    for (index, (sector, payload)) in (first_sector..).zip(sectors.zip(payloads)) {
         // The position lets a reader detect sectors that the disk has written to a wrong place.
-        sector[SEGMENT].copy_from_slice(&segment.to_be_bytes());
-        sector[BATCH].copy_from_slice(&batch.to_be_bytes());
+        sector[SEGMENT].copy_from_slice(&segment_number.to_be_bytes());
+        sector[BATCH].copy_from_slice(&batch_number.to_be_bytes());
         sector[INDEX].copy_from_slice(&index.to_be_bytes());
-        sector[FIRST_INDEX].copy_from_slice(&first.to_be_bytes());
-        sector[LAST_INDEX].copy_from_slice(&last.to_be_bytes());
+        sector[FIRST_INDEX].copy_from_slice(&first_sector.to_be_bytes());
+        sector[LAST_INDEX].copy_from_slice(&last_sector.to_be_bytes());
         sector[PAYLOAD_LENGTH].copy_from_slice(&(payload.len() as u16).to_be_bytes());
         sector[VERSION] = FORMAT_VERSION;
-        sector[HEAD_BYTES..HEAD_BYTES + payload.len()].copy_from_slice(payload);
+        sector[HEADER_BYTES..HEADER_BYTES + payload.len()].copy_from_slice(payload);
 
-        // The checksum covers everything after it, so it is computed last.
+        // The checksum covers the rest of the sector, so compute it last.
         let checksum = xxh3_64(&sector[CHECKSUM.end..]);
         sector[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
     }
 }
 
-/// Checks a sector that was read at `index` of a segment.
-pub(super) fn check(sector: &[u8], segment: u64, index: u32) -> Sector {
+/// Verifies the checksum and header of the sector at `index` of a log file, and classifies it.
+pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector {
     if sector == ZEROS {
         return Sector::Empty;
     }
-    if number(sector, CHECKSUM) != xxh3_64(&sector[CHECKSUM.end..]) {
+    if read_field(sector, CHECKSUM) != xxh3_64(&sector[CHECKSUM.end..]) {
         return Sector::Damaged("its checksum is wrong");
     }
     if sector[VERSION] != FORMAT_VERSION {
@@ -97,34 +102,39 @@ pub(super) fn check(sector: &[u8], segment: u64, index: u32) -> Sector {
     }
 
     // A disk can write a valid sector to a wrong place.
-    if number(sector, SEGMENT) != segment || number(sector, INDEX) != u64::from(index) {
+    let is_misplaced = read_field(sector, SEGMENT) != segment_number
+        || read_field(sector, INDEX) != u64::from(index);
+    if is_misplaced {
         return Sector::Damaged("it belongs elsewhere");
     }
 
-    // A batch occupies the sectors from `first` to `last`. All of them except the last are full.
-    let first = number(sector, FIRST_INDEX) as u32;
-    let last = number(sector, LAST_INDEX) as u32;
-    let length = payload_len(sector);
-    let is_length_valid =
-        length == PAYLOAD_BYTES || index == last && (1..PAYLOAD_BYTES).contains(&length);
-    if !(first..=last).contains(&index) || !is_length_valid || sector[UNUSED] != 0 {
-        return Sector::Damaged("it contradicts itself");
+    let batch = BatchSectors {
+        number: read_field(sector, BATCH),
+        first: read_field(sector, FIRST_INDEX) as u32,
+        last: read_field(sector, LAST_INDEX) as u32,
+    };
+    let is_within_batch = (batch.first..=batch.last).contains(&index);
+    // Only the last sector of a batch may be partly filled.
+    let min_payload_len = if index == batch.last { 1 } else { PAYLOAD_BYTES };
+    let is_length_valid = (min_payload_len..=PAYLOAD_BYTES).contains(&payload_len(sector));
+    if !is_within_batch || !is_length_valid || sector[UNUSED] != 0 {
+        return Sector::Damaged("its header is inconsistent");
     }
-    Sector::Batch(BatchSectors { number: number(sector, BATCH), first, last })
+    Sector::Batch(batch)
 }
 
-/// Returns the part of a batch that a valid sector contains.
+/// Returns the data of a sector, without header and padding. The sector must be valid.
 pub(super) fn payload(sector: &[u8]) -> &[u8] {
-    &sector[HEAD_BYTES..HEAD_BYTES + payload_len(sector)]
+    &sector[HEADER_BYTES..HEADER_BYTES + payload_len(sector)]
 }
 
 fn payload_len(sector: &[u8]) -> usize {
-    number(sector, PAYLOAD_LENGTH) as usize
+    read_field(sector, PAYLOAD_LENGTH) as usize
 }
 
 /// Reads the big-endian number in a field of the sector.
-fn number(sector: &[u8], field: Range<usize>) -> u64 {
-    sector[field].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+fn read_field(sector: &[u8], field: Range<usize>) -> u64 {
+    sector[field].iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
 // Positions of the fields in a sector, as the table at the start of this file describes them.
@@ -137,6 +147,6 @@ const LAST_INDEX: Range<usize> = 32..36;
 const PAYLOAD_LENGTH: Range<usize> = 36..38;
 const VERSION: usize = 38;
 const UNUSED: usize = 39;
-/// Size of the header of a sector, in bytes. A part of a batch follows after it.
-const HEAD_BYTES: usize = 40;
+/// Size of a sector's header in bytes. The payload follows the header.
+const HEADER_BYTES: usize = 40;
 const ZEROS: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];

@@ -10,12 +10,14 @@
 //! ```
 //!
 //! Batches follow without gaps, then zeros. If there is a next segment, the last batch of this one
-//! is an end batch (see [`batch`](super::batch)).
+//! is an end marker (see [`batch`](super::batch)).
 //!
 //! A crash can leave a *torn* batch, of which only some sectors were written. [`read_batches`]
 //! distinguishes a torn batch from damage. Invariant: it accepts as torn only what a crash can
 //! leave of a single batch that was never synced, that is, some of its sectors, and zeros in all
 //! others up to the end of the segment.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -25,16 +27,23 @@ use super::sector::{self, BatchSectors, Sector};
 use super::{Damage, StorageError};
 use crate::codec::{DecodeError, Reader, Writer};
 
+/// Number of the segment with which a new log starts.
+pub(super) const FIRST_SEGMENT: u64 = 1;
+/// Index of the sector that contains a segment's header.
+pub(super) const HEADER_SECTOR: u32 = 0;
+/// Index of the sector at which a segment's first batch starts.
+pub(super) const FIRST_BATCH_SECTOR: u32 = HEADER_SECTOR + 1;
+
 /// Header of a segment, which is one of the files that contain the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     /// Number of sectors in the segment, including the header.
     pub sectors: u32,
-    /// Number of the next batch at the time when the segment was created.
-    pub next_batch: u64,
+    /// Sequence number for the first batch of log entries in the segment.
+    pub next_batch_number: u64,
     /// Last log entry before the segment.
     pub previous_entry: Position,
-    /// Hard state before the segment.
+    /// Term, vote and commit index at the end of the previous segment.
     pub hard_state: HardState,
 }
 
@@ -46,12 +55,12 @@ pub(super) struct SegmentFile {
     bytes: Bytes,
 }
 
-/// End of the batches in a segment.
+/// How a log segment ends, after its last complete batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum SegmentEnd {
-    /// The log continues in the next segment.
+    /// An end marker seals the segment, and the log continues in the next segment.
     #[default]
-    Closed,
+    Sealed,
     /// The segment is empty from this sector on, so the next batch can be written there.
     Open(u32),
     /// A crash has interrupted the writing of a batch that starts at this sector.
@@ -59,24 +68,30 @@ pub(super) enum SegmentEnd {
 }
 
 /// Summary of the batches in a segment.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct SegmentSummary {
     pub end: SegmentEnd,
-    /// Highest batch number so far, including a torn batch.
-    pub highest_batch: u64,
-    /// First sector of the last complete batch, and the sector after that batch.
-    pub last_batch: Option<(u32, u32)>,
+    /// Highest batch number so far, including that of a half-written batch.
+    pub max_batch_number: u64,
+    /// Sectors of the last complete batch, or None if the segment has no complete batch.
+    pub last_batch_sectors: Option<Range<u32>>,
+}
+
+/// Encoded batch whose sectors have all been written.
+struct CompleteBatch {
+    number: u64,
+    bytes: Bytes,
 }
 
 /// Returns the file name of a segment.
-pub(super) fn name_of(number: u64) -> String {
+pub(super) fn segment_name(number: u64) -> String {
     format!("{PREFIX}{number:016x}")
 }
 
 /// Returns the segment number in a file name, or None if the file is not a segment.
-pub(super) fn number_of(name: &str) -> Option<u64> {
+pub(super) fn parse_segment_name(name: &str) -> Option<u64> {
     let number = u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok()?;
-    (name_of(number) == name).then_some(number)
+    (segment_name(number) == name).then_some(number)
 }
 
 impl Header {
@@ -87,26 +102,21 @@ impl Header {
         writer.fixed(u64::from(self.sectors));
         batch::encode_position(&mut writer, self.previous_entry);
         batch::encode_hard_state(&mut writer, self.hard_state);
-        sector::encode(buffer, number, 0, self.next_batch, writer.as_slice());
+        sector::encode(buffer, number, HEADER_SECTOR, self.next_batch_number, writer.as_slice());
     }
 
-    fn decode(bytes: &[u8], next_batch: u64) -> Result<Self, DecodeError> {
-        // The write-ahead log consists of several files, the segments. Each begins with this
-        // header, and then contains batches of log entries.
+    fn decode(bytes: &[u8], next_batch_number: u64) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
-        if reader.raw(MAGIC.len(), "head")?.as_ref() != MAGIC {
-            return Err(reader.expected("head"));
+        if reader.raw(MAGIC.len(), "header")?.as_ref() != MAGIC {
+            return Err(reader.expected("header"));
         }
 
-        // Length of the segment in sectors.
-        let sectors =
-            u32::try_from(reader.fixed("sectors")?).map_err(|_| reader.expected("sectors"))?;
-        // State at the end of the previous segment: the last log entry, and the member's term, vote
-        // and commit index.
+        let sectors = reader.fixed("sectors")?;
+        let sectors = u32::try_from(sectors).map_err(|_| reader.expected("sectors"))?;
         let previous_entry = batch::decode_position(&mut reader)?;
         let hard_state = batch::decode_hard_state(&mut reader)?;
-        reader.finish("end of the head")?;
-        Ok(Self { sectors, next_batch, previous_entry, hard_state })
+        reader.finish("end of the header")?;
+        Ok(Self { sectors, next_batch_number, previous_entry, hard_state })
     }
 }
 
@@ -117,16 +127,21 @@ impl SegmentFile {
 
     /// Decodes the header of the segment and checks the length of the file.
     pub fn header(&self) -> Result<Header, StorageError> {
-        // The first sector of a segment is its header. It has the same form as a sector of a batch,
-        // so `check_sector` also verifies its checksum. Where others have the number of their
-        // batch, the header has the number of the next batch.
-        let Sector::Batch(batch) = self.check_sector(0)? else {
-            return Err(self.damaged(0, "the head is missing"));
+        let damaged = |what: &str| self.damaged(HEADER_SECTOR, what);
+
+        // The header is stored like a batch of one sector, with the number of the next batch.
+        let Sector::Batch(BatchSectors { number: next_batch_number, .. }) =
+            self.check_sector(HEADER_SECTOR)?
+        else {
+            return Err(damaged("the header is missing"));
         };
-        let header = Header::decode(sector::payload(self.sector(0)), batch.number)
-            .map_err(|error| self.damaged(0, &error.to_string()))?;
-        if self.bytes.len() as u64 != u64::from(header.sectors) * SECTOR_BYTES as u64 {
-            return Err(self.damaged(0, "the file has not the length that its head tells"));
+        let payload = sector::payload(self.sector(HEADER_SECTOR));
+        let header = Header::decode(payload, next_batch_number)
+            .map_err(|error| damaged(&error.to_string()))?;
+
+        let expected_len = u64::from(header.sectors) * SECTOR_BYTES as u64;
+        if self.bytes.len() as u64 != expected_len {
+            return Err(damaged("the file's length does not match its header"));
         }
         Ok(header)
     }
@@ -138,8 +153,8 @@ impl SegmentFile {
         for index in 0..self.sector_count() {
             match self.check_sector(index)? {
                 Sector::Empty => {}
-                Sector::Batch(_) if index == 0 => {}
-                _ => return Err(self.damaged(index, "the segment before it has no end")),
+                Sector::Batch(_) if index == HEADER_SECTOR => {}
+                _ => return Err(self.damaged(index, "the previous segment has no end marker")),
             }
         }
         Ok(())
@@ -154,9 +169,9 @@ impl SegmentFile {
         &self.bytes[index as usize * SECTOR_BYTES..][..SECTOR_BYTES]
     }
 
-    /// Returns the bytes of the sectors from `first` up to but not including `end`.
-    pub fn slice(&self, first: u32, end: u32) -> Bytes {
-        self.bytes.slice(first as usize * SECTOR_BYTES..end as usize * SECTOR_BYTES)
+    /// Returns the bytes of a range of sectors.
+    pub fn slice(&self, sectors: Range<u32>) -> Bytes {
+        self.bytes.slice(sectors.start as usize * SECTOR_BYTES..sectors.end as usize * SECTOR_BYTES)
     }
 
     /// Returns the type of a sector: empty, or a part of a batch. A damaged sector is an error.
@@ -166,10 +181,10 @@ impl SegmentFile {
         if index >= self.sector_count() {
             return Ok(Sector::Empty);
         }
-        match sector::check(self.sector(index), self.number, index) {
+        match sector::classify(self.sector(index), self.number, index) {
             Sector::Damaged(reason) => Err(self.damaged(index, reason)),
             Sector::UnknownVersion(version) => {
-                Err(StorageError::Version { file: name_of(self.number), version })
+                Err(StorageError::Version { file: segment_name(self.number), version })
             }
             sector => Ok(sector),
         }
@@ -178,9 +193,8 @@ impl SegmentFile {
     /// Returns the number and content of the batch that starts at a sector.
     ///
     /// Returns None if no batch starts there, or if some of its sectors were not written.
-    fn complete_batch(&self, first: u32) -> Result<Option<(u64, Bytes)>, StorageError> {
-        // Each sector of a batch contains the number of the batch, and the indexes of its first and
-        // last sector. The batch is complete if all sectors in this range contain the same numbers.
+    fn complete_batch(&self, first: u32) -> Result<Option<CompleteBatch>, StorageError> {
+        // A batch is complete if all its sectors name the same batch number and range of sectors.
         let Sector::Batch(batch) = self.check_sector(first)? else { return Ok(None) };
         if batch.first != first || batch.last >= self.sector_count() {
             return Ok(None);
@@ -193,80 +207,84 @@ impl SegmentFile {
             }
             bytes.extend_from_slice(sector::payload(self.sector(index)));
         }
-        Ok(Some((batch.number, bytes.into())))
+        Ok(Some(CompleteBatch { number: batch.number, bytes: bytes.into() }))
     }
 
     /// Returns an error that reports damage in a sector of this segment.
     pub fn damaged(&self, sector: u32, what: &str) -> StorageError {
         let sector = Some(u64::from(sector));
-        StorageError::Damaged(Damage { file: name_of(self.number), sector, what: what.to_owned() })
+        StorageError::Damaged(Damage {
+            file: segment_name(self.number),
+            sector,
+            what: what.to_owned(),
+        })
     }
 }
 
 /// Passes the complete batches of a segment to `apply` in order, each with its first sector.
 ///
-/// `highest_batch` is the highest batch number in the segments before this one.
+/// `max_batch_number` is the highest batch number in the segments before this one.
 pub(super) fn read_batches(
     file: &SegmentFile,
-    mut highest_batch: u64,
+    mut max_batch_number: u64,
     mut apply: impl FnMut(u32, StoredBatch) -> Result<(), StorageError>,
 ) -> Result<SegmentSummary, StorageError> {
-    // Sector 0 is the header, so the first batch starts at sector 1.
-    let (mut next_sector, mut last_batch) = (1, None);
-    while let Some((number, bytes)) = file.complete_batch(next_sector)? {
-        let first_sector = next_sector;
-        // Batch numbers always grow. A lower one belongs to an old batch.
-        if number <= highest_batch {
-            return Err(file.damaged(first_sector, "the number of a batch comes again"));
-        }
-        highest_batch = number;
-        next_sector = first_sector + sector::count_for(bytes.len()) as u32;
-        let batch = batch::decode(bytes).map_err(|e| file.damaged(first_sector, &e.to_string()))?;
-        let ends_segment = batch.ends_segment;
-        apply(first_sector, batch)?;
-        last_batch = Some((first_sector, next_sector));
+    let mut next_sector = FIRST_BATCH_SECTOR;
+    let mut last_batch_sectors = None;
 
-        // The log continues in the next segment, so the rest of this one must be empty: there must
-        // not even be a part of a batch.
-        if ends_segment {
-            if find_torn_batch(file, next_sector, highest_batch)?.is_some() {
-                return Err(file.damaged(next_sector, "something follows the end of the segment"));
+    while let Some(CompleteBatch { number, bytes }) = file.complete_batch(next_sector)? {
+        let first_sector = next_sector;
+        next_sector += sector::count_for(bytes.len()) as u32;
+        if number <= max_batch_number {
+            return Err(file.damaged(first_sector, "the batch number does not increase"));
+        }
+        max_batch_number = number;
+
+        let batch =
+            batch::decode(bytes).map_err(|error| file.damaged(first_sector, &error.to_string()))?;
+        let is_end_marker = batch.is_end_marker;
+        apply(first_sector, batch)?;
+        last_batch_sectors = Some(first_sector..next_sector);
+
+        // Nothing may follow the end marker, not even a torn (half-written) batch.
+        if is_end_marker {
+            if find_torn_batch(file, next_sector, max_batch_number)?.is_some() {
+                return Err(file.damaged(next_sector, "data follows the segment's end marker"));
             }
-            return Ok(SegmentSummary { end: SegmentEnd::Closed, highest_batch, last_batch });
+            let end = SegmentEnd::Sealed;
+            return Ok(SegmentSummary { end, max_batch_number, last_batch_sectors });
         }
     }
 
-    // A crash can have interrupted the writing of the next batch. Its number counts as used, so
-    // that the sectors that were written can never be taken for a part of a later batch.
-    let torn_batch = find_torn_batch(file, next_sector, highest_batch)?;
+    // Never reuse the number of a torn batch, or its sectors could pass for part of a later batch.
+    let torn_batch = find_torn_batch(file, next_sector, max_batch_number)?;
     let end = match torn_batch {
         None => SegmentEnd::Open(next_sector),
         Some(_) => SegmentEnd::Torn(next_sector),
     };
-    let highest_batch = torn_batch.map_or(highest_batch, |batch| batch.number);
-    Ok(SegmentSummary { end, highest_batch, last_batch })
+    let max_batch_number = torn_batch.map_or(max_batch_number, |batch| batch.number);
+    Ok(SegmentSummary { end, max_batch_number, last_batch_sectors })
 }
 
-/// Returns the batch whose writing was interrupted by a crash. Returns None if all sectors from
-/// `next_sector` on are empty.
+/// Returns the half-written batch that a crash left at `start_sector`, or None if the rest of the
+/// segment is empty.
 ///
-/// Such a batch starts at `next_sector` and has a higher number than all others. Anything else is
-/// damage.
+/// Returns an error if the rest of the segment contains any other data.
 fn find_torn_batch(
     file: &SegmentFile,
-    next_sector: u32,
-    highest_batch: u64,
+    start_sector: u32,
+    max_batch_number: u64,
 ) -> Result<Option<BatchSectors>, StorageError> {
-    // All complete batches end before this sector. Each was synced before the next one was written,
-    // so a crash can have interrupted only one batch. All sectors with data must belong to it.
     let mut torn_batch: Option<BatchSectors> = None;
-    for index in next_sector..file.sector_count() {
+    for index in start_sector..file.sector_count() {
         let Sector::Batch(batch) = file.check_sector(index)? else { continue };
-        let is_next_batch = batch.first == next_sector && batch.number > highest_batch;
-        let is_second_batch = torn_batch.is_some_and(|torn_batch| torn_batch != batch);
-        if !is_next_batch || is_second_batch {
-            // The batch before this one was on disk when this one was written. Damage has erased it.
-            return Err(file.damaged(index, "what precedes it in the log is missing"));
+
+        // Each batch is synced before the next is written, so a crash can tear only one batch: the
+        // successor of the last complete batch. Any other batch means that synced data was lost.
+        let is_successor = batch.first == start_sector && batch.number > max_batch_number;
+        let is_second_torn_batch = torn_batch.is_some_and(|found| found != batch);
+        if !is_successor || is_second_torn_batch {
+            return Err(file.damaged(index, "an earlier batch is missing"));
         }
         torn_batch = Some(batch);
     }

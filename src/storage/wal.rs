@@ -19,11 +19,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::StorageError;
-use super::batch::{self, Batch, HardState, Position};
+use super::batch::{self, Batch, HardState, Position, StoredEntry};
 use super::disk::{Disk, SECTOR_BYTES};
 use super::recovery::{LastBatch, RecoveredLog, Segment};
 use super::sector;
-use super::segment::{Header, SegmentEnd, name_of};
+use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, SegmentEnd, segment_name};
 use crate::limits::BATCH_BYTES_MAX;
 
 /// Write-ahead log of an open folder.
@@ -40,13 +40,14 @@ pub(super) struct Wal {
     /// First unused sector of the last segment.
     next_sector: u32,
     /// Number of the next batch.
-    next_batch: u64,
+    next_batch_number: u64,
     hard_state: HardState,
     /// Index and term of the last log entry.
     last_entry: Position,
-    /// Position of the newest snapshot, if the log ends before it. The next batch then records that
-    /// the log continues after the snapshot.
-    pending_reset: Option<Position>,
+    /// Last index and term of a snapshot that replaced the whole log just before a crash.
+    ///
+    /// The next batch records the replacement on disk.
+    unlogged_snapshot: Option<Position>,
     /// True if a batch was written and is not durable yet.
     has_unsynced_batch: bool,
     /// True if a file of zeros is ready to become the next segment.
@@ -58,69 +59,60 @@ pub(super) struct Wal {
 impl Wal {
     /// Creates the log and its first segment in an empty folder.
     pub fn create<D: Disk>(disk: &mut D, segment_bytes: usize) -> Result<Self, StorageError> {
-        let segment_sectors = sectors_of_segment(segment_bytes);
-        let mut wal = Self { segment_sectors, next_batch: 1, ..Self::default() };
-        wal.create_segment(disk, 1, segment_sectors)?;
+        let segment_sectors = sectors_per_segment(segment_bytes);
+        let mut wal = Self { segment_sectors, next_batch_number: 1, ..Self::default() };
+        wal.create_segment(disk, FIRST_SEGMENT, segment_sectors)?;
         Ok(wal)
     }
 
-    /// Makes a recovered log durable and ready for writing.
+    /// Repairs a recovered log, makes it durable, and opens it for writing.
     ///
-    /// `has_removal_marker` is true if the folder contains the file [`REMOVAL_MARKER`]. An earlier
-    /// start has then not finished the removal of a torn batch.
+    /// `has_zeroing_marker` is true if an earlier repair was interrupted (see [`ZEROING_MARKER`]).
     pub fn resume<D: Disk>(
         disk: &mut D,
         segment_bytes: usize,
         log: &RecoveredLog,
-        has_removal_marker: bool,
+        has_zeroing_marker: bool,
     ) -> Result<Self, StorageError> {
         if let Some(number) = log.unused_segment {
-            disk.remove(&name_of(number))?;
+            disk.remove(&segment_name(number))?;
             disk.sync_names()?;
         }
+
         let last_segment = log.segments.last().expect("a recovered log has a segment");
-        let last_segment_name = name_of(last_segment.number);
-        let (SegmentEnd::Open(next_sector) | SegmentEnd::Torn(next_sector)) = log.last_segment_end
-        else {
-            unreachable!("a closed segment is not the last one")
+        let last_segment_name = segment_name(last_segment.number);
+        let next_sector = match log.last_segment_end {
+            SegmentEnd::Open(sector) | SegmentEnd::Torn(sector) => sector,
+            SegmentEnd::Sealed => unreachable!("the last segment is never sealed"),
         };
 
-        // New batches are only written over zeros, so a torn batch must be removed first.
-        let has_torn_batch = log.has_torn_batch();
-        if has_torn_batch && !has_removal_marker {
-            create_removal_marker(disk)?;
+        // New batches must be written over zeros, so erase a torn (half-written) batch. A marker
+        // file makes the next start repeat this step if the zeros do not reach the disk.
+        if log.has_torn_batch() && !has_zeroing_marker {
+            create_zeroing_marker(disk)?;
         }
-        if has_torn_batch || has_removal_marker {
+        if log.has_torn_batch() || has_zeroing_marker {
             write_zeros(disk, &last_segment_name, next_sector..log.last_segment_sectors)?;
         }
-
-        // The last batch is written again, because its sync may have failed. After a failed sync,
-        // the system can return data that is only in memory, and another sync does nothing. Earlier
-        // batches were synced before the next one was written.
-        if let Some(LastBatch { segment, first_sector, bytes }) = &log.last_batch {
-            disk.write(&name_of(*segment), offset_of(*first_sector), bytes)?;
-        }
-        // The last batch may be the end of the second-to-last segment, so the last two segments are
-        // synced.
-        for segment in log.segments.iter().rev().take(2) {
-            disk.sync(&name_of(segment.number))?;
-        }
+        make_tail_durable(disk, log)?;
 
         Ok(Self {
-            segment_sectors: sectors_of_segment(segment_bytes),
+            segment_sectors: sectors_per_segment(segment_bytes),
             segments: log.segments.iter().copied().collect(),
             last_segment_name,
             last_segment_sectors: log.last_segment_sectors,
             next_sector,
-            next_batch: log.highest_batch + 1,
+            next_batch_number: log.max_batch_number + 1,
             hard_state: log.content.hard_state,
             last_entry: log.content.last_entry(),
-            pending_reset: log.reset,
+            unlogged_snapshot: log.unlogged_snapshot,
             ..Self::default()
         })
     }
 
-    /// Writes a batch. `snapshot_index` is the last log index that a snapshot covers.
+    /// Appends a batch of log entries, without syncing it.
+    ///
+    /// `snapshot_index` is the newest snapshot's last index. It only serves to check the commit index.
     pub fn write<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -132,36 +124,31 @@ impl Wal {
             "a batch is written only when the one before it was synced"
         );
 
-        // If a member lags too far behind, it receives a snapshot from the leader, which replaces
-        // its log. The next batch then contains a *reset*: the log continues after the snapshot. A
-        // crash may have prevented that batch. `pending_reset` is then the reset that this one must
-        // contain.
-        let requested_reset = batch.reset.map(|(index, term)| Position { index, term });
-        let reset = requested_reset.or(self.pending_reset);
-        let last_entry = self.last_entry_after(batch, reset);
+        // If a snapshot replaces the log, now or just before a crash, the log restarts after it.
+        let new_snapshot = batch.reset.map(|(index, term)| Position { index, term });
+        let installed_snapshot = new_snapshot.or(self.unlogged_snapshot);
+        let log_end = installed_snapshot.unwrap_or(self.last_entry);
+        let new_log_end = log_end_after_appending(log_end, &batch.entries);
 
-        // All entries that the member knows to be committed must be in its log or in a saved
-        // snapshot, which contains those up to `snapshot_index`.
+        // Every committed entry must be in the log or in a snapshot.
         let hard_state = batch.hard_state.unwrap_or(self.hard_state);
-        let last_index = last_entry.index.max(snapshot_index);
-        assert!(
-            hard_state.commit <= last_index,
-            "commit {} is beyond {last_index}",
-            hard_state.commit
-        );
+        let commit_index = hard_state.commit;
+        let last_index = new_log_end.index.max(snapshot_index);
+        assert!(commit_index <= last_index, "commit {commit_index} is beyond {last_index}");
 
-        let bytes = batch::encode(self.last_entry, hard_state, reset, &batch.entries);
+        let bytes = batch::encode(self.last_entry, hard_state, installed_snapshot, &batch.entries);
         assert!(bytes.len() <= BATCH_BYTES_MAX, "the caller keeps batches within their limit");
+
+        // Start a new segment file unless the batch and an end marker fit into the current one.
         let sectors = sector::count_for(bytes.len()) as u32;
-        // The batch that marks the end of the segment must also fit.
-        if self.next_sector + sectors + END_SECTORS > self.last_segment_sectors {
+        if self.next_sector + sectors + END_MARKER_SECTORS > self.last_segment_sectors {
             self.start_next_segment(disk, sectors)?;
         }
         self.append(disk, bytes.as_slice())?;
 
         self.hard_state = hard_state;
-        self.last_entry = last_entry;
-        self.pending_reset = None;
+        self.last_entry = new_log_end;
+        self.unlogged_snapshot = None;
         self.has_unsynced_batch = true;
         Ok(())
     }
@@ -175,10 +162,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns the number of sectors of the spare segment to create, or None if none is needed yet.
+    /// Returns the size in sectors of the next log file to preallocate, or None if it is not time yet.
     ///
-    /// A spare is needed as soon as half of the last segment is used.
-    pub const fn needed_spare(&self) -> Option<u32> {
+    /// Preallocation is due once half of the current file is used.
+    pub const fn needed_spare_sectors(&self) -> Option<u32> {
         if self.has_spare || self.next_sector <= self.last_segment_sectors / 2 {
             return None;
         }
@@ -192,73 +179,68 @@ impl Wal {
 
     /// Removes the oldest segments as long as all their entries are at or before `index`.
     pub fn compact<D: Disk>(&mut self, disk: &mut D, index: u64) -> Result<(), StorageError> {
-        // A snapshot covers all entries up to `index`. So the oldest segment is not needed if the
-        // last entry before the next segment is one of them.
+        // The last segment is still being written, so it always stays.
         while self.segments.len() > 1 {
-            let (oldest, next) = (self.segments[0], self.segments[1]);
-            if next.previous_entry.index > index {
+            // The oldest segment ends where the second one begins.
+            let oldest_last_index = self.segments[1].previous_entry.index;
+            if oldest_last_index > index {
                 break;
             }
-            disk.remove(&name_of(oldest.number))?;
+            disk.remove(&segment_name(self.segments[0].number))?;
             disk.sync_names()?;
             self.segments.pop_front();
         }
         Ok(())
     }
 
-    /// Returns the index and term of the last log entry after a batch.
-    fn last_entry_after(&self, batch: &Batch, reset: Option<Position>) -> Position {
-        // If a snapshot replaces the log, `reset` is the last entry that the snapshot covers.
-        let mut last = reset.unwrap_or(self.last_entry);
-        let Some(first) = batch.entries.first() else { return last };
-        assert!(
-            (1..=last.index + 1).contains(&first.index),
-            "entry {} does not follow the log, which ends with {}",
-            first.index,
-            last.index,
-        );
-        for (entry, index) in batch.entries.iter().zip(first.index..) {
-            assert_eq!(entry.index, index, "the entries of a batch are consecutive");
-            last = Position { index, term: entry.term };
-        }
-        last
-    }
-
     /// Writes an encoded batch to the last segment, which has enough free sectors.
     fn append<D: Disk>(&mut self, disk: &mut D, bytes: &[u8]) -> Result<(), StorageError> {
         let segment = self.last_segment_number();
-        sector::encode(&mut self.buffer, segment, self.next_sector, self.next_batch, bytes);
-        disk.write(&self.last_segment_name, offset_of(self.next_sector), &self.buffer)?;
+        sector::encode(&mut self.buffer, segment, self.next_sector, self.next_batch_number, bytes);
+        disk.write(&self.last_segment_name, sector_offset(self.next_sector), &self.buffer)?;
         self.next_sector += sector::count_for(bytes.len()) as u32;
-        self.next_batch += 1;
+        self.next_batch_number += 1;
         Ok(())
     }
 
-    /// Ends the last segment and starts the next one, with room for a batch of `sectors` sectors.
+    /// Seals the current segment file and starts the next, with room for `batch_sectors` sectors.
     fn start_next_segment<D: Disk>(
         &mut self,
         disk: &mut D,
-        sectors: u32,
+        batch_sectors: u32,
     ) -> Result<(), StorageError> {
-        // The last batch of the old segment marks its end. Encode it now, because its number comes
-        // before those of the new segment. `sector::encode` leaves the result in `self.buffer`.
-        let old_number = self.last_segment_number();
+        // Encode the old segment's end marker first, because the marker takes the next batch number.
         let old_name = self.last_segment_name.clone();
-        let end_sector = self.next_sector;
-        let end = batch::encode_end(self.last_entry, self.hard_state);
-        sector::encode(&mut self.buffer, old_number, end_sector, self.next_batch, end.as_slice());
-        let end_bytes = std::mem::take(&mut self.buffer);
-        self.next_batch += 1;
+        let end_marker_offset = sector_offset(self.next_sector);
+        let end_marker = self.encode_end_marker();
+        self.next_batch_number += 1;
 
-        // Write the end of the old segment only after the new segment is durable. If a segment has
-        // an end but there is no next one, a file was lost, and the next start reports it.
-        let needed_sectors = HEADER_SECTORS + sectors + END_SECTORS;
-        self.create_segment(disk, old_number + 1, needed_sectors.max(self.segment_sectors))?;
-        disk.write(&old_name, offset_of(end_sector), &end_bytes)?;
+        let needed_sectors = HEADER_SECTORS + batch_sectors + END_MARKER_SECTORS;
+        let new_number = self.last_segment_number() + 1;
+        self.create_segment(disk, new_number, needed_sectors.max(self.segment_sectors))?;
+
+        // Write the end marker only now that the new segment is durable. Recovery treats an end
+        // marker without a following segment as a lost file.
+        disk.write(&old_name, end_marker_offset, &end_marker)?;
         Ok(disk.sync(&old_name)?)
     }
 
-    /// Creates a durable segment without batches, which becomes the last segment.
+    /// Returns the sector that marks the end of the current segment file.
+    fn encode_end_marker(&mut self) -> Vec<u8> {
+        let marker = batch::encode_end_marker(self.last_entry, self.hard_state);
+        let segment = self.last_segment_number();
+        let mut output = std::mem::take(&mut self.buffer);
+        sector::encode(
+            &mut output,
+            segment,
+            self.next_sector,
+            self.next_batch_number,
+            marker.as_slice(),
+        );
+        output
+    }
+
+    /// Creates and syncs an empty log file, and makes it the file that new batches are written to.
     fn create_segment<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -268,21 +250,21 @@ impl Wal {
         // The header repeats the state of the log, because earlier segments may be removed.
         let header = Header {
             sectors,
-            next_batch: self.next_batch,
+            next_batch_number: self.next_batch_number,
             previous_entry: self.last_entry,
             hard_state: self.hard_state,
         };
         header.encode(&mut self.buffer, number);
-        let name = name_of(number);
+        let name = segment_name(number);
         if self.has_spare && sectors == self.segment_sectors {
-            // The zeros of the spare are already durable, so only the header is written.
+            // The spare is a preallocated file of synced zeros, so only the header must be written.
             self.has_spare = false;
             disk.write(SPARE, 0, &self.buffer)?;
             disk.sync(SPARE)?;
             disk.rename(SPARE, &name)?;
         } else {
             disk.write(&name, 0, &self.buffer)?;
-            write_zeros(disk, &name, HEADER_SECTORS..sectors)?;
+            write_zeros(disk, &name, FIRST_BATCH_SECTOR..sectors)?;
             disk.sync(&name)?;
         }
         disk.sync_names()?;
@@ -290,7 +272,7 @@ impl Wal {
         self.segments.push_back(Segment { number, previous_entry: self.last_entry });
         self.last_segment_name = name;
         self.last_segment_sectors = sectors;
-        self.next_sector = HEADER_SECTORS;
+        self.next_sector = FIRST_BATCH_SECTOR;
         Ok(())
     }
 
@@ -299,19 +281,53 @@ impl Wal {
     }
 }
 
-/// Creates a spare segment. Its name need not be durable.
+/// Returns the index and term of the log's last entry once `entries` have been appended.
+///
+/// # Panics
+/// If the entries have gaps, or would leave a gap after `log_end`.
+fn log_end_after_appending(log_end: Position, entries: &[StoredEntry]) -> Position {
+    let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return log_end };
+
+    // The entries may overwrite the end of the log, but must not leave a gap.
+    assert!(
+        (1..=log_end.index + 1).contains(&first.index),
+        "entry {} does not follow the log, which ends with {}",
+        first.index,
+        log_end.index,
+    );
+    for (entry, expected_index) in entries.iter().zip(first.index..) {
+        assert_eq!(entry.index, expected_index, "the entries of a batch are consecutive");
+    }
+    Position { index: last.index, term: last.term }
+}
+
+/// Rewrites the last batch of a recovered log, and syncs the end of the log.
+fn make_tail_durable<D: Disk>(disk: &mut D, log: &RecoveredLog) -> Result<(), StorageError> {
+    // If the last batch's sync failed, the batch may exist only in the page cache, where another
+    // sync would skip it. So write the batch again. All earlier batches were synced successfully.
+    if let Some(LastBatch { segment, first_sector, bytes }) = &log.last_batch {
+        disk.write(&segment_name(*segment), sector_offset(*first_sector), bytes)?;
+    }
+
+    // Sync two segments, because the last batch may be the end marker of the second to last.
+    for segment in log.segments.iter().rev().take(2) {
+        disk.sync(&segment_name(segment.number))?;
+    }
+    Ok(())
+}
+
+/// Preallocates the next log file by filling it with zeros.
+///
+/// The folder is not synced, because losing this file in a crash does no harm.
 pub(super) fn create_spare<D: Disk>(disk: &mut D, sectors: u32) -> Result<(), StorageError> {
     write_zeros(disk, SPARE, 0..sectors)?;
     Ok(disk.sync(SPARE)?)
 }
 
-/// Creates a durable file that exists while a torn batch is being replaced with zeros.
-///
-/// If the sync of the zeros fails, the next start may read the zeros from memory while the disk
-/// still has the torn batch. Because of this file, the next start then writes the zeros again.
-fn create_removal_marker<D: Disk>(disk: &mut D) -> Result<(), StorageError> {
-    disk.write(REMOVAL_MARKER, 0, b"cutting")?;
-    disk.sync(REMOVAL_MARKER)?;
+/// Durably creates the file [`ZEROING_MARKER`], which makes the next start repeat an unfinished repair.
+fn create_zeroing_marker<D: Disk>(disk: &mut D) -> Result<(), StorageError> {
+    disk.write(ZEROING_MARKER, 0, b"cutting")?;
+    disk.sync(ZEROING_MARKER)?;
     Ok(disk.sync_names()?)
 }
 
@@ -322,8 +338,8 @@ fn write_zeros<D: Disk>(
     sectors: Range<u32>,
 ) -> Result<(), StorageError> {
     // Several small writes need less memory than a single large one.
-    let end = offset_of(sectors.end);
-    let mut offset = offset_of(sectors.start);
+    let end = sector_offset(sectors.end);
+    let mut offset = sector_offset(sectors.start);
     while offset < end {
         let length = (end - offset).min(ZEROS.len() as u64);
         disk.write(file_name, offset, &ZEROS[..length as usize])?;
@@ -333,25 +349,30 @@ fn write_zeros<D: Disk>(
 }
 
 /// Returns the offset of a sector in its segment, in bytes.
-fn offset_of(sector: u32) -> u64 {
+fn sector_offset(sector: u32) -> u64 {
     u64::from(sector) * SECTOR_BYTES as u64
 }
 
-/// Returns the number of sectors for a segment of about `bytes` bytes. A small batch always fits.
-fn sectors_of_segment(bytes: usize) -> u32 {
+/// Converts a segment size from bytes to sectors, rounding down.
+///
+/// The minimum is three sectors: one each for the header, the data and the end marker.
+fn sectors_per_segment(bytes: usize) -> u32 {
     let sectors = u32::try_from(bytes / SECTOR_BYTES).expect("a segment is shorter than 2 TiB");
-    sectors.max(HEADER_SECTORS + 1 + END_SECTORS)
+    sectors.max(HEADER_SECTORS + 1 + END_MARKER_SECTORS)
 }
 
 /// Number of sectors of a segment's header.
 const HEADER_SECTORS: u32 = 1;
-/// Number of sectors of the batch that marks the end of a segment.
-const END_SECTORS: u32 = 1;
+/// Number of sectors of the marker that ends a log file.
+const END_MARKER_SECTORS: u32 = 1;
 
 /// File name of the spare segment.
 pub(super) const SPARE: &str = "spare.new";
 
-/// Name of a file that exists while a torn batch is being replaced with zeros.
-pub(super) const REMOVAL_MARKER: &str = "cutting.new";
+/// Name of the marker file that exists while recovery overwrites a half-written batch with zeros.
+///
+/// If the sync of the zeros fails, the next start may read zeros from the page cache although the
+/// disk still has the batch. The marker makes that start write the zeros again.
+pub(super) const ZEROING_MARKER: &str = "cutting.new";
 
 static ZEROS: [u8; 1 << 18] = [0; 1 << 18];

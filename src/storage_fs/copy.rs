@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::lock::LOCK;
-use super::{failure, is_unused, sorted_names, sync_folder};
+use super::lock::LOCK_FILE;
+use super::{disk_error, is_unused, sorted_names, sync_folder};
 use crate::storage::{Disk, DiskError, DiskErrorKind, FileRole, SECTOR_BYTES};
 
 /// Files of a folder, copied into memory. Changes affect only the copy.
@@ -30,37 +30,47 @@ pub struct FolderCopy {
 #[derive(Clone, Debug)]
 pub struct LogEnd {
     folder: PathBuf,
-    /// Location and content of the end of the log, or None without a log.
-    ///
-    /// The fields are the path of the newest segment, an offset, and the bytes from there on. The
-    /// bytes cover the first empty sector and the sector before it.
-    last_sectors: Option<(PathBuf, u64, Bytes)>,
+    /// None if the folder has no log.
+    tail: Option<LogTail>,
+}
+
+/// The first empty sector of the newest log file, and the sector before it.
+///
+/// The next write to the log changes one of these two sectors.
+#[derive(Clone, Debug)]
+struct LogTail {
+    path: PathBuf,
+    offset: u64,
+    bytes: Bytes,
 }
 
 /// Copies a folder and passes the copy to `read`. A folder that does not exist counts as empty.
 ///
 /// # Errors
-/// The error of `read` for a complete copy, or the result of `failed` if the folder cannot be read.
+/// If the folder cannot be read, or if `read` rejects a consistent copy.
 pub fn read_folder<T, E>(
     folder: &Path,
-    failed: impl Fn(DiskError) -> E,
+    convert_error: impl Fn(DiskError) -> E,
     read: impl Fn(FolderCopy) -> Result<T, E>,
 ) -> Result<(T, LogEnd), E> {
-    // A file that changes during the copy can make the copy look damaged, so copy the folder again.
-    // If `read` rejects the same files twice, they really are damaged.
     let mut rejected_files = None;
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        let copy = FolderCopy::new(folder).map_err(&failed)?;
-        let (files, end) = (copy.files.clone(), copy.end.clone());
-        tries += 1;
-        match read(copy) {
-            Ok(read) => return Ok((read, end)),
-            Err(error) if tries == COPY_TRIES || rejected_files.as_ref() == Some(&files) => {
-                return Err(error);
-            }
-            Err(_) => rejected_files = Some(files),
+        attempts += 1;
+        let copy = FolderCopy::new(folder).map_err(&convert_error)?;
+        let files = copy.files.clone();
+        let log_end = copy.end.clone();
+        let error = match read(copy) {
+            Ok(result) => return Ok((result, log_end)),
+            Err(error) => error,
+        };
+
+        // A concurrent write can make a copy look damaged, so retry until two copies are equal.
+        let is_same_copy = rejected_files.as_ref() == Some(&files);
+        if is_same_copy || attempts == COPY_ATTEMPTS_MAX {
+            return Err(error);
         }
+        rejected_files = Some(files);
     }
 }
 
@@ -70,7 +80,7 @@ impl FolderCopy {
     /// # Errors
     /// If the folder cannot be read.
     pub fn new(folder: &Path) -> Result<Self, DiskError> {
-        for _ in 1..COPY_TRIES {
+        for _ in 1..COPY_ATTEMPTS_MAX {
             match Self::copy_once(folder) {
                 Ok(Some(copy)) => return Ok(copy),
                 Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
@@ -84,41 +94,33 @@ impl FolderCopy {
 
     /// Copies a folder once. Returns None if files were added or removed during the copy.
     fn copy_once(folder: &Path) -> Result<Option<Self>, DiskError> {
-        let names = names_of(folder)?;
+        let names = data_file_names(folder)?;
         let mut files = BTreeMap::new();
         // A file depends only on files that were written before it. The newest files are therefore
         // copied first: newer segments before older ones, and the identity last.
         for name in names.iter().rev() {
-            let bytes = match FileRole::of(name) {
+            let bytes = match FileRole::from_name(name) {
                 // Storage rejects the file because of its name, so its content is not needed.
                 FileRole::Foreign => Bytes::new(),
-                _ => read(&folder.join(name))?,
+                _ => read_file(&folder.join(name))?,
             };
             files.insert(name.clone(), bytes);
         }
         // The copy may lack a file that was added or removed in the meantime.
-        if names_of(folder)? != names {
+        if data_file_names(folder)? != names {
             return Ok(None);
         }
-        sync(folder, &names);
-        let end = LogEnd::of(folder, &files);
+        sync_log_tail(folder, &names);
+        let end = LogEnd::from_files(folder, &files);
         Ok(Some(Self { files, end }))
     }
 }
 
 impl LogEnd {
-    fn of(folder: &Path, files: &BTreeMap<String, Bytes>) -> Self {
-        // The next write changes the first empty sector of the newest segment or the one before it.
-        // Keep the content of both, so that a comparison can detect the write.
-        let segments = files.iter().filter(|(name, _)| is_segment(name));
-        let last_sectors = segments.last().map(|(name, bytes)| {
-            let is_empty = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
-            let first_empty = bytes.chunks(SECTOR_BYTES).position(is_empty);
-            let end = first_empty.map_or(bytes.len(), |sector| (sector + 1) * SECTOR_BYTES);
-            let start = end.saturating_sub(2 * SECTOR_BYTES);
-            (folder.join(name), start as u64, bytes.slice(start..end.min(bytes.len())))
-        });
-        Self { folder: folder.to_owned(), last_sectors }
+    fn from_files(folder: &Path, files: &BTreeMap<String, Bytes>) -> Self {
+        let newest_segment = files.iter().rfind(|(name, _)| is_segment(name));
+        let tail = newest_segment.map(|(name, bytes)| LogTail::new(folder.join(name), bytes));
+        Self { folder: folder.to_owned(), tail }
     }
 
     /// Returns true if nothing was written to the log since the copy.
@@ -127,41 +129,57 @@ impl LogEnd {
     /// torn batch directly before it.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        let Some((segment, offset, known)) = &self.last_sectors else {
-            return is_unused(&self.folder);
-        };
-        let mut found = vec![0; known.len()];
-        let read = File::open(segment).and_then(|mut file| {
-            file.seek(SeekFrom::Start(*offset))?;
-            file.read_exact(&mut found)
-        });
-        read.is_ok() && found == known[..]
+        match &self.tail {
+            Some(tail) => tail.read_from_disk().is_ok_and(|on_disk| on_disk == tail.bytes[..]),
+            None => is_unused(&self.folder),
+        }
+    }
+}
+
+impl LogTail {
+    fn new(path: PathBuf, file: &Bytes) -> Self {
+        let is_empty = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
+        let first_empty_sector = file.chunks(SECTOR_BYTES).position(is_empty);
+
+        // Keep the two sectors that end with the first empty one, or the last two of a full file.
+        let end = first_empty_sector.map_or(file.len(), |sector| (sector + 1) * SECTOR_BYTES);
+        let start = end.saturating_sub(2 * SECTOR_BYTES);
+        Self { path, offset: start as u64, bytes: file.slice(start..end.min(file.len())) }
+    }
+
+    /// Reads the current content of the same sectors.
+    fn read_from_disk(&self) -> std::io::Result<Vec<u8>> {
+        let mut file = File::open(&self.path)?;
+        file.seek(SeekFrom::Start(self.offset))?;
+        let mut bytes = vec![0; self.bytes.len()];
+        file.read_exact(&mut bytes)?;
+        Ok(bytes)
     }
 }
 
 /// Returns the names of all files except the lock and temporary files, in ascending order.
-fn names_of(folder: &Path) -> Result<Vec<String>, DiskError> {
+fn data_file_names(folder: &Path) -> Result<Vec<String>, DiskError> {
     let mut names = match sorted_names(folder) {
         Err(error) if error.kind == DiskErrorKind::NotFound => Vec::new(),
         names => names?,
     };
-    names.retain(|name| name != LOCK && FileRole::of(name) != FileRole::Temporary);
+    names.retain(|name| name != LOCK_FILE && FileRole::from_name(name) != FileRole::Temporary);
     Ok(names)
 }
 
 fn is_segment(name: &str) -> bool {
-    matches!(FileRole::of(name), FileRole::Segment(_))
+    matches!(FileRole::from_name(name), FileRole::Segment(_))
 }
 
-fn read(path: &Path) -> Result<Bytes, DiskError> {
-    fs::read(path).map(Bytes::from).map_err(|error| failure("reading", path, &error))
+fn read_file(path: &Path) -> Result<Bytes, DiskError> {
+    fs::read(path).map(Bytes::from).map_err(|error| disk_error("reading", path, &error))
 }
 
 /// Makes the last batch durable, because its writer may not have synced it yet. Otherwise, a crash
 /// could remove data that a reader has already shown.
 ///
 /// Failures are ignored: reading must work on a full disk, and the writer detects its own failures.
-fn sync(folder: &Path, names: &[String]) {
+fn sync_log_tail(folder: &Path, names: &[String]) {
     for name in names.iter().rev().filter(|name| is_segment(name)).take(2) {
         let _ = File::open(folder.join(name)).and_then(|file| file.sync_data());
     }
@@ -176,7 +194,7 @@ impl Disk for FolderCopy {
     }
 
     fn read(&self, name: &str) -> Result<Bytes, DiskError> {
-        self.files.get(name).cloned().ok_or_else(|| missing(name))
+        self.files.get(name).cloned().ok_or_else(|| not_found(name))
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -197,13 +215,13 @@ impl Disk for FolderCopy {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        let file = self.files.remove(from).ok_or_else(|| missing(from))?;
+        let file = self.files.remove(from).ok_or_else(|| not_found(from))?;
         self.files.insert(to.to_owned(), file);
         Ok(())
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        self.files.remove(name).map(drop).ok_or_else(|| missing(name))
+        self.files.remove(name).map(drop).ok_or_else(|| not_found(name))
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
@@ -211,9 +229,9 @@ impl Disk for FolderCopy {
     }
 }
 
-fn missing(name: &str) -> DiskError {
+fn not_found(name: &str) -> DiskError {
     DiskError::new(DiskErrorKind::NotFound, name)
 }
 
 /// Maximum number of attempts to copy a folder whose files change.
-const COPY_TRIES: u32 = 100;
+const COPY_ATTEMPTS_MAX: u32 = 100;

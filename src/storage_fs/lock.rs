@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::failure;
+use super::disk_error;
 use crate::private_files::file_options;
 use crate::storage::{DiskError, DiskErrorKind};
 
@@ -20,8 +20,7 @@ pub struct Patience {
     /// Time to wait for each process that holds the folder. The total is at most `HOLDERS_MAX`
     /// times as long.
     pub for_each: Duration,
-    /// False if only processes that are expected to end soon are worth the time, not a running
-    /// node.
+    /// Whether to wait even if the lock holder runs a node, which is unlikely to release the folder.
     pub waits_for_nodes: bool,
 }
 
@@ -53,13 +52,13 @@ pub fn is_held_by_node(error: &DiskError) -> bool {
 }
 
 /// Locks a folder and records this process in the lock file.
-pub(super) fn take(folder: &Path, patience: &Patience) -> Result<File, DiskError> {
-    let path = folder.join(LOCK);
-    let failed = |error| failure("locking", &path, &error);
+pub(super) fn acquire(folder: &Path, patience: &Patience) -> Result<File, DiskError> {
+    let path = folder.join(LOCK_FILE);
+    let failed = |error| disk_error("locking", &path, &error);
     let mut options = file_options();
     let file =
         options.read(true).write(true).create(true).truncate(false).open(&path).map_err(failed)?;
-    wait(&path, &file, patience)?;
+    wait_for_lock(&path, &file, patience)?;
     write_holder(&file, "").map_err(failed)?;
     Ok(file)
 }
@@ -67,46 +66,45 @@ pub(super) fn take(folder: &Path, patience: &Patience) -> Result<File, DiskError
 /// Returns true if a process has the folder open for writing.
 #[must_use]
 pub fn is_locked(folder: &Path) -> bool {
-    let file = File::open(folder.join(LOCK));
+    let file = File::open(folder.join(LOCK_FILE));
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-fn wait(path: &Path, file: &File, patience: &Patience) -> Result<(), DiskError> {
-    // Several processes may hold the folder one after the other. Each gets some time to finish, but
-    // a node keeps the folder open, so waiting for it can be pointless.
-    let begin = Instant::now();
-    let (mut last_holder, mut since) = (String::new(), begin);
+/// Locks `file`. Waits for other processes to release it, as long as `patience` allows.
+fn wait_for_lock(path: &Path, file: &File, patience: &Patience) -> Result<(), DiskError> {
+    let started = Instant::now();
+    let mut holder = String::new();
+    let mut holder_since = started;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(()),
-            Err(TryLockError::Error(error)) => return Err(failure("locking", path, &error)),
+            Err(TryLockError::Error(error)) => return Err(disk_error("locking", path, &error)),
             Err(TryLockError::WouldBlock) => {}
         }
-        let holder = holder(file);
-        if holder != last_holder {
-            (last_holder, since) = (holder, Instant::now());
+
+        // Each new lock holder gets the full waiting time.
+        let current_holder = read_holder(file);
+        if current_holder != holder {
+            holder = current_holder;
+            holder_since = Instant::now();
         }
-        let waited = since.elapsed();
-        // The lock file names the previous holder until the new one has written its own line. So a
-        // node counts as the holder only after some time.
-        let is_node = last_holder.ends_with(RUNS_A_NODE) && waited >= NODE_DOUBT;
-        if (is_node && !patience.waits_for_nodes)
-            || waited >= patience.for_each
-            || begin.elapsed() >= patience.for_each * HOLDERS_MAX
-        {
-            return Err(held(path, &last_holder));
+        let waited = holder_since.elapsed();
+        let has_timed_out =
+            waited >= patience.for_each || started.elapsed() >= patience.for_each * HOLDERS_MAX;
+
+        // The lock file can briefly name the previous holder, so don't trust it at once.
+        let is_held_by_node = holder.ends_with(RUNS_A_NODE) && waited >= NODE_CONFIRMATION_TIME;
+
+        if has_timed_out || (is_held_by_node && !patience.waits_for_nodes) {
+            let what = format!("{} is held by {holder}", path.display());
+            return Err(DiskError::new(DiskErrorKind::Locked, what));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_INTERVAL);
     }
 }
 
-fn held(path: &Path, holder: &str) -> DiskError {
-    let what = format!("{} is held by {holder}", path.display());
-    DiskError::new(DiskErrorKind::Locked, what)
-}
-
-fn write_holder(mut file: &File, addition: &str) -> std::io::Result<()> {
-    let line = format!("process {}{addition}\n", std::process::id());
+fn write_holder(mut file: &File, suffix: &str) -> std::io::Result<()> {
+    let line = format!("process {}{suffix}\n", std::process::id());
     file.rewind()?;
     // Overwriting keeps the file's disk block. A full disk might not provide a new one.
     file.write_all(line.as_bytes())?;
@@ -114,7 +112,7 @@ fn write_holder(mut file: &File, addition: &str) -> std::io::Result<()> {
 }
 
 /// Returns the process that the lock file names.
-fn holder(mut file: &File) -> String {
+fn read_holder(mut file: &File) -> String {
     let mut text = String::new();
     let read = file.rewind().and_then(|()| file.take(HOLDER_BYTES_MAX).read_to_string(&mut text));
     match (read, text.lines().next()) {
@@ -124,13 +122,13 @@ fn holder(mut file: &File) -> String {
 }
 
 /// Name of the lock file in a data folder.
-pub(super) const LOCK: &str = "lock";
+pub(super) const LOCK_FILE: &str = "lock";
 /// Addition to the lock file's line if the process runs a node.
 const RUNS_A_NODE: &str = ", which runs a node";
 /// Number of successive holders for which a process waits at most.
 const HOLDERS_MAX: u32 = 12;
-/// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Time between two attempts to take the lock.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Time for which the lock file must name a running node before a waiting process believes it.
-const NODE_DOUBT: Duration = Duration::from_millis(300);
+const NODE_CONFIRMATION_TIME: Duration = Duration::from_millis(300);
 const HOLDER_BYTES_MAX: u64 = 64;

@@ -25,7 +25,7 @@ use crate::private_files::{copy_owner_and_mode, file_options, folder_builder};
 use crate::storage::{Disk, DiskError, DiskErrorKind, SharedDisk};
 
 pub use copy::{FolderCopy, LogEnd, read_folder};
-use lock::LOCK;
+use lock::LOCK_FILE;
 pub use lock::{FolderLock, Patience, is_held_by_node, is_locked};
 
 /// Folder of real files, open for writing.
@@ -36,6 +36,13 @@ pub struct FsDisk {
     files: BTreeMap<String, File>,
     /// Lock file. The lock ends when all handles on the folder are closed.
     lock: Arc<File>,
+}
+
+/// Behavior when a file to open does not exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Create,
+    Fail,
 }
 
 impl FsDisk {
@@ -53,8 +60,8 @@ impl FsDisk {
     /// # Errors
     /// As for [`FsDisk::open`].
     pub fn open_within(folder: &Path, patience: &Patience) -> Result<Self, DiskError> {
-        make_folder(folder)?;
-        let lock = lock::take(folder, patience)?;
+        create_folder(folder)?;
+        let lock = lock::acquire(folder, patience)?;
         Ok(Self { folder: folder.to_owned(), files: BTreeMap::new(), lock: Arc::new(lock) })
     }
 
@@ -65,65 +72,65 @@ impl FsDisk {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        let is_plain =
+        let is_plain_name =
             !name.is_empty() && !name.contains(['/', '\\', ':']) && !name.starts_with('.');
-        assert!(is_plain && name != LOCK, "storage names its files plainly: {name:?}");
+        assert!(is_plain_name && name != LOCK_FILE, "invalid name for a data file: {name:?}");
         self.folder.join(name)
     }
 
-    /// Returns the open handle of a file. Opens the file first if necessary, and creates it if
-    /// `creates` is true.
-    fn file(&mut self, name: &str, creates: bool) -> std::io::Result<&mut File> {
+    /// Returns the cached handle of a file, and opens the file on first use.
+    fn open_file(&mut self, name: &str, if_missing: IfMissing) -> std::io::Result<&mut File> {
         if !self.files.contains_key(name) {
             let path = self.path(name);
-            let is_new = creates && !path.exists();
-            let mut options = file_options();
-            let file = options.read(true).write(true).create(creates).open(path)?;
+            let may_create = if_missing == IfMissing::Create;
+            let is_new = may_create && !path.exists();
+            let file = file_options().read(true).write(true).create(may_create).open(path)?;
+            // A new file gets the owner and permissions of the folder's lock file.
             if is_new {
                 copy_owner_and_mode(&self.lock, &file);
             }
             self.files.insert(name.to_owned(), file);
         }
-        Ok(self.files.get_mut(name).expect("it was just inserted"))
+        Ok(self.files.get_mut(name).expect("the file is open"))
     }
 }
 
 impl Disk for FsDisk {
     fn names(&self) -> Result<Vec<String>, DiskError> {
         let mut names = sorted_names(&self.folder)?;
-        names.retain(|name| name != LOCK);
+        names.retain(|name| name != LOCK_FILE);
         Ok(names)
     }
 
     fn read(&self, name: &str) -> Result<Bytes, DiskError> {
         let path = self.path(name);
-        fs::read(&path).map(Bytes::from).map_err(|error| failure("reading", &path, &error))
+        fs::read(&path).map(Bytes::from).map_err(|error| disk_error("reading", &path, &error))
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let written = self.file(name, true).and_then(|file| {
+        let written = self.open_file(name, IfMissing::Create).and_then(|file| {
             file.seek(SeekFrom::Start(offset))?;
             file.write_all(bytes)
         });
-        written.map_err(|error| failure("writing", &self.path(name), &error))
+        written.map_err(|error| disk_error("writing", &self.path(name), &error))
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        let synced = self.file(name, false).and_then(|file| file.sync_data());
-        synced.map_err(|error| failure("syncing", &self.path(name), &error))
+        let synced = self.open_file(name, IfMissing::Fail).and_then(|file| file.sync_data());
+        synced.map_err(|error| disk_error("syncing", &self.path(name), &error))
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let path = self.path(from);
         self.files.remove(from);
         self.files.remove(to);
-        fs::rename(&path, self.path(to)).map_err(|error| failure("renaming", &path, &error))
+        fs::rename(&path, self.path(to)).map_err(|error| disk_error("renaming", &path, &error))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let path = self.path(name);
         self.files.remove(name);
-        fs::remove_file(&path).map_err(|error| failure("removing", &path, &error))
+        fs::remove_file(&path).map_err(|error| disk_error("removing", &path, &error))
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
@@ -138,7 +145,7 @@ impl SharedDisk for FsDisk {
 }
 
 fn sorted_names(folder: &Path) -> Result<Vec<String>, DiskError> {
-    let failed = |error| failure("listing", folder, &error);
+    let failed = |error| disk_error("listing", folder, &error);
     let mut names = Vec::new();
     for entry in fs::read_dir(folder).map_err(failed)? {
         names.push(entry.map_err(failed)?.file_name().to_string_lossy().into_owned());
@@ -152,7 +159,9 @@ fn sorted_names(folder: &Path) -> Result<Vec<String>, DiskError> {
 pub fn is_unused(folder: &Path) -> bool {
     match fs::read_dir(folder) {
         // An entry that cannot be listed may belong to a folder in use.
-        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOCK)),
+        Ok(mut entries) => {
+            entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOCK_FILE))
+        }
         Err(error) => error.kind() == ErrorKind::NotFound,
     }
 }
@@ -161,7 +170,7 @@ pub fn is_unused(folder: &Path) -> bool {
 /// or the folder does not exist.
 #[must_use]
 pub fn write_refusal(folder: &Path) -> Option<std::io::Error> {
-    OpenOptions::new().write(true).open(folder.join(LOCK)).err().filter(is_refusal)
+    OpenOptions::new().write(true).open(folder.join(LOCK_FILE)).err().filter(is_refusal)
 }
 
 /// Returns the error that prevents this process from reading a folder or a file in it, or None if
@@ -172,7 +181,8 @@ pub fn read_refusal(folder: &Path) -> Option<std::io::Error> {
         Ok(entries) => entries,
         Err(error) => return Some(error).filter(is_refusal),
     };
-    let mut paths = entries.flatten().map(|entry| entry.path()).filter(|it| !it.ends_with(LOCK));
+    let mut paths =
+        entries.flatten().map(|entry| entry.path()).filter(|path| !path.ends_with(LOCK_FILE));
     paths.find_map(|path| File::open(path).err().filter(is_refusal))
 }
 
@@ -183,19 +193,19 @@ pub fn is_refusal(error: &std::io::Error) -> bool {
 }
 
 /// Creates a folder and its missing parents. Each is private and is synced in its parent folder.
-fn make_folder(folder: &Path) -> Result<(), DiskError> {
+fn create_folder(folder: &Path) -> Result<(), DiskError> {
     if folder.is_dir() {
         return Ok(());
     }
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
     if let Some(parent) = parent {
-        make_folder(parent)?;
+        create_folder(parent)?;
     }
-    // The folder survives a crash only if its name is synced in the parent. If another process has
-    // just created it, this may not have happened yet.
+    // A new folder survives a crash only after its parent is synced. Sync the parent even if another
+    // process has just created the folder, because that process may not have synced yet.
     match folder_builder().create(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-            Err(failure("making", folder, &error))
+            Err(disk_error("making", folder, &error))
         }
         _ => sync_folder(parent.unwrap_or(Path::new("."))),
     }
@@ -206,10 +216,10 @@ fn sync_folder(folder: &Path) -> Result<(), DiskError> {
         return Ok(());
     }
     let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(|error| failure("syncing the names of", folder, &error))
+    synced.map_err(|error| disk_error("syncing the names of", folder, &error))
 }
 
-fn failure(doing: &str, path: &Path, error: &std::io::Error) -> DiskError {
+fn disk_error(action: &str, path: &Path, error: &std::io::Error) -> DiskError {
     let kind = match error.kind() {
         ErrorKind::NotFound => DiskErrorKind::NotFound,
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
@@ -217,7 +227,7 @@ fn failure(doing: &str, path: &Path, error: &std::io::Error) -> DiskError {
         }
         _ => DiskErrorKind::Failed,
     };
-    DiskError::new(kind, format!("{doing} {}: {error}", path.display()))
+    DiskError::new(kind, format!("{action} {}: {error}", path.display()))
 }
 
 /// Time for which [`FsDisk::open`] waits for a lock. While a process starts another one, the new

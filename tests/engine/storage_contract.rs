@@ -61,7 +61,7 @@ fn storage_contract_violation_panics_with_the_reason() {
         "entry 0 does not follow",
         "consecutive",
         "commit 5 is beyond 4",
-        "only what a snapshot covers is forgotten",
+        "a snapshot must cover the compacted entries",
         "keeps the identity small",
     ];
     for (said, part) in says.iter().zip(parts) {
