@@ -114,8 +114,8 @@ impl HybridClock {
         let next = self.next_time(wall_clock);
         self.check_new_time(next, wall_clock, peers_median)?;
 
-        // The node has saved a limit on disk, at which the clock continues after a crash. A time
-        // above it could be created again then.
+        // After a crash, the clock restarts at the saved limit, so a time beyond the limit could
+        // repeat.
         if next.wall >= self.saved_limit {
             return Err(ClockRejection::Unreserved);
         }
@@ -162,9 +162,8 @@ impl HybridClock {
         wall_clock: UnixMillis,
         peers_median: impl FnOnce() -> Option<UnixMillis>,
     ) -> Option<UnixMillis> {
-        // The clock creates times only below a limit that is saved on disk. After a restart, it
-        // continues at the limit, so times never repeat. The next limit must be saved before the
-        // clock reaches the current one: when half of the time until then has passed.
+        // The clock creates times only below the limit that is saved on disk. Request the next
+        // limit early, when half of the reserved time has passed.
         let next = self.next_time(wall_clock);
         let needed_limit =
             wall_clock.after(CLOCK_RESERVE_MS / 2).max(next.wall.after(self.lead_ms / 2));
@@ -177,9 +176,8 @@ impl HybridClock {
             return None;
         }
 
-        // The limit is far ahead of the wall clock, but only slightly ahead of the next hybrid
-        // time. Each start continues at the limit of the previous one, so several restarts in a row
-        // would otherwise move the clock further and further ahead.
+        // Stay only slightly ahead of the next hybrid time. Each restart continues at the limit, so
+        // repeated restarts would otherwise push the clock further and further ahead.
         Some(wall_clock.after(CLOCK_RESERVE_MS).max(next.wall.after(self.lead_ms)))
     }
 
@@ -200,7 +198,7 @@ impl HybridClock {
     /// After a clean stop, the next start may use this time in place of the last one passed to
     /// [`HybridClock::reserve`].
     #[must_use]
-    pub fn given_below(&self) -> UnixMillis {
+    pub fn first_unused_time(&self) -> UnixMillis {
         self.previous_limit.max(self.latest.wall.after(1))
     }
 
@@ -230,9 +228,8 @@ impl HybridClock {
         wall_clock: UnixMillis,
         peers_median: Option<UnixMillis>,
     ) -> Result<(), ClockRejection> {
-        // Nodes reject times that are ahead of their clocks by more than the bound. A new time uses
-        // only half of it, because some clocks are behind the median. It must not be far ahead of
-        // either the local clock or the median, so the earlier one counts.
+        // Nodes reject times that are ahead of their clock by more than the bound. Allow only half
+        // of the bound, because some clocks are behind the median.
         let earlier_clock = peers_median.map_or(wall_clock, |median| median.min(wall_clock));
         let ahead_ms = time.wall.0.saturating_sub(earlier_clock.0);
         if ahead_ms > self.bound_ms / 2 {
@@ -335,19 +332,17 @@ mod tests {
 
     #[test]
     fn clean_stop_releases_only_unused_time() {
-        // After a clean stop, the next start continues after the last time that was created. This
-        // is what `given_below` returns. At first, the previous start may have created any time
-        // below its saved limit.
+        // The previous start may have used any time below its saved limit.
         let mut clock = clock(10_000);
-        assert_eq!(clock.given_below(), UnixMillis(10_000));
+        assert_eq!(clock.first_unused_time(), UnixMillis(10_000));
 
         clock.reserve(UnixMillis(20_000));
         let last = clock.now(UnixMillis(12_000), None).expect("the time is below the limit");
         assert_eq!(last.wall, UnixMillis(12_000));
-        assert_eq!(clock.given_below(), UnixMillis(12_001));
+        assert_eq!(clock.first_unused_time(), UnixMillis(12_001));
 
         // The next start creates greater times, even if the wall clock was set back.
-        let mut restarted = HybridClock::new(BOUND_MS, clock.given_below());
+        let mut restarted = HybridClock::new(BOUND_MS, clock.first_unused_time());
         restarted.reserve(UnixMillis(20_000));
         let next = restarted.now(UnixMillis(11_000), None).expect("the time is below the limit");
         assert!(next > last);
@@ -355,9 +350,9 @@ mod tests {
 
     #[test]
     fn quick_restarts_do_not_move_the_clock_ahead() {
-        // The clock creates times only below a limit that is saved on disk. Each start continues at
-        // the last limit. If this were far ahead, many restarts would move the clock ever further.
-        let (mut saved_limit, mut last) = (UnixMillis(0), HybridTime::default());
+        // Each start continues at the limit that the previous start has saved on disk.
+        let mut saved_limit = UnixMillis(0);
+        let mut last = HybridTime::default();
         for start in 0..500 {
             // Each start creates two times, saves a new limit if needed, and is then killed.
             let wall_clock = UnixMillis(100_000 + 20 * start);
@@ -376,14 +371,14 @@ mod tests {
 
     #[test]
     fn clock_keeps_creating_times_while_another_clock_is_ahead() {
-        // The clock creates times only below a limit that is saved on disk. If it follows a faster
-        // clock, it can reach the limit before the next one is saved. It then creates no times, and
-        // asks for its limits earlier from then on.
+        // A clock that follows a faster one can reach its saved limit before the next limit is on
+        // disk. It then rejects requests for times, and must learn to save limits earlier.
         for (ahead_ms, sync_ms) in [(900, 12), (1_100, 8), (1_100, 12), (2_000, 100)] {
             let mut clock = clock(0);
             // The limit that is being saved on disk, and the time at which this started.
             let mut unsaved_limit: Option<(UnixMillis, u64)> = None;
-            let (mut syncs, mut rejected) = (0, 0);
+            let mut syncs = 0;
+            let mut rejected = 0;
             for ms in 0..20_000 {
                 // Another node, whose clock is ahead, sends a message every 10 ms.
                 let wall_clock = UnixMillis(100_000 + ms);

@@ -87,7 +87,7 @@ impl PeerClocks {
 impl PeerReports {
     /// Adds the report of a new message, if it is better than the existing ones.
     fn add(&mut self, report: Report, now: Now) {
-        // A report is the time on another node's clock when it sent a message. It expires later.
+        // Replace an expired best report with its successor.
         if self.best.estimate(now).is_none()
             && let Some(successor) = self.successor.take()
         {
@@ -102,8 +102,7 @@ impl PeerReports {
             return;
         }
 
-        // If the other clock is slow, no later report exceeds the best one until that expires. One
-        // of them then succeeds it. It must still be valid for a while, so it must not be too old.
+        // A slow clock never exceeds its best report, so keep a recent report as the successor.
         let expires_soon = self.best.age_ms(now) > CLOCK_REPORT_MS_MAX / 2;
         if expires_soon && self.successor.is_none_or(is_exceeded) {
             self.successor = Some(report);
@@ -168,7 +167,8 @@ mod tests {
         for ms_per_second in [980, 1_000, 1_020] {
             let mut peers = PeerClocks::default();
             for second in 0..300 {
-                let (wall, received_ms) = (UnixMillis(1_000 * second), ms_per_second * second);
+                let wall = UnixMillis(1_000 * second);
+                let received_ms = ms_per_second * second;
                 peers.report(1, wall, at(received_ms));
                 let before_next_report = at(received_ms + ms_per_second - 1);
                 let estimate = peers.median(before_next_report).expect("a report has just arrived");
