@@ -1,10 +1,11 @@
-//! Detects which nodes are running, with the protocol SWIM from the crate `foca` (Das, Gupta, Motivala:
-//! "SWIM: Scalable weakly-consistent infection-style process group membership protocol", 2002).
+//! Detects which nodes are running, with the protocol SWIM from the crate `foca` (Das, Gupta,
+//! Motivala: "SWIM: Scalable weakly-consistent infection-style process group membership protocol",
+//! 2002).
 //!
-//! Each node regularly pings another one. If that node does not answer, other nodes try as well. Then it
-//! is suspected, and considered down unless it objects in time. Pings also carry news about other nodes.
-//! A running node that learns that it is considered down returns with a new identity (see
-//! [`Peer::renewal`]).
+//! Each node regularly pings another one. If that node does not answer, other nodes try as well.
+//! Then it is suspected, and considered down unless it objects in time. Pings also carry news about
+//! other nodes. A running node that learns that it is considered down returns with a new identity
+//! (see [`Peer::renewal`]).
 //!
 //! The result never decides who is a member of the cluster.
 
@@ -22,20 +23,20 @@ use crate::crdt::MemberId;
 use crate::limits::{GOSSIP_PACKET_BYTES_MAX, GOSSIP_PEERS_MAX};
 
 /// Interval in milliseconds at which this node pings another one.
-const PING_MS: u64 = 1_000;
+const PING_INTERVAL_MS: u64 = 1_000;
 
-/// Time in milliseconds for which a node that does not answer may still object before it is considered down.
-const SUSPICION_MS: u64 = 4_000;
+/// Time in milliseconds after which a suspected node is declared down, unless it shows that it is
+/// alive.
+const SUSPICION_TIMEOUT_MS: u64 = 4_000;
 
 /// Time after which a node that is down is forgotten.
 const FORGET_AFTER: Duration = Duration::from_hours(24);
 
-/// Interval in milliseconds at which this node contacts one of the configured addresses.
-const SEED_MS: u64 = 10_000;
+/// Interval in milliseconds at which this node contacts one seed address to discover other nodes.
+const SEED_CONTACT_INTERVAL_MS: u64 = 10_000;
 
-/// Interval in milliseconds at which this node contacts all configured addresses while
-/// it knows no running node.
-const SEED_ALONE_MS: u64 = 500;
+/// Interval in milliseconds at which an isolated node contacts all seed addresses.
+const ISOLATED_SEED_CONTACT_INTERVAL_MS: u64 = 500;
 
 /// Last known state of another node: its description, and whether it is running.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,21 +54,20 @@ pub(super) struct FailureDetector {
     foca: Foca<Peer, PeerCodec, Random, NoCustomBroadcast>,
     runtime: SwimRuntime,
     random: Random,
-    /// Configured addresses of other nodes.
-    seeds: Vec<Arc<str>>,
-    /// Time at which to contact a configured address again, on the monotonic clock.
-    seeds_due_ms: u64,
+    /// Addresses that this node contacts to discover other nodes.
+    seed_addresses: Vec<Arc<str>>,
+    seed_contact_due_ms: u64,
     /// Number of invalid packets received.
     malformed: u64,
 }
 
-/// Timers, packets and notifications of the crate `foca`, which implements the protocol SWIM.
+/// Collects the output of the failure detection library `foca`: timers, packets and node states.
 #[derive(Default)]
 struct SwimRuntime {
     now_ms: u64,
-    /// Timers by the time at which they end, then by number, so that two may end at the same time.
+    /// Pending timers, keyed by deadline in milliseconds and a unique timer id.
     timers: BTreeMap<(u64, u64), Timer<Peer>>,
-    timers_created: u64,
+    last_timer_id: u64,
     /// Packets to send.
     packets: VecDeque<(Peer, Bytes)>,
     /// Last known state of each other node.
@@ -75,19 +75,15 @@ struct SwimRuntime {
 }
 
 impl FailureDetector {
-    pub fn new(me: Peer, seed: u64) -> Self {
-        // The crate `foca` detects which nodes are running, with the protocol SWIM. `seed` determines all
-        // random choices.
-        let mut random = Random::new(seed);
-        let codec = PeerCodec { me: me.id };
-        let foca_random = Random::new(random.below(usize::MAX) as u64);
+    pub fn new(me: Peer, random_seed: u64) -> Self {
+        let mut random = Random::new(random_seed);
+        let codec = PeerCodec { own_id: me.id };
         Self {
-            foca: Foca::new(me, config(), foca_random, codec),
+            foca: Foca::new(me, swim_config(), random.fork(), codec),
             runtime: SwimRuntime::default(),
             random,
-            // Addresses at which this node looks for other nodes. `set_seeds` adds them.
-            seeds: Vec::new(),
-            seeds_due_ms: 0,
+            seed_addresses: Vec::new(),
+            seed_contact_due_ms: 0,
             malformed: 0,
         }
     }
@@ -101,8 +97,9 @@ impl FailureDetector {
     ///
     /// It contacts them regularly, and more often while it knows no running node.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = Arc<str>>) {
-        let own = &self.foca.identity().address;
-        self.seeds = seeds.into_iter().filter(|seed| seed != own && !seed.is_empty()).collect();
+        let own_address = &self.foca.identity().address;
+        self.seed_addresses =
+            seeds.into_iter().filter(|seed| seed != own_address && !seed.is_empty()).collect();
     }
 
     /// Handles a packet from another node.
@@ -111,21 +108,20 @@ impl FailureDetector {
         if self.foca.handle_data(packet, &mut self.runtime).is_err() {
             self.malformed += 1;
         }
-        // After the packet has given this node a new identity, the library pings no node until it updates
-        // its list. Applying an empty update has that effect.
+        // If the packet gave this node a new identity, the library stops pinging until the next
+        // membership update. Apply an empty update, so that the pings resume.
         let no_updates = std::iter::empty();
-        self.foca.apply_many(no_updates, false, &mut self.runtime).expect("no update can fail");
+        let should_broadcast = false;
+        self.foca
+            .apply_many(no_updates, should_broadcast, &mut self.runtime)
+            .expect("an empty update cannot fail");
     }
 
-    /// Runs all timers that are due, and contacts configured addresses.
+    /// Runs all timers that are due, and periodically contacts seed addresses to discover nodes.
     pub fn tick(&mut self, now_ms: u64) {
-        // The crate `foca` detects which nodes are running. It has set these timers, for example for pings.
         self.runtime.now_ms = now_ms;
-        while let Some(first) = self.runtime.timers.first_entry()
-            && first.key().0 <= now_ms
-        {
-            let timer = first.remove();
-            // This timer ends when a node has been down for a long time.
+        while let Some(timer) = self.runtime.pop_due_timer() {
+            // Forget a node that has been down for a long time.
             if let Timer::RemoveDown(peer) = &timer {
                 self.runtime.forget(peer);
             }
@@ -133,8 +129,7 @@ impl FailureDetector {
             _ = self.foca.handle_timer(timer, &mut self.runtime);
         }
 
-        // Regularly look for unknown nodes at the configured addresses, the seeds.
-        if now_ms >= self.seeds_due_ms {
+        if now_ms >= self.seed_contact_due_ms {
             self.contact_seeds();
         }
     }
@@ -148,8 +143,8 @@ impl FailureDetector {
     /// monotonic clock in milliseconds.
     pub fn due_ms(&self) -> u64 {
         match self.runtime.timers.first_key_value() {
-            Some(((timer_due_ms, _), _)) => self.seeds_due_ms.min(*timer_due_ms),
-            None => self.seeds_due_ms,
+            Some(((timer_due_ms, _), _)) => self.seed_contact_due_ms.min(*timer_due_ms),
+            None => self.seed_contact_due_ms,
         }
     }
 
@@ -159,12 +154,12 @@ impl FailureDetector {
     }
 
     /// Returns the last known state of a node, or None if this node has not heard of it.
-    pub fn status_of(&self, id: MemberId) -> Option<&KnownPeer> {
+    pub fn known_peer(&self, id: MemberId) -> Option<&KnownPeer> {
         self.runtime.peers.get(&id)
     }
 
     /// Returns the nodes that are considered down.
-    pub fn down(&self) -> BTreeSet<MemberId> {
+    pub fn down_nodes(&self) -> BTreeSet<MemberId> {
         self.peers().filter(|node| !node.is_up).map(|node| node.peer.id).collect()
     }
 
@@ -173,27 +168,35 @@ impl FailureDetector {
         self.malformed
     }
 
-    /// Contacts one configured address, or all of them while no other node is known to run.
+    /// Asks one random seed address for its list of nodes. An isolated node asks all seed
+    /// addresses.
     fn contact_seeds(&mut self) {
-        // Seeds are configured addresses, at which this node looks for other nodes. While it knows none that
-        // runs, it contacts all of them, and more often.
-        let knows_running_node = self.peers().any(|node| node.is_up);
-        let (interval_ms, count) =
-            if knows_running_node { (SEED_MS, 1) } else { (SEED_ALONE_MS, self.seeds.len()) };
-        self.seeds_due_ms = self.runtime.now_ms + interval_ms;
+        // An isolated node contacts all seeds, and more often.
+        let is_isolated = !self.peers().any(|node| node.is_up);
+        let seed_count = if is_isolated { self.seed_addresses.len() } else { 1 };
+        let interval_ms =
+            if is_isolated { ISOLATED_SEED_CONTACT_INTERVAL_MS } else { SEED_CONTACT_INTERVAL_MS };
+        self.seed_contact_due_ms = self.runtime.now_ms + interval_ms;
 
-        // `announce` asks the node at an address for its list of nodes.
-        self.random.shuffle(&mut self.seeds);
-        for seed in self.seeds.iter().take(count) {
-            let peer = Peer::at(seed);
+        // A seed responds to an announcement with its list of nodes.
+        self.random.shuffle(&mut self.seed_addresses);
+        for address in self.seed_addresses.iter().take(seed_count) {
+            let seed = Peer::from_address(address);
             self.foca
-                .announce(peer, &mut self.runtime)
+                .announce(seed, &mut self.runtime)
                 .expect("an announcement fits into a packet");
         }
     }
 }
 
 impl SwimRuntime {
+    /// Removes and returns the earliest timer if it is due.
+    fn pop_due_timer(&mut self) -> Option<Timer<Peer>> {
+        let earliest = self.timers.first_entry()?;
+        let (deadline_ms, _timer_id) = *earliest.key();
+        if deadline_ms <= self.now_ms { Some(earliest.remove()) } else { None }
+    }
+
     /// Forgets a node that has been down for a long time, unless it has restarted since.
     fn forget(&mut self, peer: &Peer) {
         let is_down = |node: &KnownPeer| !node.is_up && node.peer == *peer;
@@ -203,7 +206,7 @@ impl SwimRuntime {
     }
 
     /// Records that another node was found to be running or down.
-    fn record(&mut self, peer: &Peer, is_up: bool) {
+    fn record_liveness(&mut self, peer: &Peer, is_up: bool) {
         // The number of remembered nodes is limited, so further ones are ignored.
         if self.peers.len() >= GOSSIP_PEERS_MAX && !self.peers.contains_key(&peer.id) {
             return;
@@ -216,7 +219,6 @@ impl SwimRuntime {
 
 impl Runtime<Peer> for SwimRuntime {
     fn notify(&mut self, notification: Notification<'_, Peer>) {
-        // The crate `foca` pings the other nodes, and reports here which of them are running.
         let (peer, is_up) = match notification {
             Notification::MemberUp(peer) => (peer, true),
             Notification::MemberDown(peer) => (peer, false),
@@ -229,7 +231,7 @@ impl Runtime<Peer> for SwimRuntime {
             }
             _ => return,
         };
-        self.record(peer, is_up);
+        self.record_liveness(peer, is_up);
     }
 
     fn send_to(&mut self, to: Peer, packet: &[u8]) {
@@ -238,36 +240,31 @@ impl Runtime<Peer> for SwimRuntime {
 
     fn submit_after(&mut self, timer: Timer<Peer>, delay: Duration) {
         let delay_ms = u64::try_from(delay.as_millis()).expect("timers are short");
-        self.timers_created += 1;
-        self.timers.insert((self.now_ms + delay_ms, self.timers_created), timer);
+        self.last_timer_id += 1;
+        self.timers.insert((self.now_ms + delay_ms, self.last_timer_id), timer);
     }
 }
 
 /// Returns the settings of SWIM, as described in `docs/design/gossip.md`.
-fn config() -> Config {
-    // With the protocol SWIM, nodes detect which others are running. The crate `foca` implements it.
-    let count = |count| NonZeroUsize::new(count).expect("not 0");
-    let periodic = |interval_ms, nodes| {
-        Some(PeriodicParams {
-            frequency: Duration::from_millis(interval_ms),
-            num_members: count(nodes),
-        })
-    };
+fn swim_config() -> Config {
+    let non_zero = |count| NonZeroUsize::new(count).expect("the count is not 0");
+    let periodic =
+        |frequency, receivers| Some(PeriodicParams { frequency, num_members: non_zero(receivers) });
     Config {
-        probe_period: Duration::from_millis(PING_MS),
-        probe_rtt: Duration::from_millis(PING_MS / 3),
-        num_indirect_probes: count(3),
+        probe_period: Duration::from_millis(PING_INTERVAL_MS),
+        probe_rtt: Duration::from_millis(PING_INTERVAL_MS / 3),
+        num_indirect_probes: non_zero(3),
         max_transmissions: NonZeroU8::new(10).expect("not 0"),
-        suspect_to_down_after: Duration::from_millis(SUSPICION_MS),
+        suspect_to_down_after: Duration::from_millis(SUSPICION_TIMEOUT_MS),
         remove_down_after: Some(FORGET_AFTER),
-        max_packet_size: count(GOSSIP_PACKET_BYTES_MAX),
+        max_packet_size: non_zero(GOSSIP_PACKET_BYTES_MAX),
         notify_down_members: true,
         // Nodes regularly ask others for their list of nodes, also those that are considered down.
         // After a partition, both sides therefore find each other again.
-        periodic_announce: periodic(20_000, 1),
-        periodic_announce_to_down_members: periodic(5_000, 2),
+        periodic_announce: periodic(Duration::from_secs(20), 1),
+        periodic_announce_to_down_members: periodic(Duration::from_secs(5), 2),
         // News about other nodes spread faster if they are also sent between the pings.
-        periodic_gossip: periodic(500, 2),
+        periodic_gossip: periodic(Duration::from_millis(500), 2),
     }
 }
 
@@ -275,35 +272,41 @@ fn config() -> Config {
 mod tests {
     use super::*;
 
-    /// Simulated nodes. Packets take 10 ms; those between `cut_off` and the other nodes are lost.
-    struct Nodes {
-        nodes: Vec<Option<FailureDetector>>,
-        /// Sender, receiver and content of packets.
+    const PACKET_DELAY_MS: u64 = 10;
+
+    /// Failure detectors on a simulated network, which can be split into two sides.
+    struct Cluster {
+        /// Running nodes by id.
+        nodes: BTreeMap<u64, FailureDetector>,
+        /// Sender, receiver and content of the packets in transit.
         in_transit: VecDeque<(u64, u64, Bytes)>,
         now_ms: u64,
-        cut_off: Vec<u64>,
+        /// Ids of the nodes that a partition separates from the rest.
+        partitioned: Vec<u64>,
     }
 
     fn address(id: u64) -> String {
         format!("host:{id}")
     }
 
-    fn node(id: u64, start: u64) -> FailureDetector {
-        let me = Peer::new(MemberId(id), start, &address(id), Bytes::new());
+    /// Returns a node that knows only the address of node 1.
+    fn new_node(id: u64, start_number: u64) -> FailureDetector {
+        let me = Peer::new(MemberId(id), start_number, &address(id), Bytes::new());
         let mut node = FailureDetector::new(me, id);
         node.set_seeds([address(1).as_str().into()]);
         node
     }
 
-    impl Nodes {
-        fn new(count: u64) -> Self {
-            let nodes = (1..=count).map(|id| Some(node(id, 1))).collect();
-            Self { nodes, in_transit: VecDeque::new(), now_ms: 1_000, cut_off: Vec::new() }
+    impl Cluster {
+        fn new(node_count: u64) -> Self {
+            let start_number = 1;
+            let nodes = (1..=node_count).map(|id| (id, new_node(id, start_number))).collect();
+            Self { nodes, in_transit: VecDeque::new(), now_ms: 1_000, partitioned: Vec::new() }
         }
 
-        fn run(&mut self, ms: u64) {
-            for _ in 0..ms / 10 {
-                self.now_ms += 10;
+        fn run_for_ms(&mut self, duration_ms: u64) {
+            for _ in 0..duration_ms / PACKET_DELAY_MS {
+                self.now_ms += PACKET_DELAY_MS;
                 self.deliver_packets();
                 self.tick_nodes();
             }
@@ -311,135 +314,134 @@ mod tests {
 
         fn deliver_packets(&mut self) {
             for (from, to, packet) in std::mem::take(&mut self.in_transit) {
-                let is_lost = self.cut_off.contains(&from) != self.cut_off.contains(&to);
-                if is_lost {
-                    continue;
-                }
-                let index = usize::try_from(to - 1).expect("small");
-                if let Some(node) = &mut self.nodes[index] {
+                let crosses_partition =
+                    self.partitioned.contains(&from) != self.partitioned.contains(&to);
+                if !crosses_partition && let Some(node) = self.nodes.get_mut(&to) {
                     node.handle(&packet, self.now_ms);
                 }
             }
         }
 
         fn tick_nodes(&mut self) {
-            for (id, node) in (1..).zip(&mut self.nodes) {
-                let Some(node) = node else { continue };
+            for (id, node) in &mut self.nodes {
                 if node.due_ms() <= self.now_ms {
                     node.tick(self.now_ms);
                 }
-                while let Some((to, packet)) = node.poll_transmit() {
-                    let to = to.address.strip_prefix("host:").expect("an address");
-                    self.in_transit.push_back((id, to.parse().expect("a number"), packet));
+                while let Some((receiver, packet)) = node.poll_transmit() {
+                    let receiver_id =
+                        receiver.address.strip_prefix("host:").expect("an address is host:<id>");
+                    let receiver_id = receiver_id.parse().expect("an id is a number");
+                    self.in_transit.push_back((*id, receiver_id, packet));
                 }
             }
         }
 
-        /// Returns the ids that a node considers running.
-        fn running(&self, id: usize) -> Vec<u64> {
-            let node = self.nodes[id - 1].as_ref().expect("the node runs");
-            node.peers().filter(|node| node.is_up).map(|node| node.peer.id.0).collect()
+        fn crash(&mut self, id: u64) {
+            self.nodes.remove(&id);
+        }
+
+        /// Returns the ids of the nodes that the observing node considers up.
+        fn live_nodes_seen_by(&self, observer_id: u64) -> Vec<u64> {
+            let live_nodes = self.nodes[&observer_id].peers().filter(|node| node.is_up);
+            live_nodes.map(|node| node.peer.id.0).collect()
         }
     }
 
     #[test]
     fn nodes_with_one_common_address_find_each_other_and_detect_a_failure() {
         // At first, the nodes know only the address of node 1.
-        let mut nodes = Nodes::new(5);
-        nodes.run(5_000);
+        let mut cluster = Cluster::new(5);
+        cluster.run_for_ms(5_000);
         for id in 1..=5 {
-            let others: Vec<_> = (1..=5).filter(|other| *other != id as u64).collect();
-            assert_eq!(nodes.running(id), others, "{id}");
+            let others: Vec<_> = (1..=5).filter(|other| *other != id).collect();
+            assert_eq!(cluster.live_nodes_seen_by(id), others, "{id}");
         }
 
-        // Node 5 fails. Within 20 seconds, node 2 considers it down.
-        nodes.nodes[4] = None;
-        let failed_ms = nodes.now_ms;
-        nodes.run(20_000);
-        assert_eq!(nodes.running(2), [1, 3, 4]);
-        let observer = nodes.nodes[1].as_ref().expect("node 2 runs");
-        assert_eq!(observer.down(), BTreeSet::from([MemberId(5)]));
-        let failed_node = observer.status_of(MemberId(5)).expect("node 5 was running before");
-        let down_since_ms = failed_node.since_ms;
-        assert!(!failed_node.is_up && failed_ms < down_since_ms && down_since_ms < nodes.now_ms);
+        // Node 5 crashes. Within 20 seconds, node 2 considers it down.
+        cluster.crash(5);
+        let crashed_ms = cluster.now_ms;
+        cluster.run_for_ms(20_000);
+        assert_eq!(cluster.live_nodes_seen_by(2), [1, 3, 4]);
+        let observer = &cluster.nodes[&2];
+        assert_eq!(observer.down_nodes(), BTreeSet::from([MemberId(5)]));
+        let crashed_node = observer.known_peer(MemberId(5)).expect("node 5 was running before");
+        assert!(!crashed_node.is_up);
+        assert!(crashed_ms < crashed_node.since_ms && crashed_node.since_ms < cluster.now_ms);
 
-        // Node 5 starts for the second time.
-        nodes.nodes[4] = Some(node(5, 2));
-        nodes.run(5_000);
-        assert_eq!(nodes.running(2), [1, 3, 4, 5]);
-        let observer = nodes.nodes[1].as_ref().expect("node 2 runs");
-        assert!(observer.down().is_empty());
-        assert_eq!(observer.status_of(MemberId(5)).map(|status| status.peer.start), Some(2));
+        // Node 5 restarts, and node 2 considers it up again.
+        let start_number = 2;
+        cluster.nodes.insert(5, new_node(5, start_number));
+        cluster.run_for_ms(5_000);
+        assert_eq!(cluster.live_nodes_seen_by(2), [1, 3, 4, 5]);
+        let observer = &cluster.nodes[&2];
+        assert!(observer.down_nodes().is_empty());
+        let restarted_node = observer.known_peer(MemberId(5)).expect("node 5 is running");
+        assert_eq!(restarted_node.peer.start, start_number);
     }
 
     #[test]
     fn both_sides_of_a_partition_find_each_other_again() {
-        let mut nodes = Nodes::new(5);
-        nodes.run(5_000);
-        // Nodes 4 and 5 lose the connection to the others. After a minute, each side considers the other one
-        // down.
-        nodes.cut_off = vec![4, 5];
-        nodes.run(60_000);
-        assert_eq!(nodes.running(1), [2, 3]);
-        assert_eq!(nodes.running(5), [4]);
-        // The connection returns.
-        nodes.cut_off.clear();
-        nodes.run(30_000);
+        let mut cluster = Cluster::new(5);
+        cluster.run_for_ms(5_000);
+
+        // After a minute of partition, each side considers the other side down.
+        cluster.partitioned = vec![4, 5];
+        cluster.run_for_ms(60_000);
+        assert_eq!(cluster.live_nodes_seen_by(1), [2, 3]);
+        assert_eq!(cluster.live_nodes_seen_by(5), [4]);
+
+        // The partition heals.
+        cluster.partitioned.clear();
+        cluster.run_for_ms(30_000);
         for id in 1..=5 {
-            assert_eq!(nodes.running(id).len(), 4, "{id}");
+            assert_eq!(cluster.live_nodes_seen_by(id).len(), 4, "{id}");
         }
     }
 
-    /// Returns the packet that tells a running node that other nodes consider it down.
-    fn considered_down_packet(from: &Peer, to: &Peer) -> Vec<u8> {
-        // In the crate `foca`, this message is called `TurnUndead`. Its other fields are the sender, with the
-        // number of times that it has contradicted a suspicion (0), and the receiver.
+    /// Returns a packet that notifies the receiver that it was declared down.
+    fn declared_down_packet(sender: &Peer, receiver: &Peer) -> Vec<u8> {
+        // This is the library's name for "you were declared down".
+        let message = foca::Message::TurnUndead;
         let header = foca::Header {
-            src: from.clone(),
+            src: sender.clone(),
             src_incarnation: 0,
-            dst: to.clone(),
-            message: foca::Message::TurnUndead,
+            dst: receiver.clone(),
+            message,
         };
-        // The codec belongs to the node that sends the packet.
-        let mut codec = PeerCodec { me: from.id };
+        let mut codec = PeerCodec { own_id: sender.id };
         let mut packet = Vec::new();
-        foca::Codec::encode_header(&mut codec, &header, &mut packet).expect("the buffer grows");
+        foca::Codec::encode_header(&mut codec, &header, &mut packet).expect("a Vec is never full");
         packet
     }
 
     #[test]
     fn node_with_a_new_identity_detects_failures_of_known_nodes() {
-        // A node that is wrongly considered down continues with a new identity, because others ignore the old
-        // one. It must then still ping the nodes that it knew before.
-        let mut nodes = Nodes::new(3);
-        nodes.run(5_000);
-        assert_eq!(nodes.running(1), [2, 3]);
+        let mut cluster = Cluster::new(3);
+        cluster.run_for_ms(5_000);
+        assert_eq!(cluster.live_nodes_seen_by(1), [2, 3]);
 
-        // Node 2 tells node 1 that node 1 is considered down.
-        let [first, second] = [0, 1].map(|index: usize| {
-            let node = nodes.nodes[index].as_ref().expect("the node runs");
-            node.me().clone()
-        });
-        let packet = considered_down_packet(&second, &first);
+        // Node 2 wrongly declares node 1 down. Then nodes 2 and 3 crash.
+        let old_identity = cluster.nodes[&1].me().clone();
+        let packet = declared_down_packet(cluster.nodes[&2].me(), &old_identity);
+        cluster.crash(2);
+        cluster.crash(3);
 
-        // Both other nodes fail before node 1 receives the packet.
-        nodes.nodes[1] = None;
-        nodes.nodes[2] = None;
-        let node = nodes.nodes[0].as_mut().expect("the node runs");
-        node.handle(&packet, nodes.now_ms);
-        // `renewal` counts the identities of a node.
-        assert!(node.me().renewal > first.renewal, "the node has a new identity");
+        // Node 1 receives the packet, and renews its identity in order to rejoin.
+        let node = cluster.nodes.get_mut(&1).expect("node 1 is running");
+        node.handle(&packet, cluster.now_ms);
+        assert!(node.me().renewal > old_identity.renewal, "the node has a new identity");
 
-        // With the new identity, it still detects that the other nodes have failed.
-        nodes.run(30_000);
-        assert!(nodes.running(1).is_empty());
+        // Node 1 still detects both crashes.
+        cluster.run_for_ms(30_000);
+        assert!(cluster.live_nodes_seen_by(1).is_empty());
     }
 
     #[test]
     fn invalid_packets_change_nothing_and_are_counted() {
-        let mut node = node(1, 1);
+        let now_ms = 5;
+        let mut node = new_node(1, 1);
         for packet in [&b""[..], b"x", &[0; 100]] {
-            node.handle(packet, 5);
+            node.handle(packet, now_ms);
         }
         assert_eq!(node.malformed(), 3);
         assert_eq!(node.peers().count(), 0);

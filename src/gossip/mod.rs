@@ -1,11 +1,11 @@
 //! Gossip: finds out which nodes are running, and spreads writes between CRDT replicas.
 //!
-//! A [`Node`] combines two parts. The protocol SWIM detects nodes that fail or return. For each replica of
-//! the node (see [`crate::crdt`]), a second part decides what to send to which members, and when.
-//! `docs/design/gossip.md` describes the protocol.
+//! A [`Node`] combines two parts. The `failure_detector` finds nodes that fail or return. For each
+//! replica of the node (see [`crate::crdt`]), `dissemination` decides what to send to which
+//! members, and when. `docs/design/gossip.md` describes the protocol.
 //!
-//! The module does no IO: the caller passes in the time and the received messages, and sends the messages
-//! that the node returns. All random choices come from one seed.
+//! The module does no IO: the caller passes in the time and the received messages, and sends the
+//! messages that the node returns. All random choices come from one seed.
 //!
 //! # Duties of the caller
 //! 1. **Save what the replicas need.** Points 1 to 5 and 8 in [`crate::crdt`] apply. Use
@@ -30,22 +30,27 @@
 //!   replica).
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+mod call_context;
 mod dissemination;
 mod failure_detector;
+mod fetcher;
 mod lag;
+mod message;
 mod node;
 mod peer;
-mod pending_exchange;
+mod pending_fetch;
+mod pusher;
 mod random;
 mod recent_writes;
 
-pub use dissemination::DIGEST_MS;
+pub use dissemination::SUMMARY_INTERVAL_MS;
 pub use failure_detector::KnownPeer;
 pub use lag::Lag;
-pub use node::{Node, ReplicaKind, Transmit};
+pub use message::ReplicaKind;
+pub use node::{Node, Transmit};
 pub use peer::Peer;
 
 pub use crate::old_names::gossip::*;
 
-/// Number of members to which a new write, or the ids of recent writes, are sent at the same time.
+/// Number of members to which a replica sends each new write or announcement.
 const FANOUT: usize = 3;

@@ -20,25 +20,26 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::crdt::MemberId;
 use crate::limits::{GOSSIP_ABOUT_BYTES_MAX, GOSSIP_ADDRESS_BYTES_MAX};
 
-/// Receiver id of a packet to a node of which only the address is known.
-const ANY_NODE: MemberId = MemberId(0);
+/// Placeholder for the receiver's id, used when the sender knows only the receiver's address.
+const UNKNOWN_ID: MemberId = MemberId(0);
 
-/// Error for a part that does not fit into its packet. The library only checks that there is an error.
-const FULL: DecodeError = DecodeError { what: "room for another part", offset: 0 };
-
-/// Description of a node, which the node itself sends to others.
+/// Error for data that does not fit into a packet.
 ///
-/// The description with the greatest `start` is the current one. If several are from the same start, the
-/// one with the greatest `renewal` counts.
+/// It is a `DecodeError` because a codec has only one error type.
+const PACKET_FULL: DecodeError = DecodeError { what: "room for another part", offset: 0 };
+
+/// Identity, address and metadata of a node, as the node announces them through gossip.
+///
+/// Of two versions for the same node, the one with the greater `(start, renewal)` is newer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer {
-    /// Id of the node, greater than 0.
+    /// Unique node id. Never 0.
     pub id: MemberId,
-    /// Number of the node's current start. It grows with each restart.
+    /// Restart counter of the node: a number that grows each time the node starts.
     pub start: u64,
-    /// Number of times that other nodes have considered this node down although it was running.
+    /// Number of times that the node has renewed its identity after being wrongly declared down.
     ///
-    /// It begins at 0 with each start.
+    /// A restart resets it to 0.
     pub renewal: u64,
     /// Address at which other nodes reach this one.
     pub address: Arc<str>,
@@ -47,21 +48,21 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Creates the description of a node that starts.
+    /// Creates the identity of a starting node. `start_number` must grow with each restart.
     ///
     /// # Panics
     /// If the id is 0, or if the address or the metadata is too long.
     #[must_use]
-    pub fn new(id: MemberId, start: u64, address: &str, about: Bytes) -> Self {
-        assert_ne!(id, ANY_NODE, "a node has an id greater than 0");
+    pub fn new(id: MemberId, start_number: u64, address: &str, metadata: Bytes) -> Self {
+        assert_ne!(id, UNKNOWN_ID, "a node has an id greater than 0");
         assert!(address.len() <= GOSSIP_ADDRESS_BYTES_MAX, "the address is within its limit");
-        assert!(about.len() <= GOSSIP_ABOUT_BYTES_MAX, "the metadata is within its limit");
-        Self { id, start, renewal: 0, address: address.into(), about }
+        assert!(metadata.len() <= GOSSIP_ABOUT_BYTES_MAX, "the metadata is within its limit");
+        Self { id, start: start_number, renewal: 0, address: address.into(), about: metadata }
     }
 
-    /// Returns a receiver for a packet to a node of which only the address is known.
-    pub(super) fn at(address: &str) -> Self {
-        Self { id: ANY_NODE, start: 0, renewal: 0, address: address.into(), about: Bytes::new() }
+    /// Returns a placeholder identity for a node that is known only by its address.
+    pub(super) fn from_address(address: &str) -> Self {
+        Self { id: UNKNOWN_ID, start: 0, renewal: 0, address: address.into(), about: Bytes::new() }
     }
 
     fn write(&self, writer: &mut Writer) {
@@ -73,12 +74,9 @@ impl Peer {
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // Each node sends a description of itself to the others. Two numbers show which of several
-        // descriptions is the newest. `start` grows with each restart. `renewal` grows if others have wrongly
-        // considered the node failed, for example after a network problem, and it contradicts them.
         let id = MemberId(reader.fixed("a peer's id")?);
-        let start = reader.unsigned("a start")?;
-        let renewal = reader.unsigned("a renewal")?;
+        let restart_counter = reader.unsigned("a start")?;
+        let identity_renewals = reader.unsigned("a renewal")?;
 
         let address = reader.bytes("an address")?;
         let metadata = reader.bytes("the metadata of a node")?;
@@ -86,7 +84,13 @@ impl Peer {
             return Err(reader.expected("a peer within the limits"));
         }
         let address = std::str::from_utf8(&address).map_err(|_| reader.expected("an address"))?;
-        Ok(Self { id, start, renewal, address: address.into(), about: metadata })
+        Ok(Self {
+            id,
+            start: restart_counter,
+            renewal: identity_renewals,
+            address: address.into(),
+            about: metadata,
+        })
     }
 }
 
@@ -110,24 +114,20 @@ impl foca::Identity for Peer {
 #[derive(Clone, Debug)]
 pub(super) struct PeerCodec {
     /// Id of this node.
-    ///
-    /// A node that knows only the address of this one sends its packets to the id 0, which stands for any
-    /// node at that address. Decoding replaces the 0 by this id.
-    pub me: MemberId,
+    pub own_id: MemberId,
 }
 
 impl PeerCodec {
     fn read_header(&self, reader: &mut Reader) -> Result<Header<Peer>, DecodeError> {
-        // Each packet names its sender and its receiver. The id 0 stands for any node at the address.
         let src = Peer::read(reader)?;
         let src_incarnation = read_incarnation(reader)?;
         let mut dst = Peer::read(reader)?;
-        if src.id == ANY_NODE {
+        if src.id == UNKNOWN_ID {
             return Err(reader.expected("a sender"));
         }
         // The sender knew only the address of this node.
-        if dst.id == ANY_NODE {
-            dst.id = self.me;
+        if dst.id == UNKNOWN_ID {
+            dst.id = self.own_id;
         }
         let message = read_message(reader)?;
         Ok(Header { src, src_incarnation, dst, message })
@@ -147,11 +147,11 @@ impl Codec<Peer> for PeerCodec {
         writer.unsigned(u64::from(header.src_incarnation));
         header.dst.write(&mut writer);
         write_message(&mut writer, &header.message);
-        append(writer, buf)
+        append_to_packet(writer, buf)
     }
 
     fn decode_header(&mut self, buf: impl Buf) -> Result<Header<Peer>, DecodeError> {
-        read_part(buf, |reader| self.read_header(reader))
+        decode_from_packet(buf, |reader| self.read_header(reader))
     }
 
     fn encode_member(
@@ -167,11 +167,11 @@ impl Codec<Peer> for PeerCodec {
             State::Suspect => 1,
             State::Down => 2,
         });
-        append(writer, buf)
+        append_to_packet(writer, buf)
     }
 
     fn decode_member(&mut self, buf: impl Buf) -> Result<Member<Peer>, DecodeError> {
-        read_part(buf, |reader| {
+        decode_from_packet(buf, |reader| {
             let peer = Peer::read(reader)?;
             let incarnation = read_incarnation(reader)?;
             let state = match reader.byte("a state")? {
@@ -180,8 +180,8 @@ impl Codec<Peer> for PeerCodec {
                 2 => State::Down,
                 _ => return Err(reader.expected("a state")),
             };
-            // This id stands for any node at an address. It is valid only for the receiver of a packet.
-            if peer.id == ANY_NODE {
+            // Only the receiver of a packet may have an unknown id.
+            if peer.id == UNKNOWN_ID {
                 return Err(reader.expected("a peer"));
             }
             Ok(Member::new(peer, incarnation, state))
@@ -190,8 +190,8 @@ impl Codec<Peer> for PeerCodec {
 }
 
 fn write_message(writer: &mut Writer, message: &Message<Peer>) {
-    // A node that does not answer is also pinged through other nodes. Such an indirect ping contains
-    // the number of the ping and the node for which it is sent.
+    // A node that does not answer is also pinged through other nodes. Such an indirect ping
+    // contains the number of the ping and the node for which it is sent.
     let mut write_indirect = |kind, number: u8, peer: &Peer| {
         writer.byte(kind);
         writer.byte(number);
@@ -237,27 +237,27 @@ fn read_incarnation(reader: &mut Reader) -> Result<u16, DecodeError> {
     u16::try_from(number).map_err(|_| reader.expected("an incarnation"))
 }
 
-/// Appends the written bytes to a packet. If they do not fit, the packet stays unchanged.
-fn append(writer: Writer, mut buf: impl BufMut) -> Result<(), DecodeError> {
+/// Appends the writer's content to a packet. If the content does not fit, the packet is unchanged.
+fn append_to_packet(writer: Writer, mut buf: impl BufMut) -> Result<(), DecodeError> {
     if buf.remaining_mut() < writer.as_slice().len() {
-        return Err(FULL);
+        return Err(PACKET_FULL);
     }
     buf.put_slice(writer.as_slice());
     Ok(())
 }
 
-/// Reads one part of a packet, and advances `buf` to the next one.
-fn read_part<T>(
-    mut buf: impl Buf,
-    read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
+/// Decodes the next item of a packet with `decode`, and advances the packet past the item.
+fn decode_from_packet<T>(
+    mut packet: impl Buf,
+    decode: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
 ) -> Result<T, DecodeError> {
-    // A packet is one piece of memory, so `chunk` returns everything that was not read yet.
-    let bytes = Bytes::copy_from_slice(buf.chunk());
-    let length = bytes.len();
-    let mut reader = Reader::new(bytes);
-    let part = read(&mut reader)?;
-    buf.advance(length - reader.remaining());
-    Ok(part)
+    // A packet is contiguous, so one chunk holds all unread bytes. `Reader` needs an owned copy.
+    let unread = Bytes::copy_from_slice(packet.chunk());
+    let unread_len = unread.len();
+    let mut reader = Reader::new(unread);
+    let item = decode(&mut reader)?;
+    packet.advance(unread_len - reader.remaining());
+    Ok(item)
 }
 
 #[cfg(test)]
@@ -270,6 +270,7 @@ mod tests {
 
     #[test]
     fn packets_round_trip_and_truncated_ones_are_rejected() {
+        // Every type of message that the failure detection library defines.
         let messages = [
             Message::Ping(7),
             Message::Ack(255),
@@ -283,11 +284,11 @@ mod tests {
             Message::Broadcast,
             Message::TurnUndead,
         ];
-        let mut codec = PeerCodec { me: MemberId(2) };
+        let mut codec = PeerCodec { own_id: MemberId(2) };
         for message in messages {
             let header = Header { src: peer(1), src_incarnation: 300, dst: peer(2), message };
             let mut bytes = Vec::new();
-            codec.encode_header(&header, &mut bytes).expect("the buffer grows");
+            codec.encode_header(&header, &mut bytes).expect("a Vec is never full");
             let mut rest = &bytes[..];
             assert_eq!(codec.decode_header(&mut rest).as_ref(), Ok(&header));
             assert!(rest.is_empty());
@@ -298,18 +299,19 @@ mod tests {
         for state in [State::Alive, State::Suspect, State::Down] {
             let member = Member::new(peer(1), 9, state);
             let mut bytes = Vec::new();
-            codec.encode_member(&member, &mut bytes).expect("the buffer grows");
+            codec.encode_member(&member, &mut bytes).expect("a Vec is never full");
             assert_eq!(codec.decode_member(&bytes[..]), Ok(member));
         }
     }
 
     #[test]
     fn receiver_of_a_packet_for_any_node_is_the_reader() {
-        let (src, dst) = (peer(1), Peer::at("host:7946"));
+        let src = peer(1);
+        let dst = Peer::from_address("host:7946");
         let header = Header { src, src_incarnation: 0, dst, message: Message::Announce };
         let mut bytes = Vec::new();
-        let mut codec = PeerCodec { me: MemberId(2) };
-        codec.encode_header(&header, &mut bytes).expect("the buffer grows");
+        let mut codec = PeerCodec { own_id: MemberId(2) };
+        codec.encode_header(&header, &mut bytes).expect("a Vec is never full");
         let read = codec.decode_header(&bytes[..]).expect("a valid header");
         assert_eq!(read.dst.id, MemberId(2));
     }
@@ -317,10 +319,10 @@ mod tests {
     #[test]
     fn full_packet_rejects_another_member() {
         let mut small = [0; 10];
-        let mut codec = PeerCodec { me: MemberId(2) };
+        let mut codec = PeerCodec { own_id: MemberId(2) };
         let mut room = &mut small[..];
         let full = codec.encode_member(&Member::alive(peer(1)), &mut room);
-        assert_eq!(full, Err(FULL));
+        assert_eq!(full, Err(PACKET_FULL));
         assert_eq!(room.len(), 10, "the packet is unchanged");
     }
 }

@@ -16,7 +16,9 @@ impl Random {
         Self(seed)
     }
 
-    /// Returns a number below `count`, which must not be 0. The slight bias has no effect here.
+    /// Returns a random number in `0..count`. `count` must not be 0.
+    ///
+    /// The modulo bias is too small to matter for gossip.
     pub fn below(&mut self, count: usize) -> usize {
         let count = u64::try_from(count).expect("counts are small");
         usize::try_from(self.next() % count).expect("the number is below `count`")
@@ -36,6 +38,11 @@ impl Random {
         for end in (1..items.len()).rev() {
             items.swap(end, self.below(end + 1));
         }
+    }
+
+    /// Returns a new generator, seeded from this one.
+    pub fn fork(&mut self) -> Self {
+        Self::new(self.below(usize::MAX) as u64)
     }
 
     fn next(&mut self) -> u64 {

@@ -1,6 +1,8 @@
-//! Recent writes that other members may not have yet, kept in memory for members that request them.
+//! Cache of the writes that a replica has sent recently, for members that still lack them.
 //!
-//! A *push* sends a write, a *hint* only its id. A member that lacks the write then requests it.
+//! Time passes in gossip rounds. The id of a cached write is announced for some rounds. The write
+//! then stays for a few more, to serve late requests. A member that requests a write too late gets
+//! it with its next fetch of missing writes.
 
 use std::collections::VecDeque;
 
@@ -8,113 +10,111 @@ use super::FANOUT;
 use crate::crdt::{PushedWrite, WriteId, WriteIdSet};
 use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_RUMOR_BYTES_MAX};
 
-/// Number of rounds for which a write stays in memory after its id was last sent to other members.
-///
-/// Members that lack the write can request it during this time.
-const ROUNDS_AFTER_HINTS: u32 = 5;
+/// Number of gossip rounds that a write stays cached after its last announcement, for late
+/// requests.
+const GRACE_ROUNDS: u32 = 5;
 
-/// Writes that this node sent to other members recently, oldest first. Their total size is limited.
+/// Cache of recently sent writes, oldest first. Its total size is limited.
 #[derive(Debug, Default)]
 pub(super) struct RecentWrites {
-    writes: VecDeque<RecentWrite>,
-    bytes: usize,
+    writes: VecDeque<CachedWrite>,
+    total_bytes: usize,
 }
 
-/// A recent write, and how long this node still announces and keeps it.
 #[derive(Debug)]
-struct RecentWrite {
-    push: PushedWrite,
-    /// Number of further rounds for which the write stays in memory.
-    ///
-    /// In each of them except the last [`ROUNDS_AFTER_HINTS`], its id is sent to other members.
+struct CachedWrite {
+    write: PushedWrite,
+    /// Number of gossip rounds until the write is evicted from the cache.
     rounds_left: u32,
 }
 
 impl RecentWrites {
-    /// Adds writes, and removes the oldest ones if they need too much memory.
-    ///
-    /// `hint_rounds` is the number of rounds in which the ids of the new writes are sent to other members.
-    pub fn add(&mut self, pushes: Vec<PushedWrite>, hint_rounds: u32) {
-        // This node has just sent these writes to some members. In the next rounds, it sends only their ids to
-        // others, as a *hint*, so that they can request the writes. For late requests, each write stays in
-        // memory for some more rounds.
-        for push in pushes {
-            self.bytes += push_bytes(&push);
-            let rounds_left = hint_rounds + ROUNDS_AFTER_HINTS;
-            self.writes.push_back(RecentWrite { push, rounds_left });
+    /// Adds writes to the cache, and evicts the oldest writes if the cache is full.
+    pub fn add(&mut self, writes: Vec<PushedWrite>, announcement_rounds: u32) {
+        let rounds_left = announcement_rounds + GRACE_ROUNDS;
+        for write in writes {
+            self.total_bytes += approximate_size(&write);
+            self.writes.push_back(CachedWrite { write, rounds_left });
         }
 
-        // Members that still lack a removed write get it later, when they compare all of their writes.
-        while self.bytes > GOSSIP_RUMOR_BYTES_MAX
+        // Evict the oldest writes until the cache is within its size limit.
+        while self.total_bytes > GOSSIP_RUMOR_BYTES_MAX
             && let Some(oldest) = self.writes.pop_front()
         {
-            self.bytes -= push_bytes(&oldest.push);
+            self.total_bytes -= approximate_size(&oldest.write);
         }
     }
 
-    /// Returns the recent writes that a member has requested, if they are still in memory.
-    pub fn find(&self, writes: &WriteIdSet) -> Vec<PushedWrite> {
-        let is_requested = |push: &&PushedWrite| write_ids(push).any(|id| writes.covers(id));
-        let pushes = self.writes.iter().map(|write| &write.push);
-        pushes.filter(is_requested).cloned().collect()
+    /// Returns the cached writes that have one of the requested ids, or replace a write that has.
+    pub fn find(&self, requested: &WriteIdSet) -> Vec<PushedWrite> {
+        let is_requested =
+            |write: &&PushedWrite| own_and_superseded_ids(write).any(|id| requested.covers(id));
+        let writes = self.writes.iter().map(|cached| &cached.write);
+        writes.filter(is_requested).cloned().collect()
     }
 
-    /// Returns the ids of the writes to announce to other members in this round.
+    /// Returns the ids of the cached writes that must still be announced to other members.
     pub fn ids_to_announce(&self) -> WriteIdSet {
-        let hinted = self.writes.iter().filter(|write| write.rounds_left > ROUNDS_AFTER_HINTS);
-        hinted.flat_map(|write| write_ids(&write.push)).collect()
+        // In its final rounds, a write is cached only to serve late requests.
+        let to_announce = self.writes.iter().filter(|cached| cached.rounds_left > GRACE_ROUNDS);
+        to_announce.flat_map(|cached| own_and_superseded_ids(&cached.write)).collect()
     }
 
-    /// Ends a round of announcements, and removes writes that were in memory for enough rounds.
+    /// Ages the cached writes by one gossip round, and evicts the expired ones.
     pub fn end_round(&mut self) {
-        for write in &mut self.writes {
-            write.rounds_left -= 1;
+        for cached in &mut self.writes {
+            cached.rounds_left -= 1;
         }
-        self.writes.retain(|write| write.rounds_left > 0);
-        self.bytes = self.writes.iter().map(|write| push_bytes(&write.push)).sum();
+        self.writes.retain(|cached| cached.rounds_left > 0);
+        self.total_bytes = self.writes.iter().map(|cached| approximate_size(&cached.write)).sum();
     }
 }
 
 /// Returns the approximate size of a write in a message, in bytes.
-fn push_bytes(push: &PushedWrite) -> usize {
-    push.entry.key_bytes().len() + push.entry.size()
+fn approximate_size(write: &PushedWrite) -> usize {
+    write.entry.key_bytes().len() + write.entry.size()
 }
 
-/// Returns the ids of the sent write and of the earlier ones that it replaces.
-fn write_ids(push: &PushedWrite) -> impl Iterator<Item = WriteId> {
-    push.superseded.iter().copied().chain([push.entry.write_id()])
+/// Returns the id of a write, and the ids of the earlier writes that it replaces.
+fn own_and_superseded_ids(write: &PushedWrite) -> impl Iterator<Item = WriteId> {
+    write.superseded.iter().copied().chain([write.entry.write_id()])
 }
 
-/// Returns the number of rounds in which each member announces the id of a write to others.
-///
-/// If each of n members contacts ln(n) + 7 others about a write, the probability that some member misses
-/// it is about e^-7, or 0.1%.
-pub(super) fn hint_rounds(targets: usize) -> u32 {
-    let members = u32::try_from(targets + 1).expect("a cluster has fewer than 2^32 members");
-    let log2 = u32::BITS - members.leading_zeros();
-    // Members announce new writes to each other in several rounds. If each of n members announces a write
-    // to ln(n) + 7 others, it almost certainly reaches all of them. ln(n) is about 0.69 * log2(n).
-    let contacts = 69 * log2 / 100 + 7;
-    let contacts_per_round = u32::try_from(FANOUT.min(targets.max(1))).expect("at most 3");
-    let rounds = contacts.div_ceil(contacts_per_round);
-    // In the first round, members get the write itself. Its id is announced in all others.
-    rounds - 1
+/// Returns for how many gossip rounds a write must be announced to reach almost every member.
+pub(super) fn announcement_rounds(other_members: usize) -> u32 {
+    let receivers_per_round = other_members.clamp(1, FANOUT);
+    let receivers_per_round = u32::try_from(receivers_per_round).expect("the fanout is small");
+    let total_rounds = receivers_needed(other_members + 1).div_ceil(receivers_per_round);
+    // The first round sends the write itself, not an announcement.
+    total_rounds - 1
 }
 
-/// Splits writes into parts that fit into a message. A larger write gets a message of its own.
-pub(super) fn chunks(mut pushes: &[PushedWrite]) -> Vec<&[PushedWrite]> {
+/// Returns how many members each member must inform of a write, so that it reaches the whole
+/// cluster.
+fn receivers_needed(cluster_size: usize) -> u32 {
+    // If each of n members informs ln(n) + k others, some member is missed with probability e^-k.
+    // With k = 7, that is 0.1%.
+    const K: u32 = 7;
+    // Avoid floating point: ln(n) is about 0.69 * log2(n).
+    let log2_n = cluster_size.ilog2() + 1;
+    let ln_n = 69 * log2_n / 100;
+    ln_n + K
+}
+
+/// Splits writes into chunks that each fit into a message. An oversized write forms its own chunk.
+pub(super) fn split_into_messages(mut writes: &[PushedWrite]) -> Vec<&[PushedWrite]> {
     let mut chunks = Vec::new();
-    while !pushes.is_empty() {
-        // Count the writes that fit into one message. The first one is always sent.
+    while !writes.is_empty() {
+        // Count the writes that fit into one message, but take at least one.
         let mut bytes = 0;
-        let fits = |push: &&PushedWrite| {
-            bytes += push_bytes(push);
+        let fits = |write: &&PushedWrite| {
+            bytes += approximate_size(write);
             bytes <= CRDT_CHUNK_BYTES
         };
-        let count = pushes.iter().take_while(fits).count().max(1);
-        let (chunk, rest) = pushes.split_at(count);
+        let count = writes.iter().take_while(fits).count().max(1);
+        let (chunk, rest) = writes.split_at(count);
         chunks.push(chunk);
-        pushes = rest;
+        writes = rest;
     }
     chunks
 }
@@ -124,9 +124,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hint_rounds_grow_with_the_logarithm_of_the_members() {
-        for (targets, rounds) in [(0, 6), (2, 3), (15, 3), (127, 3), (999, 4)] {
-            assert_eq!(hint_rounds(targets), rounds, "{targets}");
+    fn announcement_rounds_grow_with_the_logarithm_of_the_members() {
+        for (other_members, rounds) in [(0, 6), (2, 3), (15, 3), (127, 3), (999, 4)] {
+            assert_eq!(announcement_rounds(other_members), rounds, "{other_members}");
         }
     }
 }

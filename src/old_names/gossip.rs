@@ -2,12 +2,31 @@
 
 use std::sync::Arc;
 
+use crate::clock::{Now, UnixMillis};
 use crate::gossip::{KnownPeer, Node};
 
 pub use crate::gossip::KnownPeer as Sight;
 pub use crate::gossip::ReplicaKind as Space;
 
+/// Former name of [`crate::gossip::SUMMARY_INTERVAL_MS`].
+#[deprecated(note = "renamed to `SUMMARY_INTERVAL_MS`")]
+pub const DIGEST_MS: u64 = crate::gossip::SUMMARY_INTERVAL_MS;
+
 impl Node {
+    /// Former name of [`Node::can_check_clock`].
+    #[must_use]
+    #[deprecated(note = "renamed to `can_check_clock`")]
+    pub fn hears_clocks(&self, now: Now) -> bool {
+        self.can_check_clock(now)
+    }
+
+    /// Former name of [`Node::first_unused_time`].
+    #[must_use]
+    #[deprecated(note = "renamed to `first_unused_time`")]
+    pub fn stamped_below(&self) -> Option<UnixMillis> {
+        self.first_unused_time()
+    }
+
     /// Former name of [`Node::set_seeds`].
     #[deprecated(note = "renamed to `set_seeds`")]
     pub fn set_doors(&mut self, addresses: impl IntoIterator<Item = Arc<str>>) {

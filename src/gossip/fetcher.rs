@@ -1,0 +1,162 @@
+//! Decides when a replica fetches missing writes, and from which member.
+//!
+//! A *fetch* is one exchange of the CRDT protocol: the replica requests all writes that it lacks
+//! from one member, the *source*, in several chunks. The replica creates the requests; this module
+//! chooses the source and repeats requests that time out. At most one fetch runs at a time.
+//!
+//! A replica that starts fetches from a random member, and then once from every other member.
+//! Later, it fetches only if a member has reported writes that do not arrive by themselves.
+
+use std::collections::BTreeMap;
+
+use super::call_context::CallContext;
+use super::pending_fetch::PendingFetch;
+use crate::crdt::{MemberId, Replica, WriteIdSet};
+
+/// Time in milliseconds that a replica waits for missing writes before it fetches them.
+const FETCH_DELAY_MS: u64 = 400;
+
+/// Time in milliseconds during which a replica avoids fetching from a member that timed out.
+const AVOID_MEMBER_MS: u64 = 10_000;
+
+/// Fetches the writes that a replica lacks from other members.
+#[derive(Debug)]
+pub(super) struct Fetcher {
+    pending: Option<PendingFetch>,
+    scheduled: Option<ScheduledFetch>,
+    /// Members that timed out, each with the time until which it is avoided.
+    avoided_until_ms: BTreeMap<MemberId, u64>,
+    /// True if the replica has not started any fetch yet.
+    needs_initial_fetch: bool,
+}
+
+/// A planned fetch from a member that is ahead of this replica.
+#[derive(Debug)]
+struct ScheduledFetch {
+    source: MemberId,
+    /// Ids of all writes that the source member has.
+    source_writes: WriteIdSet,
+    /// Time at which the fetch starts, unless the missing writes have arrived by then.
+    due_ms: u64,
+}
+
+impl Fetcher {
+    pub const fn new() -> Self {
+        Self {
+            pending: None,
+            scheduled: None,
+            avoided_until_ms: BTreeMap::new(),
+            needs_initial_fetch: true,
+        }
+    }
+
+    /// Schedules a fetch from a member that has writes which this replica lacks.
+    pub fn schedule_fetch(&mut self, source: MemberId, source_writes: WriteIdSet, now_ms: u64) {
+        let is_avoided =
+            self.avoided_until_ms.get(&source).is_some_and(|until_ms| now_ms < *until_ms);
+        if is_avoided || self.scheduled.is_some() {
+            return;
+        }
+        // The missing writes are probably in transit, so wait before fetching them.
+        let due_ms = now_ms + FETCH_DELAY_MS;
+        self.scheduled = Some(ScheduledFetch { source, source_writes, due_ms });
+    }
+
+    /// Records that a chunk of missing data has arrived, and that the next chunk was requested.
+    pub fn record_response(&mut self, now_ms: u64) {
+        if let Some(fetch) = &mut self.pending {
+            fetch.record_response(now_ms);
+        }
+    }
+
+    /// Removes and returns the pending fetch if the replica has received all of its data.
+    pub fn take_completed(&mut self, replica: &Replica) -> Option<PendingFetch> {
+        if is_awaiting_data(replica) { None } else { self.pending.take() }
+    }
+
+    /// Retries a request for missing writes that has timed out, or starts a new fetch if needed.
+    pub fn fetch_missing_writes(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
+        let now_ms = context.now.monotonic_ms;
+        if let Some(fetch) = &mut self.pending
+            && context.is_live(fetch.source)
+            && is_awaiting_data(replica)
+        {
+            if !fetch.has_timed_out(now_ms) {
+                return;
+            }
+            if fetch.may_retry() {
+                fetch.record_retry(now_ms);
+                if let Some(request) = replica.repeat_request(context.now) {
+                    context.send(request);
+                }
+                return;
+            }
+            // All retries have timed out, so give up and prefer other members for a while.
+            self.avoided_until_ms.insert(fetch.source, now_ms + AVOID_MEMBER_MS);
+        }
+
+        // The previous fetch, if any, has finished or failed.
+        self.pending = None;
+        self.start_fetch_if_needed(replica, context);
+    }
+
+    fn start_fetch_if_needed(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
+        let now_ms = context.now.monotonic_ms;
+        self.avoided_until_ms.retain(|_, until_ms| now_ms < *until_ms);
+
+        let Some(source) = self.choose_source(replica, context) else { return };
+        self.pending = Some(PendingFetch::new(source, replica.coverage().clone(), now_ms));
+        context.send(replica.start_exchange(source, context.now));
+    }
+
+    /// Returns the member from which to fetch missing writes, or None if no fetch is needed now.
+    fn choose_source(
+        &mut self,
+        replica: &Replica,
+        context: &mut CallContext<'_>,
+    ) -> Option<MemberId> {
+        // A replica that has just started may lack any write, so any member is a useful source.
+        if self.needs_initial_fetch || !replica.has_joined() {
+            let source = self.choose_any_live_member(context);
+            // If no member is live, try again on the next call.
+            self.needs_initial_fetch = source.is_none();
+            return source;
+        }
+
+        // A replica that started without its data must fetch from every other member once.
+        let remaining_members = replica.members_to_ask();
+        let candidates = remaining_members.filter(|id| self.is_responsive(*id, context)).collect();
+        if let Some(source) = context.random.choose(candidates) {
+            return Some(source);
+        }
+
+        // Otherwise, run the scheduled fetch if it is due and writes are still missing.
+        let fetch = self.scheduled.take_if(|fetch| fetch.due_ms <= context.now.monotonic_ms)?;
+        let have_all_arrived = fetch.source_writes.is_within(replica.coverage());
+        if have_all_arrived || !self.is_responsive(fetch.source, context) {
+            return None;
+        }
+        Some(fetch.source)
+    }
+
+    /// Chooses a random live member, preferably one that has not timed out recently.
+    fn choose_any_live_member(&self, context: &mut CallContext<'_>) -> Option<MemberId> {
+        let live_members = context.live_members.iter().copied();
+        let responsive_members =
+            live_members.filter(|id| self.is_responsive(*id, context)).collect();
+        if let Some(member) = context.random.choose(responsive_members) {
+            return Some(member);
+        }
+        context.random.choose(context.live_members.to_vec())
+    }
+
+    /// Returns true if a member is live and has not timed out recently.
+    fn is_responsive(&self, member: MemberId, context: &CallContext<'_>) -> bool {
+        !self.avoided_until_ms.contains_key(&member) && context.is_live(member)
+    }
+}
+
+/// Returns true if the replica has requested missing writes and has not received all of them yet.
+fn is_awaiting_data(replica: &Replica) -> bool {
+    replica.exchange_server().is_some()
+}

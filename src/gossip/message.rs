@@ -1,0 +1,150 @@
+//! Gossip messages and their format.
+//!
+//! ```text
+//! message: type: byte; types 1 to 3: replica kind: byte (0 volatile, 1 durable)
+//! 0: SWIM packet                          see `peer.rs`
+//! 1: envelope                             see `docs/design/crdt.md`
+//! 2: hint: sender: fixed, set of writes   recent writes that the sender has
+//! 3: pull: sender: fixed, set of writes   writes that the sender requests
+//! ```
+
+use bytes::Bytes;
+
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::crdt::{Envelope, MemberId, WriteIdSet};
+
+// Types of messages.
+const SWIM_PACKET: u8 = 0;
+const ENVELOPE: u8 = 1;
+const HINT: u8 = 2;
+const PULL: u8 = 3;
+
+// Kinds of replicas.
+const VOLATILE: u8 = 0;
+const DURABLE: u8 = 1;
+
+/// Selects one of the two replicas of a node. Each namespace is stored in one of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ReplicaKind {
+    /// Replica in memory only. A node that restarts gets the data from other nodes.
+    Volatile,
+    /// Replica on disk.
+    Durable,
+}
+
+impl ReplicaKind {
+    /// Returns "volatile" or "durable".
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Volatile => "volatile",
+            Self::Durable => "durable",
+        }
+    }
+}
+
+/// A message received from another node.
+pub(super) enum Message {
+    /// Packet for the failure detector, such as a ping.
+    FailureDetector(Bytes),
+    /// Message for this node's durable or volatile replica.
+    Replica(ReplicaKind, Incoming),
+}
+
+/// A message that a replica receives from another member.
+pub(super) enum Incoming {
+    /// Message of the CRDT protocol, for example with new writes.
+    Envelope(Box<Envelope>),
+    /// Announces the ids of the sender's recent writes.
+    Hint { from: MemberId, write_ids: WriteIdSet },
+    /// Requests the writes with the given ids.
+    Pull { from: MemberId, write_ids: WriteIdSet },
+}
+
+/// A message that a replica sends to another member.
+#[derive(Debug)]
+pub(super) enum Outgoing {
+    /// Message of the CRDT protocol, for example with new writes.
+    Envelope(Envelope),
+    /// Announces the ids of recent writes, so that the receiver can request the writes it lacks.
+    Hint { to: MemberId, write_ids: WriteIdSet },
+    /// Requests writes that the receiver has announced and this replica lacks.
+    Pull { to: MemberId, write_ids: WriteIdSet },
+}
+
+impl Message {
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        let message_type = reader.byte("a kind of message")?;
+        if message_type == SWIM_PACKET {
+            let packet = reader.raw(reader.remaining(), "a packet")?;
+            return Ok(Self::FailureDetector(packet));
+        }
+
+        let replica_kind = match reader.byte("a kind of replica")? {
+            VOLATILE => ReplicaKind::Volatile,
+            DURABLE => ReplicaKind::Durable,
+            _ => return Err(reader.expected("a kind of replica")),
+        };
+        Ok(Self::Replica(replica_kind, Incoming::decode(message_type, reader)?))
+    }
+}
+
+impl Incoming {
+    fn decode(message_type: u8, mut reader: Reader) -> Result<Self, DecodeError> {
+        if message_type == ENVELOPE {
+            let bytes = reader.raw(reader.remaining(), "an envelope")?;
+            return Ok(Self::Envelope(Box::new(Envelope::decode(bytes)?)));
+        }
+
+        // Hints (announcements of writes) and pulls (requests for writes) have the same fields.
+        let from = MemberId(reader.fixed("a member")?);
+        let write_ids = WriteIdSet::decode(&mut reader)?;
+        let message = match message_type {
+            HINT => Self::Hint { from, write_ids },
+            PULL => Self::Pull { from, write_ids },
+            _ => return Err(reader.expected("a kind of message")),
+        };
+        reader.finish("the end of the message")?;
+        Ok(message)
+    }
+}
+
+impl Outgoing {
+    pub const fn receiver(&self) -> MemberId {
+        match self {
+            Self::Envelope(envelope) => envelope.to,
+            Self::Hint { to, .. } | Self::Pull { to, .. } => *to,
+        }
+    }
+
+    pub fn encode(&self, sender: MemberId, replica_kind: ReplicaKind) -> Bytes {
+        let mut writer = Writer::with_capacity(64);
+        writer.byte(match self {
+            Self::Envelope(_) => ENVELOPE,
+            Self::Hint { .. } => HINT,
+            Self::Pull { .. } => PULL,
+        });
+        writer.byte(match replica_kind {
+            ReplicaKind::Volatile => VOLATILE,
+            ReplicaKind::Durable => DURABLE,
+        });
+        match self {
+            // An envelope already contains its sender.
+            Self::Envelope(envelope) => writer.raw(&envelope.encode()),
+            Self::Hint { write_ids, .. } | Self::Pull { write_ids, .. } => {
+                writer.fixed(sender.0);
+                write_ids.encode(&mut writer);
+            }
+        }
+        writer.finish()
+    }
+}
+
+/// Encodes a packet of the failure detector as a gossip message.
+pub(super) fn encode_swim_packet(packet: &[u8]) -> Bytes {
+    let mut writer = Writer::with_capacity(packet.len() + 1);
+    writer.byte(SWIM_PACKET);
+    writer.raw(packet);
+    writer.finish()
+}

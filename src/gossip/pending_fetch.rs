@@ -1,0 +1,78 @@
+//! Timeouts of a fetch: when to repeat a request for missing writes, and when to give up.
+//!
+//! The timeout adapts to the round-trip time. A response to a repeated request is not measured,
+//! because it may belong to any of the attempts (Karn and Partridge: "Improving round-trip time
+//! estimates in reliable transport protocols", 1987).
+
+use crate::crdt::{MemberId, WriteIdSet};
+
+const TIMEOUT_MS_MIN: u64 = 500;
+const TIMEOUT_MS_MAX: u64 = 8_000;
+
+/// Timeout of a request, as a multiple of the measured round-trip time.
+const TIMEOUT_ROUND_TRIPS: u64 = 3;
+
+/// Maximum number of retries of a request to a member that has not responded yet.
+const RETRIES_MAX: u32 = 3;
+
+/// Maximum number of retries of a request to a member that has responded before, and may be slow.
+const RETRIES_MAX_AFTER_RESPONSE: u32 = 6;
+
+/// An unfinished fetch of missing writes from another member.
+#[derive(Debug)]
+pub(super) struct PendingFetch {
+    pub source: MemberId,
+    /// Ids of the writes that this replica already had when it started to fetch.
+    pub write_ids_at_start: WriteIdSet,
+    /// Time at which the current request was last sent.
+    sent_ms: u64,
+    /// Number of times that the current request was repeated.
+    retries: u32,
+    timeout_ms: u64,
+    /// True if the source member has responded at least once.
+    has_responded: bool,
+}
+
+impl PendingFetch {
+    pub const fn new(source: MemberId, write_ids_at_start: WriteIdSet, now_ms: u64) -> Self {
+        Self {
+            source,
+            write_ids_at_start,
+            sent_ms: now_ms,
+            retries: 0,
+            timeout_ms: TIMEOUT_MS_MIN,
+            has_responded: false,
+        }
+    }
+
+    /// Adapts the timeout to the round-trip time of a response, and restarts the timer.
+    pub fn record_response(&mut self, now_ms: u64) {
+        // After a retry, the round-trip time is unknown: the response may belong to any attempt.
+        if self.retries == 0 {
+            let round_trip_ms = now_ms - self.sent_ms;
+            self.timeout_ms =
+                (TIMEOUT_ROUND_TRIPS * round_trip_ms).clamp(TIMEOUT_MS_MIN, TIMEOUT_MS_MAX);
+        }
+        self.has_responded = true;
+
+        // The next request is sent now.
+        self.sent_ms = now_ms;
+        self.retries = 0;
+    }
+
+    pub const fn has_timed_out(&self, now_ms: u64) -> bool {
+        now_ms >= self.sent_ms + self.timeout_ms
+    }
+
+    pub const fn may_retry(&self) -> bool {
+        let retries_max = if self.has_responded { RETRIES_MAX_AFTER_RESPONSE } else { RETRIES_MAX };
+        self.retries < retries_max
+    }
+
+    /// Records that the request was sent again, and increases the timeout by half.
+    pub fn record_retry(&mut self, now_ms: u64) {
+        self.sent_ms = now_ms;
+        self.retries += 1;
+        self.timeout_ms = (self.timeout_ms + self.timeout_ms / 2).min(TIMEOUT_MS_MAX);
+    }
+}

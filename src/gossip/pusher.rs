@@ -1,0 +1,195 @@
+//! Spreads new writes quickly, but without a guarantee that they reach every member.
+//!
+//! A *push* sends a write to a few random members. In the next rounds, other members get a *hint*
+//! with only the id of the write, and *pull* the write if they lack it.
+//!
+//! Large values are not pushed, because most members would receive them several times. Instead, a
+//! few members get a *digest* with the ids of all writes, and fetch what they lack. A member that
+//! misses a write altogether notices it from a later summary.
+
+use super::FANOUT;
+use super::call_context::CallContext;
+use super::message::Outgoing;
+use super::recent_writes::{RecentWrites, announcement_rounds, split_into_messages};
+use crate::crdt::{MemberId, PushedWrite, Replica, WriteIdSet};
+use crate::limits::GOSSIP_PUSHED_BYTES_MAX;
+
+/// Minimum interval between two batches of new writes, in milliseconds.
+const PUSH_INTERVAL_MS: u64 = 10;
+
+/// Sends a replica's new writes to a few members, and announces the writes to further members.
+#[derive(Debug)]
+pub(super) struct Pusher {
+    recent_writes: RecentWrites,
+    /// Writes requested in the current gossip round, so that none is requested twice.
+    requested_writes: WriteIdSet,
+    /// Shuffled members that have not had their turn as a receiver yet.
+    next_receivers: Vec<MemberId>,
+    /// True if the next batch must include a list of all write ids, for example to announce a
+    /// large value.
+    must_send_digest: bool,
+    /// Earliest time at which the next batch of writes may be sent.
+    next_push_ms: u64,
+    /// True if the rate limit is holding back new writes.
+    has_delayed_writes: bool,
+}
+
+impl Pusher {
+    pub fn new(now_ms: u64) -> Self {
+        Self {
+            recent_writes: RecentWrites::default(),
+            requested_writes: WriteIdSet::default(),
+            next_receivers: Vec::new(),
+            must_send_digest: false,
+            next_push_ms: now_ms,
+            has_delayed_writes: false,
+        }
+    }
+
+    /// Sends the replica's new writes to a few random members, at most once per
+    /// [`PUSH_INTERVAL_MS`].
+    pub fn push_new_writes(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
+        // Limit the rate, so that writes in quick succession share a message.
+        let now_ms = context.now.monotonic_ms;
+        if now_ms < self.next_push_ms {
+            self.has_delayed_writes = replica.has_queued_pushes();
+            return;
+        }
+        self.has_delayed_writes = false;
+
+        while let Some(writes) = replica.poll_push() {
+            self.next_push_ms = now_ms + PUSH_INTERVAL_MS;
+            self.push_to_random_members(writes, replica, context);
+        }
+
+        if self.must_send_digest {
+            self.must_send_digest = false;
+            self.next_push_ms = now_ms + PUSH_INTERVAL_MS;
+            self.send_digests(replica, context);
+        }
+    }
+
+    /// Schedules a message with the ids of all writes, so that members can fetch what they lack.
+    pub const fn schedule_digest(&mut self) {
+        self.must_send_digest = true;
+    }
+
+    /// Returns the time at which rate-limited writes may be sent, or None if no writes are waiting.
+    pub fn delayed_push_due_ms(&self) -> Option<u64> {
+        self.has_delayed_writes.then_some(self.next_push_ms)
+    }
+
+    /// Sends the ids of recent writes to a few random members, and ends the gossip round.
+    pub fn announce_recent_writes(&mut self, context: &mut CallContext<'_>) {
+        let write_ids = self.recent_writes.ids_to_announce();
+        if !write_ids.is_empty() {
+            for to in self.choose_receivers(context) {
+                context.outgoing.push(Outgoing::Hint { to, write_ids: write_ids.clone() });
+            }
+        }
+        self.recent_writes.end_round();
+
+        // Requests can be lost, so the next round may request the same writes again.
+        self.requested_writes = WriteIdSet::default();
+    }
+
+    /// Requests the writes that a member has announced and this replica lacks.
+    pub fn request_announced_writes(
+        &mut self,
+        member: MemberId,
+        announced: &WriteIdSet,
+        replica: &Replica,
+        context: &mut CallContext<'_>,
+    ) {
+        // Several members announce the same writes, so skip writes that were already requested.
+        let missing = announced.difference(replica.coverage()).difference(&self.requested_writes);
+        let may_request = replica.has_joined() && context.is_live(member);
+        if !missing.is_empty() && may_request {
+            self.requested_writes.unite(&missing);
+            context.outgoing.push(Outgoing::Pull { to: member, write_ids: missing });
+        }
+    }
+
+    /// Sends a member the writes that it has requested, if they are still cached.
+    pub fn send_requested_writes(
+        &self,
+        member: MemberId,
+        requested: &WriteIdSet,
+        replica: &Replica,
+        context: &mut CallContext<'_>,
+    ) {
+        if context.is_live(member) {
+            let writes = self.recent_writes.find(requested);
+            send_writes(member, &writes, replica, context);
+        }
+    }
+
+    /// Sends writes to a few random members, and caches the writes for later announcements.
+    fn push_to_random_members(
+        &mut self,
+        mut writes: Vec<PushedWrite>,
+        replica: &Replica,
+        context: &mut CallContext<'_>,
+    ) {
+        // In a small cluster, the author of a write reaches every member, so forwarding is useless.
+        if context.live_members.len() <= FANOUT {
+            let this_replica = replica.author();
+            writes.retain(|write| write.entry.write_id().author == this_replica);
+        }
+
+        // Members would receive a large value several times, so only announce its id.
+        let is_small = |write: &PushedWrite| write.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
+        let (small_writes, large_writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(is_small);
+        if !large_writes.is_empty() {
+            self.schedule_digest();
+        }
+        if small_writes.is_empty() {
+            return;
+        }
+
+        for member in self.choose_receivers(context) {
+            send_writes(member, &small_writes, replica, context);
+        }
+        self.recent_writes.add(small_writes, announcement_rounds(context.live_members.len()));
+    }
+
+    /// Sends the ids of all received writes to a few random members.
+    fn send_digests(&mut self, replica: &Replica, context: &mut CallContext<'_>) {
+        for member in self.choose_receivers(context) {
+            if let Some(digest) = replica.digest(member, context.now) {
+                context.send(digest);
+            }
+        }
+    }
+
+    /// Chooses up to [`FANOUT`] random live members. Every member gets a turn before any repeats.
+    fn choose_receivers(&mut self, context: &mut CallContext<'_>) -> Vec<MemberId> {
+        let count = FANOUT.min(context.live_members.len());
+        let mut chosen = Vec::with_capacity(count);
+        while chosen.len() < count {
+            let Some(member) = self.next_receivers.pop() else {
+                // Every member has had its turn, so start again in a new random order.
+                self.next_receivers = context.live_members.to_vec();
+                context.random.shuffle(&mut self.next_receivers);
+                continue;
+            };
+            // The member may have gone down since the shuffle.
+            if context.is_live(member) && !chosen.contains(&member) {
+                chosen.push(member);
+            }
+        }
+        chosen
+    }
+}
+
+/// Sends writes to a member, in as many messages as needed.
+fn send_writes(
+    to: MemberId,
+    writes: &[PushedWrite],
+    replica: &Replica,
+    context: &mut CallContext<'_>,
+) {
+    for chunk in split_into_messages(writes) {
+        context.send(replica.push(to, chunk.to_vec(), context.now));
+    }
+}
