@@ -1,7 +1,7 @@
 //! Encoded settings of CRDT namespaces: the hash of a name, and whether the namespace is durable.
 //!
 //! Nodes publish their settings in this form, and save what they have decided in the same form
-//! (`crdt/durability.rs`).
+//! (`replica_driver/durability.rs`).
 //!
 //! ```text
 //! setting or decision: fixed, with the upper 63 bits of the name's xxh3-64, then 1 if durable
@@ -15,28 +15,39 @@ use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::limits::CRDT_CLAIMS_MAX;
 
-/// Encodes a node's configuration of its CRDT namespaces, to send it to other nodes.
-///
-/// Each number contains the hash of a namespace's name, and 1 in the lowest bit if it is durable.
-pub(super) fn published_settings(namespaces: &BTreeMap<Keyspace, ReplicaKind>) -> Vec<u64> {
+/// Hash of a namespace's name. The bit [`DURABLE_FLAG`] is always clear.
+pub(super) type NameHash = u64;
+
+/// A namespace's name hash and its durability flag, packed into one number.
+pub(super) type PackedSetting = u64;
+
+/// Bit that is set in the packed setting of a durable namespace.
+const DURABLE_FLAG: u64 = 1;
+
+/// Encodes which of a node's CRDT namespaces are durable, to send this to other nodes.
+pub(super) fn published_settings(
+    namespaces: &BTreeMap<Keyspace, ReplicaKind>,
+) -> Vec<PackedSetting> {
     let published = namespaces.iter().take(CRDT_CLAIMS_MAX);
-    published.map(|(keyspace, space)| encode(hash(keyspace.as_str()), *space)).collect()
+    published.map(|(name, durability)| pack(hash_name(name.as_str()), *durability)).collect()
 }
 
-/// Returns the hash of a namespace's name. Its lowest bit is 0, because [`encode`] uses this bit.
-pub(super) fn hash(keyspace: &str) -> u64 {
-    xxh3_64(keyspace.as_bytes()) & !1
+/// Hashes the name of a namespace, leaving one bit free for the durability flag.
+pub(super) fn hash_name(name: &str) -> NameHash {
+    xxh3_64(name.as_bytes()) & !DURABLE_FLAG
 }
 
-/// Encodes that a namespace is durable or volatile: as the hash of its name, with 1 in the lowest
-/// bit if it is durable.
-pub(super) fn encode(name_hash: u64, space: ReplicaKind) -> u64 {
-    name_hash | u64::from(space == ReplicaKind::Durable)
+/// Packs a namespace's name hash and its durability into one number.
+pub(super) const fn pack(name_hash: NameHash, durability: ReplicaKind) -> PackedSetting {
+    match durability {
+        ReplicaKind::Durable => name_hash | DURABLE_FLAG,
+        ReplicaKind::Volatile => name_hash,
+    }
 }
 
-/// Decodes a number from [`encode`]. Returns the hash of a namespace's name, and whether the
-/// namespace is durable or volatile.
-pub(super) const fn decode(setting: u64) -> (u64, ReplicaKind) {
-    let space = if setting & 1 == 1 { ReplicaKind::Durable } else { ReplicaKind::Volatile };
-    (setting & !1, space)
+/// Splits a packed setting into the namespace's name hash and its durability.
+pub(super) const fn unpack(setting: PackedSetting) -> (NameHash, ReplicaKind) {
+    let is_durable = setting & DURABLE_FLAG != 0;
+    let durability = if is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile };
+    (setting & !DURABLE_FLAG, durability)
 }

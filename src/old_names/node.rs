@@ -18,6 +18,14 @@ pub use crate::protocol::{MemberStatus, NodeStatus, Phase};
 #[deprecated(note = "renamed to `OperationPosition`")]
 pub type Place = crate::client::OperationPosition;
 
+impl crate::node::CrdtHandle {
+    /// Former name of [`crate::node::CrdtHandle::status`].
+    #[deprecated(note = "renamed to `status`")]
+    pub async fn figures(&self) -> Option<crate::protocol::CrdtStatus> {
+        self.status().await
+    }
+}
+
 /// Former name of [`crate::client::WriteResponse`].
 #[deprecated(note = "renamed to `WriteResponse`")]
 pub type ClientSent = crate::client::WriteResponse;

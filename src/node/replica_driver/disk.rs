@@ -1,4 +1,4 @@
-//! Disk task of the CRDT replicas. It does all work in the order of its queue.
+//! Disk task of the CRDT replicas. It executes commands in the order of its queue.
 //!
 //! Changes of the durable replica are appended to a log as *records*. From time to time, a snapshot
 //! of the whole replica replaces the records. Records that arrive while others are being written
@@ -25,41 +25,33 @@ use crate::node::async_storage::{AsyncStorage, run_blocking};
 use crate::node::options::{NodeObserver, NodeOptions};
 use crate::storage::{Batch, SharedDisk, SnapshotMeta, Storage, StorageOptions, StoredEntry};
 
-/// Work for the background task that writes the CRDT replicas to their disk.
-pub(super) enum Work {
-    /// Saves the metadata of the replicas in place of the old one.
+/// Command for the background task that writes the CRDT replicas to disk.
+pub(super) enum DiskCommand {
+    /// Overwrites the saved metadata of the replicas.
     SaveMetadata(ReplicaMetadata),
-    /// Starts a new log for a replica that may have lost data. The log begins with a snapshot of
-    /// the replica.
-    StartLog(Box<ReplicaCopy>),
-    /// Appends a record to the log: some changes of the durable replica.
-    ///
-    /// The incarnation is the number of the last start at which the replica may have lost data.
-    AppendRecord { index: u64, incarnation: u64, bytes: Bytes },
-    /// Saves a snapshot that includes the latest change of the replica, and removes all records.
-    ///
-    /// The latest change is too large for a record, or a snapshot would soon replace its record anyway.
-    ReplaceLog(Box<ReplicaCopy>),
-    /// Saves a snapshot of the changes that are already in the log, and then removes their records.
-    ///
-    /// New records are written in the meantime.
-    SaveSnapshot(Box<ReplicaCopy>),
+    /// Starts a new log with a snapshot of the replica. Any old log is discarded.
+    StartLog(Box<SnapshotSource>),
+    /// Appends an entry with changes of the replica to the log.
+    AppendRecord(StoredEntry),
+    /// Replaces the whole log with a snapshot of the replica's newest state.
+    ReplaceLog(Box<SnapshotSource>),
+    /// Saves a snapshot in the background, then removes the log entries that the snapshot covers.
+    SaveSnapshot(Box<SnapshotSource>),
 }
 
 /// Copy of the durable replica, from which the disk task saves a snapshot.
-pub(super) struct ReplicaCopy {
+pub(super) struct SnapshotSource {
     pub replica: Replica,
-    /// Log index of each record, minus the number that the replica gives to the record.
-    pub index_offset: u64,
+    /// Offset that converts the replica's record numbers to log indexes.
+    pub log_base_index: u64,
 }
 
-impl ReplicaCopy {
-    /// Returns the description of a snapshot that contains the changes up to a record.
+impl SnapshotSource {
+    /// Returns the log position (index and term) of a snapshot that ends with the given log record.
     fn snapshot_meta(&self, last_record: u64) -> SnapshotMeta {
-        // The replica numbers its records from 1 again in each new log, but log indexes never
-        // repeat.
-        let index = self.index_offset + last_record;
-        SnapshotMeta { index, term: self.replica.author().incarnation.0 }
+        // The log has Raft's format, and stores the replica's incarnation as the term.
+        let term = self.replica.author().incarnation.0;
+        SnapshotMeta { index: self.log_base_index + last_record, term }
     }
 }
 
@@ -67,25 +59,23 @@ impl ReplicaCopy {
 pub(super) enum DiskEvent {
     /// This metadata is durable.
     MetadataSaved(ReplicaMetadata),
-    /// The first snapshot of a new log is durable. It has this size.
+    /// A new log has been saved, beginning with a snapshot of `snapshot_bytes` bytes.
     LogStarted { snapshot_bytes: u64 },
     /// All records up to this log index are durable.
     RecordsSaved { last_index: u64 },
-    /// A snapshot of this size is durable.
+    /// A snapshot has been saved. `bytes` is its size.
     SnapshotSaved { bytes: u64 },
     /// An operation has failed, with this reason. The task does nothing more.
     Failed(String),
 }
 
-/// Channels to the background task that writes the CRDT replicas to their disk.
+/// Handle of the background task that writes the CRDT replicas to disk.
 ///
-/// They need no bound: at any time, only few records, one snapshot and few changes of the metadata
-/// wait in them.
+/// The channels are unbounded, because the sender limits how many writes are in flight.
 pub(super) struct DiskTask {
-    pub work: mpsc::UnboundedSender<Work>,
-    pub events: mpsc::UnboundedReceiver<DiskEvent>,
-    /// The running task. It ends after `work` has been dropped and its queue is empty.
-    pub task: JoinHandle<()>,
+    commands: mpsc::UnboundedSender<DiskCommand>,
+    events: mpsc::UnboundedReceiver<DiskEvent>,
+    worker: JoinHandle<()>,
 }
 
 struct SavedSnapshot {
@@ -100,42 +90,58 @@ impl DiskTask {
         metadata: ReplicaMetadata,
         options: &NodeOptions,
     ) -> Self {
-        let (work, queue) = mpsc::unbounded_channel();
+        let (commands, queue) = mpsc::unbounded_channel();
         let (event_sender, events) = mpsc::unbounded_channel();
-        let worker = Worker {
+        let worker = DiskWorker {
             storage: AsyncStorage::new(storage),
             options: options.storage,
             metadata,
             events: event_sender,
-            probe: options.probe.clone(),
-            snapshot: None,
+            observer: options.probe.clone(),
+            snapshot_job: None,
         };
-        Self { work, events, task: tokio::spawn(worker.run(queue)) }
+        Self { commands, events, worker: tokio::spawn(worker.run(queue)) }
+    }
+
+    pub fn send(&self, command: DiskCommand) {
+        // If the worker has ended, `next_event` reports the failure.
+        _ = self.commands.send(command);
+    }
+
+    pub async fn next_event(&mut self) -> DiskEvent {
+        let event = self.events.recv().await;
+        event.unwrap_or_else(|| DiskEvent::Failed("the disk task has ended".to_owned()))
+    }
+
+    /// Waits until the disk task has executed all queued commands and has ended.
+    pub async fn shut_down(self) {
+        // Closing the queue ends the worker. A panic was already reported as a disk failure.
+        drop(self.commands);
+        _ = self.worker.await;
     }
 }
 
 type SnapshotJob = JoinHandle<Result<SavedSnapshot, String>>;
 
 /// Background task that writes the CRDT replicas to their disk.
-struct Worker<D> {
+struct DiskWorker<D> {
     storage: AsyncStorage<D>,
     options: StorageOptions,
     /// Metadata that is durable.
     metadata: ReplicaMetadata,
     events: mpsc::UnboundedSender<DiskEvent>,
-    probe: Option<Arc<dyn NodeObserver>>,
-    /// Job that saves a snapshot while the worker continues to write records. None if no snapshot
-    /// is being saved.
-    snapshot: Option<SnapshotJob>,
+    observer: Option<Arc<dyn NodeObserver>>,
+    /// Background job that is saving a snapshot, if any.
+    snapshot_job: Option<SnapshotJob>,
 }
 
-impl<D: SharedDisk + Send + 'static> Worker<D> {
-    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Work>) {
+impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
+    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<DiskCommand>) {
         let result = self.process(&mut queue).await;
 
         // The directory must not change after the task has ended, so wait for the last snapshot.
-        if let Some(snapshot) = self.snapshot.take() {
-            _ = snapshot.await;
+        if let Some(job) = self.snapshot_job.take() {
+            _ = job.await;
         }
 
         if let Err(why) = result {
@@ -145,132 +151,132 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
         }
     }
 
-    /// Processes the queue until it is closed or an operation fails.
-    async fn process(&mut self, queue: &mut mpsc::UnboundedReceiver<Work>) -> Result<(), String> {
-        let mut waiting = VecDeque::new();
+    /// Executes commands until the queue is closed or a disk operation fails.
+    async fn process(
+        &mut self,
+        queue: &mut mpsc::UnboundedReceiver<DiskCommand>,
+    ) -> Result<(), String> {
+        let mut backlog = VecDeque::new();
         loop {
-            if waiting.is_empty() {
+            if backlog.is_empty() {
                 tokio::select! {
                     biased;
-                    saved = next_snapshot(&mut self.snapshot) => {
+                    saved = wait_for_snapshot_job(&mut self.snapshot_job) => {
                         self.finish_snapshot(saved?).await?;
                         continue;
                     }
-                    work = queue.recv() => match work {
-                        Some(work) => waiting.push_back(work),
+                    command = queue.recv() => match command {
+                        Some(command) => backlog.push_back(command),
                         None => return Ok(()),
                     }
                 }
             }
 
-            // In a simulation, the disk is in memory, and `probe` adds the delay of a real one.
-            if let Some(probe) = &self.probe {
-                sleep(probe.disk_wait()).await;
+            // A simulation adds the latency of a real disk.
+            if let Some(simulation) = &self.observer {
+                sleep(simulation.disk_wait()).await;
             }
 
-            // Take all work that has arrived. `execute` removes further work from `waiting` if the
-            // same disk sync can make it durable.
-            while let Ok(work) = queue.try_recv() {
-                waiting.push_back(work);
+            // Collect all commands that have arrived, so that they can be batched.
+            while let Ok(command) = queue.try_recv() {
+                backlog.push_back(command);
             }
-            if let Some(work) = waiting.pop_front() {
-                self.execute(work, &mut waiting).await?;
-            }
+            self.execute_next(&mut backlog).await?;
         }
     }
 
-    /// Executes a piece of work. Includes waiting work that the same disk sync can make durable.
-    async fn execute(&mut self, work: Work, waiting: &mut VecDeque<Work>) -> Result<(), String> {
-        // The disk contains the metadata of the node's CRDT replicas, and a log with the changes of
-        // the durable one.
-        match work {
-            // Besides the log, the storage has room for one small value, its `identity`. Here, this
-            // is the metadata. Each newer value replaces the older one, so only the newest is
-            // written.
-            Work::SaveMetadata(metadata) => {
-                let metadata = take_newest_metadata(metadata, waiting);
-                let bytes = metadata.encode();
-                self.storage.run(move |storage| storage.save_identity(&bytes)).await?;
-                self.metadata = metadata.clone();
-                self.report(DiskEvent::MetadataSaved(metadata));
+    /// Executes the first command of the backlog. Consecutive appends or metadata updates are
+    /// batched.
+    async fn execute_next(&mut self, backlog: &mut VecDeque<DiskCommand>) -> Result<(), String> {
+        let Some(command) = backlog.pop_front() else { return Ok(()) };
+        match command {
+            DiskCommand::SaveMetadata(metadata) => {
+                self.save_metadata(take_newest_metadata(metadata, backlog)).await?;
             }
-            // The node has started, and its old log may be incomplete. The replica therefore starts
-            // a new log, which begins with a snapshot of the data that is left.
-            Work::StartLog(copy) => {
-                let saved = self.restart_log(copy).await?;
-                self.report(DiskEvent::LogStarted { snapshot_bytes: saved.bytes });
+            DiskCommand::StartLog(source) => {
+                let snapshot = self.reset_log_to_snapshot(source).await?;
+                self.report(DiskEvent::LogStarted { snapshot_bytes: snapshot.bytes });
             }
-            // A record contains some changes of the replica. All records that wait are appended
-            // together.
-            Work::AppendRecord { index, incarnation, bytes } => {
-                let batch = take_batch(log_entry(index, incarnation, bytes), waiting);
-                let last_index = index + batch.entries.len() as u64 - 1;
-                let write = move |storage: &mut Storage<D>| {
-                    storage.write(&batch)?;
-                    storage.sync()
-                };
-                self.storage.run(write).await?;
-                self.report(DiskEvent::RecordsSaved { last_index });
-            }
-            // The latest change is nearly as large as a snapshot, or larger than a record may be. A
-            // snapshot is saved in place of its record, and also replaces all earlier records.
-            Work::ReplaceLog(copy) => self.replace_log(copy).await?,
-            // The log has become long, so a snapshot will replace its records. It is saved in the
-            // background, while further records are appended.
-            Work::SaveSnapshot(copy) => self.start_snapshot(copy),
+            DiskCommand::AppendRecord(entry) => self.append(take_batch(entry, backlog)).await?,
+            DiskCommand::ReplaceLog(source) => self.replace_log(source).await?,
+            DiskCommand::SaveSnapshot(source) => self.start_snapshot_job(source),
         }
         Ok(())
     }
 
-    /// Saves a snapshot of the replica instead of the record of its latest change, and removes all
-    /// earlier records.
-    async fn replace_log(&mut self, copy: Box<ReplicaCopy>) -> Result<(), String> {
-        // The log contains the changes of a CRDT replica. The latest change is very large, so save
-        // all data instead, as a snapshot. An older snapshot may still be in progress. It must not
-        // be saved after the new one.
-        if self.snapshot.is_some() {
-            let saved = next_snapshot(&mut self.snapshot).await?;
-            self.finish_snapshot(saved).await?;
-        }
-
-        let saved = self.restart_log(copy).await?;
-        self.report(DiskEvent::SnapshotSaved { bytes: saved.bytes });
-
-        // Callers wait until their writes are on disk. The snapshot contains all of them.
-        self.report(DiskEvent::RecordsSaved { last_index: saved.meta.index });
+    async fn save_metadata(&mut self, metadata: ReplicaMetadata) -> Result<(), String> {
+        // The metadata is stored in the storage's slot for one small value, called its identity.
+        let bytes = metadata.encode();
+        self.storage.run(move |storage| storage.save_identity(&bytes)).await?;
+        self.metadata = metadata.clone();
+        self.report(DiskEvent::MetadataSaved(metadata));
         Ok(())
     }
 
-    /// Saves a snapshot with all changes of the replica, and removes all older log entries.
-    async fn restart_log(&mut self, copy: Box<ReplicaCopy>) -> Result<SavedSnapshot, String> {
-        let restart = move |storage: &mut Storage<D>| {
-            // The snapshot contains all changes of the replica, up to the last log record.
-            let snapshot = copy.replica.snapshot_for_record();
-            let (last_record, bytes) = snapshot.expect("a durable replica has records");
-            let meta = copy.snapshot_meta(last_record);
+    /// Appends a batch of entries to the log, and syncs the log.
+    async fn append(&mut self, batch: Batch) -> Result<(), String> {
+        let last_index = batch.entries.last().expect("a batch is not empty").index;
+        let write_and_sync = move |storage: &mut Storage<D>| {
+            storage.write(&batch)?;
+            storage.sync()
+        };
+        self.storage.run(write_and_sync).await?;
+        self.report(DiskEvent::RecordsSaved { last_index });
+        Ok(())
+    }
+
+    /// Replaces the whole log with a snapshot, and reports all writes in the snapshot as durable.
+    async fn replace_log(&mut self, source: Box<SnapshotSource>) -> Result<(), String> {
+        // Wait for a snapshot in progress, so that the older snapshot is not saved after the newer
+        // one.
+        if self.snapshot_job.is_some() {
+            let older_snapshot = wait_for_snapshot_job(&mut self.snapshot_job).await?;
+            self.finish_snapshot(older_snapshot).await?;
+        }
+
+        let snapshot = self.reset_log_to_snapshot(source).await?;
+        self.report(DiskEvent::SnapshotSaved { bytes: snapshot.bytes });
+
+        // The snapshot has also made all pending writes durable.
+        self.report(DiskEvent::RecordsSaved { last_index: snapshot.meta.index });
+        Ok(())
+    }
+
+    /// Saves a snapshot of the replica's newest state, and empties the log.
+    async fn reset_log_to_snapshot(
+        &mut self,
+        source: Box<SnapshotSource>,
+    ) -> Result<SavedSnapshot, String> {
+        let save_and_reset = move |storage: &mut Storage<D>| {
+            // Save the newest state, including changes that are not in the log yet.
+            let newest_state = source.replica.snapshot_for_record();
+            let (last_record, bytes) = newest_state.expect("the replica is durable");
+            let meta = source.snapshot_meta(last_record);
             storage.save_snapshot(meta, &bytes)?;
 
-            // The log continues after the snapshot. A reset removes the entries before it.
+            // Make the log continue after the snapshot.
             let reset = Some((meta.index, meta.term));
             storage.write(&Batch { reset, ..Batch::default() })?;
             storage.sync()?;
+
+            // Free the disk space of the old entries.
             storage.compact(meta.index)?;
             Ok(SavedSnapshot { meta, bytes: bytes.len() as u64 })
         };
-        self.storage.run(restart).await
+        self.storage.run(save_and_reset).await
     }
 
-    /// Starts a job that saves a snapshot of the replica. The worker continues to write records.
-    fn start_snapshot(&mut self, copy: Box<ReplicaCopy>) {
+    /// Starts saving a snapshot in the background, so that appends to the log can continue.
+    fn start_snapshot_job(&mut self, source: Box<SnapshotSource>) {
         let mut saver = self.storage.get().snapshot_saver();
-        self.snapshot = Some(tokio::spawn(run_blocking(move || {
-            let (last_record, bytes) = copy.replica.snapshot();
-            let meta = copy.snapshot_meta(last_record);
-            let length = bytes.len() as u64;
-            // `save` creates a file, and `append` writes the content to it.
-            saver.save(meta, length, |append| append(&bytes))?;
-            Ok(SavedSnapshot { meta, bytes: length })
-        })));
+        let save_snapshot = move || {
+            let (last_record, content) = source.replica.snapshot();
+            let meta = source.snapshot_meta(last_record);
+            let size = content.len() as u64;
+            saver.save(meta, size, |write_to_file| write_to_file(&content))?;
+            Ok(SavedSnapshot { meta, bytes: size })
+        };
+        self.snapshot_job = Some(tokio::spawn(run_blocking(save_snapshot)));
     }
 
     /// Removes the log entries that a saved snapshot replaces.
@@ -287,8 +293,8 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
     /// The next start then knows that records may be missing.
     async fn mark_failed(self) {
         let Some(storage) = self.storage.into_inner() else { return };
-        let (options, metadata) = (self.options, self.metadata);
-        _ = run_blocking(move || mark_failed(storage.into_disk(), options, &metadata)).await;
+        _ = run_blocking(move || mark_failed(storage.into_disk(), self.options, &self.metadata))
+            .await;
     }
 
     fn report(&self, event: DiskEvent) {
@@ -298,46 +304,47 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
 }
 
 /// Waits until the running job has saved its snapshot. Never returns if there is no job.
-async fn next_snapshot(running: &mut Option<SnapshotJob>) -> Result<SavedSnapshot, String> {
+async fn wait_for_snapshot_job(running: &mut Option<SnapshotJob>) -> Result<SavedSnapshot, String> {
     let Some(job) = running else { return std::future::pending().await };
     let result = job.await;
     *running = None;
     result.map_err(|error| error.to_string())?
 }
 
-fn log_entry(index: u64, incarnation: u64, data: Bytes) -> StoredEntry {
+/// Wraps an encoded batch of the replica's changes in a log entry.
+pub(super) fn log_entry(index: u64, incarnation: u64, data: Bytes) -> StoredEntry {
+    // The log has Raft's format. The term holds the replica's incarnation; kind and context are
+    // unused.
     StoredEntry { index, term: incarnation, kind: 0, context: Bytes::new(), data }
 }
 
-/// Returns the newest version of the replicas' metadata, so that only this one is written to disk.
+/// Removes consecutive metadata updates from the front of the backlog, and returns the newest.
 ///
-/// `metadata` is the version to write next. If newer versions are at the front of the queue of
-/// waiting work, this function removes them from there and returns the last one.
+/// Each update overwrites the previous one, so only the newest must be written.
 fn take_newest_metadata(
     mut metadata: ReplicaMetadata,
-    waiting: &mut VecDeque<Work>,
+    backlog: &mut VecDeque<DiskCommand>,
 ) -> ReplicaMetadata {
-    let is_metadata = |work: &mut Work| matches!(work, Work::SaveMetadata(_));
-    while let Some(Work::SaveMetadata(newer)) = waiting.pop_front_if(is_metadata) {
+    let is_metadata = |command: &mut DiskCommand| matches!(command, DiskCommand::SaveMetadata(_));
+    while let Some(DiskCommand::SaveMetadata(newer)) = backlog.pop_front_if(is_metadata) {
         metadata = newer;
     }
     metadata
 }
 
-/// Combines a record with the records at the front of the queue of waiting work, up to a total
-/// size. One disk sync then makes all of them durable.
-fn take_batch(first: StoredEntry, waiting: &mut VecDeque<Work>) -> Batch {
-    // A record contains some changes of a CRDT replica. All work must be done in its order, so stop
-    // at the first work that is no record.
+/// Batches a log entry with the appends that directly follow in the backlog, to share one disk
+/// sync.
+fn take_batch(first: StoredEntry, backlog: &mut VecDeque<DiskCommand>) -> Batch {
     let mut batch_bytes = first.data.len();
     let mut entries = vec![first];
-    let is_record = |work: &mut Work| matches!(work, Work::AppendRecord { .. });
+
+    // Commands must run in order, so stop at the first command that is not an append.
+    let is_append = |command: &mut DiskCommand| matches!(command, DiskCommand::AppendRecord(_));
     while batch_bytes < CRDT_BATCH_BYTES
-        && let Some(Work::AppendRecord { index, incarnation, bytes }) =
-            waiting.pop_front_if(is_record)
+        && let Some(DiskCommand::AppendRecord(entry)) = backlog.pop_front_if(is_append)
     {
-        batch_bytes += bytes.len();
-        entries.push(log_entry(index, incarnation, bytes));
+        batch_bytes += entry.data.len();
+        entries.push(entry);
     }
     Batch { entries, ..Batch::default() }
 }

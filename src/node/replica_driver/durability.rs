@@ -13,9 +13,9 @@
 //! starts during a partition. Without an earlier decision, a tie means durable; a node that was
 //! added to a cluster follows the others.
 //!
-//! There is no vote: a node that starts for the first time uses its own settings until it hears
-//! other members. A node with very many namespaces publishes only the first settings, and does not
-//! check the other namespaces.
+//! The setting of a member counts as its *vote*, but there is no election: a node that starts for
+//! the first time uses its own settings until it hears other members. A node with very many
+//! namespaces publishes only the first settings, and does not check the other namespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +23,9 @@ use crate::crdt::MemberId;
 use crate::error::Error;
 use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
-use crate::limits::CRDT_CLAIMS_MAX;
-use crate::node::namespace_settings::{decode, encode, hash, published_settings};
+use crate::node::namespace_settings::{
+    NameHash, PackedSetting, hash_name, pack, published_settings, unpack,
+};
 use crate::protocol::DurabilityConflict;
 
 #[cfg(test)]
@@ -37,143 +38,139 @@ pub(super) struct MemberSettings<'a> {
     pub own_id: MemberId,
     /// CRDT namespaces in this node's configuration, each durable or volatile.
     pub own_settings: &'a BTreeMap<Keyspace, ReplicaKind>,
-    /// CRDT namespaces that the other members have configured, as far as this node has received
-    /// them. Each number contains the hash of a name, and 1 in the lowest bit if it is durable.
-    pub other_settings: BTreeMap<MemberId, &'a [u64]>,
+    /// Namespace settings (durable or volatile) received from each of the other members.
+    pub other_settings: BTreeMap<MemberId, &'a [PackedSetting]>,
     /// Number of other members whose settings have not arrived since this node started.
-    pub missing_members: usize,
-    /// CRDT namespaces about which this node has decided before, encoded like `other_settings`: the
-    /// hash of a name, and 1 in the lowest bit if the namespace is durable.
-    pub earlier_decisions: &'a BTreeSet<u64>,
-    /// True if this node was added to an existing cluster and has not received the settings of all
-    /// members since.
+    pub unheard_members: usize,
+    /// The durability that this node last used for each namespace, as saved on disk.
+    pub earlier_decisions: &'a BTreeSet<PackedSetting>,
+    /// True if this node has joined an existing cluster, and has not yet received every member's
+    /// settings.
     ///
-    /// The cluster may already have data in a namespace. Such a node therefore ignores its own
-    /// setting if most of the other members have configured the opposite.
+    /// A newcomer defers to the other members, because they may already have data.
     pub is_newcomer: bool,
 }
 
-/// Decisions of a node whether each CRDT namespace is durable or volatile. Each key is the hash of
-/// a namespace's name.
+/// The durability (durable or volatile) that applies to each CRDT namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct DurabilityDecisions(BTreeMap<u64, Decision>);
-
-/// Decision of a node whether one CRDT namespace is durable or volatile.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Decision {
-    settings: Settings,
-    /// Result of the decision: the namespace is durable or volatile.
-    space: ReplicaKind,
-    /// True if this node saves on disk whether the namespace is durable or volatile, so that this
-    /// stays the same after a restart.
-    ///
-    /// False if the namespace is missing in this node's configuration, or if settings of other
-    /// members have yet to arrive and could change the result.
-    is_final: bool,
+pub(in crate::node) struct DurabilityDecisions {
+    by_namespace: BTreeMap<NameHash, Decision>,
 }
 
-/// Setting of each member for one CRDT namespace: whether the namespace is durable or volatile.
-type Settings = BTreeMap<MemberId, ReplicaKind>;
+/// Result of the majority vote on whether one CRDT namespace is durable or volatile.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Decision {
+    votes: Votes,
+    durability: ReplicaKind,
+    /// True if the decision must survive a restart.
+    ///
+    /// False if the decision is provisional, or if this node has not configured the namespace.
+    must_be_saved: bool,
+}
+
+/// The durability (durable or volatile) that each member has configured for one CRDT namespace.
+type Votes = BTreeMap<MemberId, ReplicaKind>;
 
 impl MemberSettings<'_> {
-    /// Decides for each CRDT namespace whether it is durable or volatile.
+    /// Decides by majority vote whether each CRDT namespace is durable or volatile.
     ///
-    /// The value that most members have configured wins. In case of a tie, the earlier decision
-    /// remains, because the data is there.
+    /// A tie keeps the earlier decision, so that existing data stays accessible.
     pub fn decide(&self) -> DurabilityDecisions {
-        // Find out which members have configured each namespace as durable, and which as volatile.
-        // The members send these settings to each other, with a hash instead of the name.
+        let mut by_namespace = BTreeMap::new();
+        for (name_hash, votes) in self.votes_by_namespace() {
+            if let Some(decision) = self.decide_namespace(name_hash, votes) {
+                by_namespace.insert(name_hash, decision);
+            }
+        }
+        DurabilityDecisions { by_namespace }
+    }
+
+    /// Groups the durability settings of all members by namespace.
+    fn votes_by_namespace(&self) -> BTreeMap<NameHash, Votes> {
         let own_settings = published_settings(self.own_settings);
         let mut all_settings = self.other_settings.clone();
         all_settings.insert(self.own_id, &own_settings);
-        let mut namespaces: BTreeMap<u64, Settings> = BTreeMap::new();
+
+        // Each setting is a member's vote on whether a namespace is durable or volatile.
+        let mut votes: BTreeMap<NameHash, Votes> = BTreeMap::new();
         for (member, settings) in all_settings {
             for setting in settings {
-                let (name_hash, space) = decode(*setting);
-                namespaces.entry(name_hash).or_default().insert(member, space);
+                let (name_hash, durability) = unpack(*setting);
+                votes.entry(name_hash).or_default().insert(member, durability);
             }
         }
 
-        // A member sends at most `CRDT_CLAIMS_MAX` settings. If this node has more, the others do
-        // not know the rest, so it makes no decision about them and uses them as configured.
-        for unpublished in self.own_settings.keys().skip(CRDT_CLAIMS_MAX) {
-            namespaces.remove(&hash(unpublished.as_str()));
+        // A node publishes only a limited number of settings. Its further namespaces get no vote.
+        let published_count = own_settings.len();
+        for unpublished in self.own_settings.keys().skip(published_count) {
+            votes.remove(&hash_name(unpublished.as_str()));
         }
-
-        let mut decisions = BTreeMap::new();
-        for (name_hash, settings) in namespaces {
-            if let Some(decision) = self.decide_namespace(name_hash, settings) {
-                decisions.insert(name_hash, decision);
-            }
-        }
-        DurabilityDecisions(decisions)
+        votes
     }
 
     /// Decides whether one CRDT namespace is durable or volatile.
     ///
-    /// Returns None if the namespace is missing in this node's configuration and the other members
-    /// have no clear majority.
-    fn decide_namespace(&self, name_hash: u64, settings: Settings) -> Option<Decision> {
-        // `Space` means durable or volatile. The value that most members have configured wins.
-        // No value wins in case of a tie, or if settings that have not arrived yet could change the
-        // result.
-        let majority = majority(&settings, self.missing_members);
+    /// Returns None if there is no clear majority for a namespace that only other members use.
+    fn decide_namespace(&self, name_hash: NameHash, votes: Votes) -> Option<Decision> {
+        let winner = majority(&votes, self.unheard_members);
 
-        // A node that has not configured the namespace itself only follows the majority.
-        let is_configured_here = settings.contains_key(&self.own_id);
+        // A node that has not configured the namespace only follows the majority.
+        let is_configured_here = votes.contains_key(&self.own_id);
         if !is_configured_here {
-            let space = majority?;
-            return Some(Decision { settings, space, is_final: false });
+            return winner.map(|durability| Decision { votes, durability, must_be_saved: false });
         }
 
-        // Without a majority, the node keeps its earlier decision, because the namespace may
-        // already have data. If it has never decided about this namespace, it makes a first
-        // decision.
-        let majority_or_earlier = majority.or_else(|| self.earlier_decision(name_hash));
-        let space = majority_or_earlier.unwrap_or_else(|| self.initial_durability(&settings));
+        // Without a majority, keep the earlier decision, because the namespace may have data.
+        if let Some(durability) = winner.or_else(|| self.earlier_decision(name_hash)) {
+            return Some(Decision { votes, durability, must_be_saved: true });
+        }
 
-        // The node saves final decisions. A first decision is not final while settings are missing.
-        let is_final = majority_or_earlier.is_some() || self.missing_members == 0;
-        Some(Decision { settings, space, is_final })
+        // The namespace is new on this node. The decision is provisional until all votes are in.
+        let durability = self.initial_durability(&votes);
+        let are_all_votes_in = self.unheard_members == 0;
+        Some(Decision { votes, durability, must_be_saved: are_all_votes_in })
     }
 
-    /// Returns this node's saved decision whether a CRDT namespace is durable or volatile, or None
-    /// if there is none.
-    fn earlier_decision(&self, name_hash: u64) -> Option<ReplicaKind> {
-        let spaces = [ReplicaKind::Durable, ReplicaKind::Volatile];
-        spaces.into_iter().find(|space| self.earlier_decisions.contains(&encode(name_hash, *space)))
+    /// Returns the durability that this node has saved for a namespace, or None for a new
+    /// namespace.
+    fn earlier_decision(&self, name_hash: NameHash) -> Option<ReplicaKind> {
+        let is_saved = |durability: &ReplicaKind| {
+            self.earlier_decisions.contains(&pack(name_hash, *durability))
+        };
+        [ReplicaKind::Durable, ReplicaKind::Volatile].into_iter().find(is_saved)
     }
 
-    /// Decides whether a CRDT namespace is durable or volatile, if the members have no clear
-    /// majority and this node has not decided about the namespace before.
-    fn initial_durability(&self, settings: &Settings) -> ReplicaKind {
-        // The node needs a result now, so it ignores settings that have not arrived yet.
-        let missing_members = 0;
-
+    /// Chooses the durability of a new CRDT namespace from the votes received so far.
+    fn initial_durability(&self, votes: &Votes) -> ReplicaKind {
         // The other members may already have data in the namespace, so a newcomer follows them.
         if self.is_newcomer {
-            let mut other_settings = settings.clone();
-            other_settings.remove(&self.own_id);
-            if let Some(space) = majority(&other_settings, missing_members) {
-                return space;
+            let mut other_votes = votes.clone();
+            other_votes.remove(&self.own_id);
+            if let Some(durability) = majority_so_far(&other_votes) {
+                return durability;
             }
         }
 
         // In case of a tie, the namespace is durable.
-        majority(settings, missing_members).unwrap_or(ReplicaKind::Durable)
+        majority_so_far(votes).unwrap_or(ReplicaKind::Durable)
     }
 }
 
-/// Returns what most members have configured for a CRDT namespace: durable or volatile.
+/// Returns the durability with the most votes received so far, or None in case of a tie.
+fn majority_so_far(votes: &Votes) -> Option<ReplicaKind> {
+    let outstanding_votes = 0;
+    majority(votes, outstanding_votes)
+}
+
+/// Returns the durability that most members have voted for.
 ///
-/// Returns None in case of a tie, or if the settings of `missing_members` further members could
-/// change the result.
-fn majority(settings: &Settings, missing_members: usize) -> Option<ReplicaKind> {
-    let durable = settings.values().filter(|space| **space == ReplicaKind::Durable).count();
-    let volatile = settings.len() - durable;
-    if durable > volatile + missing_members {
+/// Returns None in case of a tie, or if the outstanding votes could change the result.
+fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
+    let durable_votes = votes.values().filter(|vote| **vote == ReplicaKind::Durable).count();
+    let volatile_votes = votes.len() - durable_votes;
+    if durable_votes > volatile_votes + outstanding_votes {
         Some(ReplicaKind::Durable)
-    } else if volatile > durable + missing_members {
+    } else if volatile_votes > durable_votes + outstanding_votes {
         Some(ReplicaKind::Volatile)
     } else {
         None
@@ -181,73 +178,64 @@ fn majority(settings: &Settings, missing_members: usize) -> Option<ReplicaKind> 
 }
 
 impl DurabilityDecisions {
-    /// Returns the decisions that this node saves on disk: for each CRDT namespace, whether it is
-    /// durable or volatile.
-    ///
-    /// Each number contains the hash of a namespace's name, and 1 in the lowest bit if the
-    /// namespace is durable.
-    pub fn final_decisions(&self) -> BTreeSet<u64> {
-        let decisions = self.0.iter().filter(|(_, decision)| decision.is_final);
-        decisions.map(|(name_hash, decision)| encode(*name_hash, decision.space)).collect()
+    /// Returns the durability decisions that must survive a restart, encoded for the disk.
+    pub fn decisions_to_save(&self) -> BTreeSet<PackedSetting> {
+        let decisions = self.by_namespace.iter().filter(|(_, decision)| decision.must_be_saved);
+        decisions.map(|(name_hash, decision)| pack(*name_hash, decision.durability)).collect()
     }
 
-    /// Checks that a call uses a CRDT namespace as the cluster does: as durable or as volatile.
+    /// Checks that a request uses a namespace with the durability that the cluster has decided on.
     ///
     /// # Errors
-    /// `INVALID` if the members have decided for the opposite of `space`.
-    pub fn check(&self, space: ReplicaKind, keyspace: &str) -> Result<(), Error> {
-        match self.0.get(&hash(keyspace)) {
-            Some(decision) if decision.space != space => {
-                Err(wrong_durability(decision.space == ReplicaKind::Durable, keyspace))
+    /// `INVALID` if the request uses a durable namespace as volatile, or vice versa.
+    pub fn check(&self, requested: ReplicaKind, namespace: &str) -> Result<(), Error> {
+        match self.by_namespace.get(&hash_name(namespace)) {
+            Some(decision) if decision.durability != requested => {
+                Err(wrong_durability(decision.durability, namespace))
             }
             _ => Ok(()),
         }
     }
 
-    /// Returns the conflicts between this node's configuration and the other members.
-    ///
-    /// There is one for each namespace that this node has configured as durable, and another member
-    /// or the majority as volatile, or the other way round.
-    pub fn disputes(
+    /// Returns the namespaces for which this node's durability setting conflicts with the cluster.
+    pub fn conflicts(
         &self,
         own_settings: &BTreeMap<Keyspace, ReplicaKind>,
     ) -> Vec<DurabilityConflict> {
-        // The members decide together whether each CRDT namespace is durable or volatile. The
-        // configuration of a member may differ from the decision, and from other members.
-        let mut disputes = Vec::new();
-        for (keyspace, own_setting) in own_settings {
-            let Some(decision) = self.0.get(&hash(keyspace.as_str())) else { continue };
+        let mut conflicts = Vec::new();
+        for (namespace, own_durability) in own_settings {
+            let Some(decision) = self.by_namespace.get(&hash_name(namespace.as_str())) else {
+                continue;
+            };
+            let opposing_votes = decision.votes.iter().filter(|(_, vote)| *vote != own_durability);
+            let disagreeing_members: BTreeSet<_> =
+                opposing_votes.map(|(member, _)| *member).collect();
 
-            // Find the members that have configured the opposite of this node.
-            let mut others = BTreeSet::new();
-            for (member, setting) in &decision.settings {
-                if setting != own_setting {
-                    others.insert(*member);
-                }
-            }
-
-            // If the cluster has decided for the opposite, this node rejects calls on the
-            // namespace.
-            let is_refused = decision.space != *own_setting;
-            if is_refused || !others.is_empty() {
-                let (keyspace, durable) = (keyspace.clone(), *own_setting == ReplicaKind::Durable);
-                disputes.push(DurabilityConflict { keyspace, durable, others, is_refused });
+            // An overruled node refuses requests on the namespace.
+            let is_overruled = decision.durability != *own_durability;
+            if is_overruled || !disagreeing_members.is_empty() {
+                conflicts.push(DurabilityConflict {
+                    keyspace: namespace.clone(),
+                    durable: *own_durability == ReplicaKind::Durable,
+                    others: disagreeing_members,
+                    is_refused: is_overruled,
+                });
             }
         }
-        disputes
+        conflicts
     }
 }
 
 /// Returns the error for a call that uses a volatile namespace as durable, or the other way round.
-fn wrong_durability(is_durable_in_cluster: bool, namespace: &str) -> Error {
-    // The configuration of a node contains `durable: true` or `durable: false` for each namespace.
-    // On the command line, the prefix of the name has the same meaning.
+fn wrong_durability(cluster_durability: ReplicaKind, namespace: &str) -> Error {
+    let is_durable_in_cluster = cluster_durability == ReplicaKind::Durable;
     let is_durable_here = !is_durable_in_cluster;
-    let prefix = if is_durable_in_cluster { "crdt-durable" } else { "crdt" };
+    // Configuration files select the durability with the key `durable`, the CLI with a name prefix.
+    let cli_prefix = if is_durable_in_cluster { "crdt-durable" } else { "crdt" };
     Error::invalid(format!(
         "the namespace {namespace} has durable: {is_durable_in_cluster} in this cluster, and \
          durable: {is_durable_here} here; write the same in all configurations, and \
-         {prefix}:{namespace} on the command line"
+         {cli_prefix}:{namespace} on the command line"
     ))
     .with_detail("reason", "durable")
 }

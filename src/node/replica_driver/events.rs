@@ -1,16 +1,16 @@
 //! Logs the events of the replicas and of gossip.
 //!
-//! [`ReplicaEvents`] compares the current status with the previous one to find out what has
+//! [`EventLogger`] compares the current status with the previous one to find out what has
 //! happened. It has no influence on the replicas.
 
 use std::collections::BTreeMap;
 
 use tracing::{error, info, warn};
 
-use super::SPACES;
+use super::REPLICA_KINDS;
 use crate::clock::Now;
 use crate::crdt::{MemberId, Status};
-use crate::gossip::{Node, ReplicaKind};
+use crate::gossip::{KnownPeer, Node, ReplicaKind};
 use crate::node::events::{CLOCK, CRDT, DISK, GOSSIP};
 use crate::protocol::DurabilityConflict;
 
@@ -22,121 +22,135 @@ const CLOCK_WARNING_INTERVAL_MS: u64 = 10_000;
 /// An event is a difference between the current status and the last observed one, which is stored
 /// here.
 #[derive(Debug)]
-pub(super) struct ReplicaEvents {
+pub(super) struct EventLogger {
     /// Name of this node.
     name: String,
     replicas: BTreeMap<ReplicaKind, ObservedReplica>,
-    /// Other nodes, and whether each one responds to gossip.
-    nodes: BTreeMap<MemberId, bool>,
+    /// Last observed liveness of each other node.
+    was_up: BTreeMap<MemberId, bool>,
     /// Number of writes that this node has rejected because clocks differ too much.
-    clock_refusals: u64,
-    /// Time before which no further warning about clocks is logged, on the monotonic clock.
+    clock_rejections: u64,
+    /// Earliest time of the next warning about clock skew, on the monotonic clock.
     next_clock_warning_ms: u64,
-    disputes: Vec<DurabilityConflict>,
+    logged_conflicts: Vec<DurabilityConflict>,
 }
 
-/// Last observed status of one replica. The fields are those of [`Status`].
+/// Last observed status of one replica, with its error counters.
 #[derive(Debug, Default)]
 struct ObservedReplica {
     has_joined: bool,
     divergences: u64,
-    faults: u64,
-    from_future: u64,
+    version_collisions: u64,
+    writes_from_future: u64,
 }
 
-impl ReplicaEvents {
+impl EventLogger {
     pub const fn new(name: String) -> Self {
         Self {
             name,
             replicas: BTreeMap::new(),
-            nodes: BTreeMap::new(),
-            clock_refusals: 0,
+            was_up: BTreeMap::new(),
+            clock_rejections: 0,
             next_clock_warning_ms: 0,
-            disputes: Vec::new(),
+            logged_conflicts: Vec::new(),
         }
     }
 
     /// Logs what has changed in the replicas and in gossip since the last call.
-    pub fn on_tick(&mut self, gossip: &Node, clock_refusals: u64, now: Now) {
-        self.report_clock_refusals(clock_refusals, now);
-        for space in SPACES {
-            if let Some(replica) = gossip.replica(space) {
-                self.report_replica(space, &replica.status());
+    pub fn log_changes(&mut self, gossip: &Node, clock_rejections: u64, now: Now) {
+        self.log_clock_rejections(clock_rejections, now);
+        for kind in REPLICA_KINDS {
+            if let Some(replica) = gossip.replica(kind) {
+                self.log_replica_changes(kind, &replica.status());
             }
         }
-        self.report_nodes(gossip);
+        self.log_liveness_changes(gossip);
     }
 
-    /// Logs that writes were rejected because clocks differ too much, but not too often.
-    fn report_clock_refusals(&mut self, clock_refusals: u64, now: Now) {
-        let has_new_refusals = clock_refusals > self.clock_refusals;
-        if !has_new_refusals || now.monotonic_ms < self.next_clock_warning_ms {
+    /// Logs a rate-limited warning if further writes were rejected because of clock skew.
+    fn log_clock_rejections(&mut self, clock_rejections: u64, now: Now) {
+        let has_new_rejections = clock_rejections > self.clock_rejections;
+        if !has_new_rejections || now.monotonic_ms < self.next_clock_warning_ms {
             return;
         }
-        let (node, refusals) = (&self.name, clock_refusals);
-        warn!(target: CLOCK, node, refusals, "rejects writes: clocks differ too much");
+        warn!(target: CLOCK, node = self.name, refusals = clock_rejections, "rejects writes: clocks differ too much");
         self.next_clock_warning_ms = now.monotonic_ms + CLOCK_WARNING_INTERVAL_MS;
-        self.clock_refusals = clock_refusals;
+        self.clock_rejections = clock_rejections;
     }
 
-    /// Logs that a replica has joined the others, and each kind of problem that is new.
-    fn report_replica(&mut self, space: ReplicaKind, status: &Status) {
-        let previous = self.replicas.entry(space).or_default();
-        let (node, space) = (&self.name, space.as_str());
-        let Status { registers, divergences, faults, from_future, .. } = *status;
-        if status.has_joined && !previous.has_joined {
+    /// Logs when a replica becomes ready to serve requests, and when one of its error counters
+    /// grows.
+    fn log_replica_changes(&mut self, kind: ReplicaKind, status: &Status) {
+        let Status {
+            has_joined,
+            registers: key_count,
+            divergences,
+            faults: version_collisions,
+            from_future: writes_from_future,
+            ..
+        } = *status;
+        let previous = self.replicas.entry(kind).or_default();
+        let node = &self.name;
+        let kind = kind.as_str();
+
+        if has_joined && !previous.has_joined {
             let incarnation = status.author.incarnation.0;
-            info!(target: CRDT, node, space, incarnation, registers, "the replica has joined and serves requests");
+            info!(target: CRDT, node, space = kind, incarnation, registers = key_count, "the replica has joined and serves requests");
         }
         if divergences > previous.divergences {
-            error!(target: CRDT, node, space, divergences, "another replica has seen the same writes but has different content");
+            error!(target: CRDT, node, space = kind, divergences, "another replica has seen the same writes but has different content");
         }
-        if faults > previous.faults {
-            error!(target: CRDT, node, space, faults, "two different writes have the same version");
+        if version_collisions > previous.version_collisions {
+            error!(target: CRDT, node, space = kind, faults = version_collisions, "two different writes have the same version");
         }
-        if from_future > previous.from_future {
-            warn!(target: CRDT, node, space, from_future, "ignored a write from the future: clocks differ too much");
+        if writes_from_future > previous.writes_from_future {
+            warn!(target: CRDT, node, space = kind, from_future = writes_from_future, "ignored a write from the future: clocks differ too much");
         }
         *previous =
-            ObservedReplica { has_joined: status.has_joined, divergences, faults, from_future };
+            ObservedReplica { has_joined, divergences, version_collisions, writes_from_future };
     }
 
     /// Logs which other nodes have started or stopped to respond to gossip.
-    fn report_nodes(&mut self, gossip: &Node) {
+    fn log_liveness_changes(&mut self, gossip: &Node) {
         let node = &self.name;
         let mut current = BTreeMap::new();
-        // Gossip returns the last known status of every other node.
-        for status in gossip.peers() {
-            let (id, address, is_up) = (status.peer.id, &*status.peer.address, status.is_up);
-            let was_up = self.nodes.get(&id).copied().unwrap_or(false);
-            current.insert(id, is_up);
-            let id = format_args!("{:016x}", id.0);
+        for &KnownPeer { ref peer, is_up, .. } in gossip.peers() {
+            let was_up = self.was_up.get(&peer.id).copied().unwrap_or(false);
+            current.insert(peer.id, is_up);
+
+            let address = &*peer.address;
+            let id = format_args!("{:016x}", peer.id.0);
             if is_up && !was_up {
                 info!(target: GOSSIP, node, %id, address, "a node is up");
             } else if was_up && !is_up {
                 warn!(target: GOSSIP, node, %id, address, "a node is down");
             }
         }
-        self.nodes = current;
+        self.was_up = current;
     }
 
-    /// Logs new conflicts between nodes that configure different values of `durable` for a
-    /// namespace.
-    pub fn report_disputes(&mut self, disputes: Vec<DurabilityConflict>) {
+    /// Logs each new disagreement between nodes about whether a namespace is durable.
+    pub fn log_new_conflicts(&mut self, conflicts: Vec<DurabilityConflict>) {
         let node = &self.name;
-        for dispute in &disputes {
-            if self.disputes.contains(dispute) {
+        for conflict in &conflicts {
+            if self.logged_conflicts.contains(conflict) {
                 continue;
             }
-            let DurabilityConflict { keyspace, durable, others, is_refused } = dispute;
-            let (namespace, others, refused) = (keyspace.as_str(), others.len(), is_refused);
-            warn!(target: CRDT, node, namespace, durable, others, refused, "nodes have different values of durable for a namespace");
+            let namespace = conflict.keyspace.as_str();
+            let is_durable_here = conflict.durable;
+            let disagreeing_members = conflict.others.len();
+            let rejects_requests = conflict.is_refused;
+            warn!(
+                target: CRDT, node, namespace,
+                durable = is_durable_here, others = disagreeing_members, refused = rejects_requests,
+                "nodes have different values of durable for a namespace"
+            );
         }
-        self.disputes = disputes;
+        self.logged_conflicts = conflicts;
     }
 
     /// Logs that the disk of the replicas has failed, with the reason.
-    pub fn report_disk_failure(&self, why: &str) {
+    pub fn log_disk_failure(&self, why: &str) {
         error!(target: DISK, node = self.name, why, "the disk of the replicas has failed");
     }
 }

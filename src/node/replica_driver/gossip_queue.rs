@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use crate::limits::CRDT_INBOX_BYTES_MAX;
 
 /// Memory that a queued message needs in addition to its data, in bytes.
-const OVERHEAD: usize = 256;
+const OVERHEAD_BYTES: usize = 256;
 
 /// Adds received gossip messages to their queue. Each connection has a clone.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ pub(super) struct GossipReceiver {
 }
 
 /// Creates an empty queue for received gossip messages, and returns its two ends.
-pub(super) fn new() -> (GossipSender, GossipReceiver) {
+pub(super) fn channel() -> (GossipSender, GossipReceiver) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let queued_bytes = Arc::new(AtomicUsize::new(0));
     let dropped = Arc::new(AtomicU64::new(0));
@@ -47,7 +47,7 @@ pub(super) fn new() -> (GossipSender, GossipReceiver) {
 impl GossipSender {
     /// Adds a message to the queue, or drops it if the queue is full.
     pub fn send(&self, message: Bytes) {
-        let size = OVERHEAD + message.len();
+        let size = queued_size(&message);
         if self.queued_bytes.load(Ordering::Relaxed) + size > CRDT_INBOX_BYTES_MAX {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
@@ -61,28 +61,27 @@ impl GossipSender {
 impl GossipReceiver {
     /// Waits for the next message. Never returns if all senders are gone.
     pub async fn receive(&mut self) -> Bytes {
-        match self.receiver.recv().await {
-            Some(message) => self.remove_size_of(message),
-            None => std::future::pending().await,
-        }
+        let Some(message) = self.receiver.recv().await else { return std::future::pending().await };
+        self.queued_bytes.fetch_sub(queued_size(&message), Ordering::Relaxed);
+        message
     }
 
-    /// Returns the next message if there is one.
+    /// Returns the next message, or None if the queue is empty.
     pub fn try_receive(&mut self) -> Option<Bytes> {
         let message = self.receiver.try_recv().ok()?;
-        Some(self.remove_size_of(message))
+        self.queued_bytes.fetch_sub(queued_size(&message), Ordering::Relaxed);
+        Some(message)
     }
 
     /// Returns the number of dropped messages.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
+}
 
-    /// Subtracts the size of a received message from that of the queue, and returns the message.
-    fn remove_size_of(&self, message: Bytes) -> Bytes {
-        self.queued_bytes.fetch_sub(OVERHEAD + message.len(), Ordering::Relaxed);
-        message
-    }
+/// Returns the memory that a message occupies in the queue, in bytes.
+fn queued_size(message: &Bytes) -> usize {
+    OVERHEAD_BYTES + message.len()
 }
 
 #[cfg(test)]
@@ -91,9 +90,9 @@ mod tests {
 
     #[test]
     fn full_queue_drops_messages_until_one_is_received() {
-        let (sender, mut receiver) = new();
-        // Two of these messages do not fit into the queue, because each one needs some extra
-        // memory.
+        let (sender, mut receiver) = channel();
+        // With its overhead, each message fills more than half of the queue, so the second is
+        // dropped.
         let large = Bytes::from(vec![0; CRDT_INBOX_BYTES_MAX / 2]);
         sender.send(large.clone());
         sender.send(large.clone());

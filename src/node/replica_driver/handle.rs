@@ -10,9 +10,9 @@ use tokio::time::{Instant, timeout};
 
 use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
-use super::writes::{Action, Write};
+use super::writes::{Write, WriteAction};
 use crate::clock::{Clock, UnixMillis};
-use crate::crdt::{Replica, ReplicaRejection, WriteResult};
+use crate::crdt::{Incarnation, Replica, ReplicaRejection, WriteResult};
 use crate::entry::Ttl;
 use crate::error::{Error, Outcome, Result};
 use crate::gossip::ReplicaKind;
@@ -25,51 +25,62 @@ use crate::value::Encoded;
 /// same node.
 #[derive(Clone)]
 pub struct CrdtHandle {
-    pub(super) inbox: mpsc::Sender<Input>,
-    /// Signal that stops the replicas. Unlike a call, it arrives even if `inbox` is full.
-    pub(super) closing: Arc<Notify>,
+    pub(super) requests: mpsc::Sender<Request>,
+    /// Signal that stops the replicas. It works even if the request queue is full.
+    pub(super) close_signal: Arc<Notify>,
     /// Queue for gossip messages of other nodes.
     pub(in crate::node) gossip: GossipSender,
-    pub(super) published: watch::Receiver<Published>,
+    pub(super) published: watch::Receiver<PublishedReplicas>,
     pub(super) clock: Arc<dyn Clock>,
     /// True if the node has a disk for CRDT replicas. Without one, it has no replicas.
     pub(super) has_disk: bool,
 }
 
-/// Call to the background task that runs the CRDT replicas.
-pub(super) enum Input {
+/// Request to the background task that runs the CRDT replicas.
+pub(super) enum Request {
     Write(Write),
     Status(oneshot::Sender<Box<CrdtStatus>>),
 }
 
 /// Copies of the CRDT replicas for readers. They are replaced after each change.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct Published {
+pub(in crate::node) struct PublishedReplicas {
     pub replicas: BTreeMap<ReplicaKind, Replica>,
-    /// Decisions whether each CRDT namespace is durable or volatile.
+    /// The durability (durable or volatile) that applies to each CRDT namespace.
     pub durability: Arc<DurabilityDecisions>,
     /// Reason why the replicas have stopped. None while they run.
-    pub stopped: Option<String>,
+    pub stop_reason: Option<String>,
+}
+
+impl PublishedReplicas {
+    /// Returns the durable or the volatile replica, or the reason why it cannot serve reads.
+    fn readable_replica(&self, kind: ReplicaKind) -> Result<&Replica, ReplicaRejection> {
+        let replica = self.replicas.get(&kind).ok_or(ReplicaRejection::NotJoined)?;
+        // A replica rejects reads until it has received the data of the other nodes.
+        replica.shows()?;
+        Ok(replica)
+    }
 }
 
 impl CrdtHandle {
-    /// Writes a value. Returns when this node's reads see it and, in [`ReplicaKind::Durable`], when it is
-    /// durable.
+    /// Writes a value, and waits until reads on this node can see it.
+    ///
+    /// A write to the durable replica also waits until the value is on disk.
     ///
     /// # Errors
-    /// - `UNAVAILABLE` with outcome `none` if the replica rejects the write; `details.reason` has
-    ///   the reason.
+    /// - `UNAVAILABLE` if the replica rejects the write, which then has no effect. `details.reason`
+    ///   gives the cause.
     /// - `UNAVAILABLE` with outcome `unknown` if the node stops in the meantime.
     /// - `TIMEOUT` if the timeout has passed.
     pub async fn put(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         key: QualifiedKey,
         value: Encoded,
         ttl: Option<Ttl>,
         timeout: Duration,
     ) -> Result<WriteResult> {
-        self.write(space, key, Action::Put(value, ttl), timeout).await
+        self.write(kind, key, WriteAction::Put(value, ttl), timeout).await
     }
 
     /// Deletes a key, even if this node does not know it.
@@ -78,86 +89,79 @@ impl CrdtHandle {
     /// The same as for [`CrdtHandle::put`].
     pub async fn delete(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<WriteResult> {
-        self.write(space, key, Action::Delete, timeout).await
+        self.write(kind, key, WriteAction::Delete, timeout).await
     }
 
     async fn write(
         &self,
-        space: ReplicaKind,
+        kind: ReplicaKind,
         key: QualifiedKey,
-        action: Action,
-        wait: Duration,
+        action: WriteAction,
+        time_limit: Duration,
     ) -> Result<WriteResult> {
-        self.check_disk().map_err(|error| error.with_outcome(Outcome::None))?;
-        let deadline = Instant::now() + wait;
-        let (answer, response) = oneshot::channel();
+        let not_executed = |error: Error| error.with_outcome(Outcome::None);
+        let maybe_executed = |error: Error| error.with_outcome(Outcome::Unknown);
+        self.check_disk().map_err(not_executed)?;
+        let deadline = Instant::now() + time_limit;
 
-        // The background task that runs the replicas receives the write through a queue. The queue
-        // is closed when the node stops.
-        let input = Input::Write(Write { space, key, action, answer });
-        let Ok(sent) = timeout(wait, self.inbox.send(input)).await else {
-            let error = Error::timeout("the node is busy: its queue for writes is full");
-            return Err(error.with_outcome(Outcome::None));
+        // Send the write to the replica driver. The queue closes when the node stops.
+        let (result_sender, result_receiver) = oneshot::channel();
+        let request = Request::Write(Write { replica_kind: kind, key, action, result_sender });
+        let Ok(sent) = timeout(time_limit, self.requests.send(request)).await else {
+            return Err(not_executed(Error::timeout(
+                "the node is busy: its queue for writes is full",
+            )));
         };
-        sent.map_err(|_| self.stopped(Outcome::None))?;
+        sent.map_err(|_| not_executed(stopped_error(&self.published.borrow())))?;
 
-        // Without a response of the task, it is unknown whether the write was executed.
-        let Ok(received) = timeout(time_left(deadline), response).await else {
-            let error = Error::timeout("the write was not durable in time");
-            return Err(error.with_outcome(Outcome::Unknown));
+        // Wait for the result. Without a result, the write may or may not have been executed.
+        let Ok(received) = timeout(time_left(deadline), result_receiver).await else {
+            return Err(maybe_executed(Error::timeout("the write was not durable in time")));
         };
-        let result = received.map_err(|_| self.stopped(Outcome::Unknown))?;
-        result.map_err(|refusal| refusal_error(refusal).with_outcome(Outcome::None))
+        let result =
+            received.map_err(|_| maybe_executed(stopped_error(&self.published.borrow())))?;
+        result.map_err(|rejection| not_executed(rejection_error(rejection)))
     }
 
-    /// Returns a copy of a replica. It contains every write that this node has acknowledged.
+    /// Returns a copy of the durable or the volatile replica, with all acknowledged writes.
     ///
     /// # Errors
     /// `UNAVAILABLE` before the replica has received the other nodes' data, after this node has
     /// been removed from the cluster, and after it has stopped.
-    pub async fn replica(&self, space: ReplicaKind) -> Result<Replica> {
+    pub async fn replica(&self, kind: ReplicaKind) -> Result<Replica> {
         self.check_disk()?;
 
-        // The background task that runs the replicas publishes copies of them. The inbox is closed
-        // when the task has ended, also if the task was aborted and has published no reason.
+        // An aborted replica driver publishes no stop reason, but its request queue closes.
         let published = self.published.borrow();
-        if published.stopped.is_some() || self.inbox.is_closed() {
-            return Err(stopped(&published));
+        if published.stop_reason.is_some() || self.requests.is_closed() {
+            return Err(stopped_error(&published));
         }
 
-        // `space` selects the durable or the volatile replica. It rejects reads until it has
-        // received the data of the other nodes: `shows` then returns an error.
-        let replica = published.replicas.get(&space);
-        let replica = replica.ok_or_else(|| refusal_error(ReplicaRejection::NotJoined))?;
-        replica.shows().map_err(refusal_error)?;
-        Ok(replica.clone())
+        published.readable_replica(kind).cloned().map_err(rejection_error)
     }
 
-    /// Checks that a call uses a CRDT namespace as the cluster does: as durable or as volatile.
+    /// Checks that the cluster stores a namespace in the given kind of replica (durable or
+    /// volatile).
     ///
     /// # Errors
-    /// `INVALID` if most members have configured the opposite of `space`.
-    pub(crate) fn check_durability(&self, space: ReplicaKind, keyspace: &str) -> Result<()> {
-        self.published.borrow().durability.check(space, keyspace)
+    /// `INVALID` if the cluster stores the namespace in the other kind.
+    pub(crate) fn check_durability(&self, kind: ReplicaKind, namespace: &str) -> Result<()> {
+        self.published.borrow().durability.check(kind, namespace)
     }
 
     /// Waits until a replica can be read. Also returns if the node has stopped or has no replicas.
-    pub(crate) async fn until_readable(&self, space: ReplicaKind) {
+    pub(crate) async fn until_readable(&self, kind: ReplicaKind) {
         // A node without a disk for replicas has none, so it would wait forever.
         if !self.has_disk {
             return;
         }
 
-        // The node publishes its durable and its volatile replica after each change. `space`
-        // selects one. It can be read when it has received the data of the other nodes.
-        let is_readable_or_stopped = |published: &Published| {
-            let replica = published.replicas.get(&space);
-            let is_readable = replica.is_some_and(|replica| replica.shows().is_ok());
-            is_readable || published.stopped.is_some()
+        let is_readable_or_stopped = |published: &PublishedReplicas| {
+            published.readable_replica(kind).is_ok() || published.stop_reason.is_some()
         };
         // An error means that the task has ended.
         _ = self.published.clone().wait_for(is_readable_or_stopped).await;
@@ -170,15 +174,15 @@ impl CrdtHandle {
     }
 
     /// Returns the status of the replicas and of gossip, or None if the node has stopped.
-    pub async fn figures(&self) -> Option<CrdtStatus> {
-        let (answer, response) = oneshot::channel();
-        self.inbox.send(Input::Status(answer)).await.ok()?;
-        response.await.ok().map(|status| *status)
+    pub async fn status(&self) -> Option<CrdtStatus> {
+        let (status_sender, status_receiver) = oneshot::channel();
+        self.requests.send(Request::Status(status_sender)).await.ok()?;
+        status_receiver.await.ok().map(|status| *status)
     }
 
     /// Stops gossip and the CRDT replicas, and waits until all of their writes have ended.
     pub(in crate::node) async fn close(&self) {
-        self.closing.notify_one();
+        self.close_signal.notify_one();
         // The task drops the sender when it ends.
         let mut published = self.published.clone();
         while published.changed().await.is_ok() {}
@@ -191,11 +195,6 @@ impl CrdtHandle {
         }
         Err(Error::invalid("this node has no CRDT replicas: it was opened without a disk for them"))
     }
-
-    /// Returns the error for a write after the node has stopped.
-    fn stopped(&self, outcome: Outcome) -> Error {
-        stopped(&self.published.borrow()).with_outcome(outcome)
-    }
 }
 
 impl std::fmt::Debug for CrdtHandle {
@@ -205,31 +204,30 @@ impl std::fmt::Debug for CrdtHandle {
 }
 
 /// Returns the error for a call after the node has stopped.
-fn stopped(published: &Published) -> Error {
-    let why = published.stopped.as_deref().unwrap_or("it was closed");
+fn stopped_error(published: &PublishedReplicas) -> Error {
+    let why = published.stop_reason.as_deref().unwrap_or("it was closed");
     Error::unavailable(format!("the node has stopped: {why}"))
 }
 
 /// Returns the error for a call that a replica rejects.
-pub(crate) fn refusal_error(refusal: ReplicaRejection) -> Error {
-    let (reason, message) = match refusal {
+pub(crate) fn rejection_error(rejection: ReplicaRejection) -> Error {
+    let (reason, message) = match rejection {
         ReplicaRejection::NotJoined => {
             ("not_joined", "the replica has not joined the other replicas yet".to_owned())
         }
         ReplicaRejection::Removed => {
             ("removed", "this node was removed from the cluster".to_owned())
         }
-        ReplicaRejection::Superseded(start) => {
+        ReplicaRejection::Superseded(Incarnation(start_number)) => {
             let message = format!(
-                "another process has started as the same node, with start number {}",
-                start.0
+                "another process has started as the same node, with start number {start_number}"
             );
             ("superseded", message)
         }
         ReplicaRejection::Clock(ClockRejection::Ahead { ahead_ms }) => {
             ("clock", format!("the clocks of the cluster differ too much: by {ahead_ms} ms"))
         }
-        // Writes get only timestamps that the node has reserved on disk.
+        // The node reserves timestamps on disk before it uses them, so none repeats after a crash.
         ReplicaRejection::Clock(ClockRejection::Unreserved) => {
             ("clock", "the clock reservation is not durable yet".to_owned())
         }
@@ -240,4 +238,9 @@ pub(crate) fn refusal_error(refusal: ReplicaRejection) -> Error {
         }
     };
     Error::unavailable(message).with_detail("reason", reason)
+}
+
+#[deprecated(note = "renamed to `rejection_error`")] // TEMPORARY
+pub(crate) fn refusal_error(rejection: ReplicaRejection) -> Error {
+    rejection_error(rejection)
 }

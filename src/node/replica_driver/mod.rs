@@ -1,8 +1,9 @@
 //! Runs gossip and the CRDT replicas of a node, independently of the Raft driver.
 //!
-//! One background task, called *the task* in these files, owns
-//! [`gossip::Node`](crate::gossip::Node), which contains the node's two replicas: a volatile and a
-//! durable one. The task has its own connections and its own disk, so merging never delays Raft.
+//! One background task, the *replica driver*, owns [`gossip::Node`](crate::gossip::Node), which
+//! contains the node's two replicas: a volatile and a durable one. The task has its own connections
+//! and its own disk, so merging never delays Raft.
+//!
 //! Gossip runs from the start; the replicas start when the node is a member of a cluster.
 //!
 //! - `task` passes inputs to the node and carries out its output. `writes` holds the writes that
@@ -18,10 +19,11 @@
 //! 1. Each start has a greater number than the last one. It is part of the Raft identity, which is
 //!    already durable.
 //! 2. The volatile replica always starts without data, as a new incarnation. The durable one
-//!    continues from its latest snapshot and all later records, unless there are none or its disk
-//!    has failed.
-//! 3. While there are writes, the task saves an upper limit for their times in advance. A write
-//!    that needs a later time waits until a later limit is durable.
+//!    continues from its latest snapshot and all later records, unless it was never saved or its
+//!    disk has failed.
+//! 3. While there are writes, the task saves a *timestamp limit* in advance. Writes get only
+//!    timestamps below the limit, and block until a higher limit is durable. A restarted node
+//!    continues at the limit, so no timestamp repeats.
 //! 4. A new incarnation of the durable replica is saved before gossip uses it. Records are written
 //!    in order. A write is acknowledged when its record is durable and the replica has been
 //!    published.
@@ -50,13 +52,13 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use disk::DiskTask;
 use gossip_queue::GossipReceiver;
 pub use handle::CrdtHandle;
-use handle::Input;
-pub(super) use handle::Published;
-pub(crate) use handle::refusal_error;
+pub(crate) use handle::refusal_error; // TEMPORARY
+pub(crate) use handle::rejection_error;
+use handle::{PublishedReplicas, Request};
 use persister::Persister;
 use replica_metadata::OpenedDisk;
 pub(super) use replica_metadata::read_durable_replica;
-use task::Task;
+use task::ReplicaDriver;
 
 use super::driver_inbox;
 use super::links::Links;
@@ -69,7 +71,7 @@ use crate::limits::CRDT_INBOX_MAX;
 use crate::raft::ClusterId;
 use crate::storage::SharedDisk;
 
-const SPACES: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
+const REPLICA_KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
 
 /// Members of the cluster and their addresses, as known to the Raft node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,62 +90,63 @@ pub(super) struct Context {
     pub start_number: u64,
     /// Random seed for gossip.
     pub seed: u64,
-    /// Encoded metadata that gossip publishes.
+    /// Encoded metadata of this node, such as its namespace settings, which gossip sends to others.
     pub metadata: Bytes,
     pub links: Links,
     pub members: watch::Receiver<ClusterMembers>,
-    /// Channel on which the Raft driver gets the nodes that gossip knows.
+    /// Channel for reporting to the Raft driver which other nodes are up.
     pub gossip: watch::Sender<Option<GossipView>>,
-    /// Channel to the Raft driver, which stops the node if gossip or the CRDT replicas fail.
+    /// Channel for reporting a fatal failure to the Raft driver.
     pub driver: mpsc::WeakSender<driver_inbox::Input>,
 }
 
 /// Receiving ends of the channels through which a [`CrdtHandle`] calls the CRDT replicas.
 pub(super) struct Channels {
-    calls: mpsc::Receiver<Input>,
-    /// Gossip messages of other nodes.
-    messages: GossipReceiver,
-    /// Signal that stops the replicas.
-    closing: Arc<Notify>,
+    requests: mpsc::Receiver<Request>,
+    gossip_messages: GossipReceiver,
+    close_signal: Arc<Notify>,
     /// Copies of the replicas for readers.
-    published: watch::Sender<Published>,
+    published: watch::Sender<PublishedReplicas>,
 }
 
 /// Opened disk of the CRDT replicas, with the running background task that writes to it.
 pub(super) struct ReplicaDisk(Persister);
 
-/// Creates the handle through which the node uses its CRDT replicas, and the channels for
-/// [`start`].
+/// Creates the channels to the replica driver. Returns the handle for callers, and the driver's
+/// ends.
 pub(super) fn channels(options: &NodeOptions, has_disk: bool) -> (CrdtHandle, Channels) {
-    // The background task that runs the replicas receives calls of this node, and gossip messages
-    // of other nodes. `closing` stops the task.
-    let (inbox, calls) = mpsc::channel(CRDT_INBOX_MAX);
-    let (gossip, messages) = gossip_queue::new();
-    let closing = Arc::new(Notify::new());
+    let (request_sender, request_receiver) = mpsc::channel(CRDT_INBOX_MAX);
+    let (gossip_sender, gossip_receiver) = gossip_queue::channel();
+    let close_signal = Arc::new(Notify::new());
+    let published = watch::Sender::new(PublishedReplicas::default());
 
-    // After each change, the task publishes copies of the replicas. Reads use these.
-    let published = watch::Sender::new(Published::default());
     let handle = CrdtHandle {
-        inbox,
-        closing: Arc::clone(&closing),
-        gossip,
+        requests: request_sender,
+        close_signal: Arc::clone(&close_signal),
+        gossip: gossip_sender,
         published: published.subscribe(),
         clock: Arc::clone(&options.clock),
         has_disk,
     };
-    (handle, Channels { calls, messages, closing, published })
+    let channels = Channels {
+        requests: request_receiver,
+        gossip_messages: gossip_receiver,
+        close_signal,
+        published,
+    };
+    (handle, channels)
 }
 
 /// Starts the background task that runs gossip and the CRDT replicas.
 ///
-/// If `disk` is None, the node has no replicas, and only takes part in gossip.
+/// Without a disk, the node has no replicas and only takes part in gossip.
 pub(super) fn start(
     context: Context,
     channels: Channels,
     disk: Option<ReplicaDisk>,
 ) -> JoinHandle<()> {
-    let persister = disk.map(|disk| disk.0);
-    tokio::spawn(Task::new(context, channels, persister).run())
+    let persister = disk.map(|ReplicaDisk(persister)| persister);
+    tokio::spawn(ReplicaDriver::new(context, channels, persister).run())
 }
 
 /// Reads the saved state of the CRDT replicas, and starts the background task that writes to their
@@ -156,14 +159,16 @@ pub(super) async fn open_disk<D: SharedDisk + Send + 'static>(
     options: &NodeOptions,
     own_id: MemberId,
 ) -> Result<ReplicaDisk> {
-    let (storage, clock_bound_ms) = (options.storage, options.crdt.clock_bound_ms);
-    let opening =
-        spawn_blocking(move || replica_metadata::open(disk, storage, own_id, clock_bound_ms));
-    let opened = opening.await.map_err(|error| Error::internal(error.to_string()))??;
+    // Read the saved state on a blocking thread.
+    let storage_options = options.storage;
+    let clock_bound_ms = options.crdt.clock_bound_ms;
+    let open = move || replica_metadata::open(disk, storage_options, own_id, clock_bound_ms);
+    let joined = spawn_blocking(open).await;
+    let OpenedDisk { storage, metadata, log } =
+        joined.map_err(|error| Error::internal(error.to_string()))??;
 
-    // The disk contains a log with the changes of the durable replica, and metadata such as the
-    // members of the cluster. The persister decides what the disk task writes there.
-    let OpenedDisk { storage, metadata, log } = opened;
-    let disk = DiskTask::spawn(storage, metadata.clone(), options);
-    Ok(ReplicaDisk(Persister::new(disk, metadata, log, options.crdt_snapshot_bytes_min)))
+    // The persister decides what to save, and the disk task does the writing.
+    let disk_task = DiskTask::spawn(storage, metadata.clone(), options);
+    let persister = Persister::new(disk_task, metadata, log, options.crdt_snapshot_bytes_min);
+    Ok(ReplicaDisk(persister))
 }

@@ -2,41 +2,46 @@
 //!
 //! The metadata is saved whenever it changes. Changes of the durable replica are saved as records
 //! in a log. When the log has become large, a snapshot of the replica replaces it.
+//!
+//! A replica that may have lost data starts a new log, as a new *incarnation*. The replica numbers
+//! its records from 1 in each log. Log indexes continue after the old log instead, so that no index
+//! ever stands for two records: the index of a record is its number plus the *base index*.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::disk::{DiskTask, ReplicaCopy, Work};
+use super::disk::{DiskCommand, DiskTask, SnapshotSource, log_entry};
 use super::replica_metadata::{RecoveredLog, ReplicaMetadata};
 use crate::clock::UnixMillis;
-use crate::crdt::{Incarnation, MemberList, Replica, StartOptions};
+use crate::crdt::{Incarnation, MemberList, Replica, SavedState, StartOptions};
 use crate::limits::CRDT_RECORD_BYTES_MAX;
+use crate::node::namespace_settings::PackedSetting;
 use crate::raft::FIRST_INDEX;
 
-/// Maximum number of records that the disk task writes at the same time. While it is busy, further
-/// changes of the replica are collected in one larger record.
-const RECORDS_MAX: u64 = 2;
+/// Maximum number of log records that may be waiting for the disk.
+///
+/// At this limit, further changes of the replica accumulate in one larger record.
+const RECORDS_IN_FLIGHT_MAX: u64 = 2;
+
+/// Stands for the previous incarnation of a replica that starts without saved data.
+pub(super) const NO_PREVIOUS_INCARNATION: Incarnation = Incarnation(0);
 
 /// Sends changes of the CRDT replicas to the disk task, and keeps track of what is durable.
 pub(super) struct Persister {
-    pub disk: DiskTask,
+    pub disk_task: DiskTask,
     /// Metadata of the replicas that is on disk.
     pub durable_metadata: ReplicaMetadata,
     /// Newest metadata of the replicas. It was sent to the disk task, and may not be durable yet.
     newest_metadata: ReplicaMetadata,
-    /// Saved state of the durable replica. None once the replica has started.
+    /// Data recovered from disk at startup. None once the replica has started from it.
     recovered: Option<RecoveredLog>,
-    /// Durable replica that may have lost data, until its new log is durable.
+    /// A replica that waits to start until its new log is on disk.
     starting_replica: Option<Replica>,
-    /// Incarnation of the durable replica: the number of the last start at which it may have lost
-    /// data. Each log entry contains it.
+    /// Incarnation of the durable replica. It grows whenever the replica may have lost data.
     incarnation: u64,
-    /// Log index of each record, minus the number that the replica gives to the record.
-    ///
-    /// The replica numbers its records from 1 again when it starts a new log. The log indexes
-    /// continue after the old log, so that no index ever stands for two records.
-    index_offset: u64,
+    /// Offset that converts the replica's record numbers to log indexes.
+    log_base_index: u64,
     /// Number of the last record that was sent to the disk task.
     last_sent_record: u64,
     /// Number of the last record that is durable.
@@ -45,100 +50,114 @@ pub(super) struct Persister {
     snapshot_bytes: u64,
     /// Size of the records that no snapshot has replaced yet.
     log_bytes: u64,
-    /// Size of the records that a snapshot will replace when it is durable. None if no snapshot is
-    /// being saved.
-    log_bytes_at_snapshot: Option<u64>,
+    /// Size of the log that the snapshot in progress will replace. None if no snapshot is in
+    /// progress.
+    log_bytes_being_compacted: Option<u64>,
     /// Minimum size of the records before a snapshot replaces them.
     min_log_bytes: u64,
 }
 
 impl Persister {
     pub fn new(
-        disk: DiskTask,
+        disk_task: DiskTask,
         metadata: ReplicaMetadata,
         recovered: RecoveredLog,
         min_log_bytes: u64,
     ) -> Self {
         Self {
-            disk,
+            disk_task,
             // The metadata was just read from the disk, so the newest is durable.
             newest_metadata: metadata.clone(),
             durable_metadata: metadata,
 
-            // The durable replica starts when the node is a member of a cluster. `start` then sets
-            // these numbers, which describe its log.
+            // `start_replica` sets the position in the log.
             incarnation: 0,
-            index_offset: 0,
+            log_base_index: 0,
             last_sent_record: 0,
             last_durable_record: 0,
 
             // A snapshot replaces the records when they have become large.
             snapshot_bytes: recovered.snapshot_bytes,
             log_bytes: recovered.record_bytes,
-            log_bytes_at_snapshot: None,
+            log_bytes_being_compacted: None,
             min_log_bytes,
             recovered: Some(recovered),
             starting_replica: None,
         }
     }
 
-    /// Starts the durable replica from its saved state.
+    /// Starts the durable replica, and returns it if it can be used at once.
     ///
-    /// Returns None if some data may be missing, which the replica must get from other members.
-    /// [`Persister::handle_log_started`] then returns the replica when its new log is durable.
-    pub fn start(&mut self, start: StartOptions) -> Option<Replica> {
+    /// Returns None if the replica needs a new log first. [`Persister::handle_log_started`] then
+    /// returns the replica.
+    pub fn start_replica(&mut self, options: StartOptions) -> Option<Replica> {
         let recovered = self.recovered.take().expect("the replica starts once");
         let RecoveredLog { saved_state, last_index, .. } = recovered;
-
-        // The replica saves its changes as records in a log on disk, and numbers them itself. The
-        // log index of a record is its number plus `index_offset`. The incarnation of a replica is
-        // the number of the last start at which it may have lost data.
         match saved_state {
-            // The disk has all data of the replica, so the replica continues its log.
             Some(saved_state) if !self.durable_metadata.has_disk_failed => {
-                let last_record = saved_state.record();
-                self.index_offset = last_index - last_record;
-                self.incarnation = saved_state.author().incarnation.0;
-                self.last_sent_record = last_record;
-                self.last_durable_record = last_record;
-                Some(Replica::resume(start, saved_state))
+                Some(self.resume_log(options, saved_state, last_index))
             }
-            // The directory is new, or records may be missing after a disk failure. The replica
-            // starts a new log, and numbers its records from 1 again. The log indexes do not: they
-            // continue after the old log, so that no index ever stands for two records.
+            // The directory is new, or a disk failure may have left the log incomplete.
             saved_state => {
-                self.index_offset = last_index + 1;
-                self.incarnation = start.number;
-                let previous = saved_state.as_ref().map(|saved| saved.author().incarnation);
-                let previous = previous.unwrap_or(Incarnation(0));
-                let replica = Replica::begin(start, saved_state, previous);
-                self.send(Work::StartLog(self.copy_of(&replica)));
-
-                // The replica cannot be used until its new log is on disk.
-                self.starting_replica = Some(replica);
+                self.start_new_log(options, saved_state, last_index);
                 None
             }
         }
     }
 
-    /// Handles the report that a new log of the durable replica is on disk. Returns the replica,
-    /// which can be used from now on.
+    /// Restores the replica from an intact log, and continues that log.
+    fn resume_log(
+        &mut self,
+        options: StartOptions,
+        saved_state: SavedState,
+        last_index: u64,
+    ) -> Replica {
+        // The last entry of the log holds the replica's last record.
+        let last_record = saved_state.record();
+        self.log_base_index = last_index - last_record;
+        self.last_sent_record = last_record;
+        self.last_durable_record = last_record;
+        self.incarnation = saved_state.author().incarnation.0;
+        Replica::resume(options, saved_state)
+    }
+
+    /// Creates a new incarnation of the replica, and starts its log with a snapshot.
+    fn start_new_log(
+        &mut self,
+        options: StartOptions,
+        saved_state: Option<SavedState>,
+        old_last_index: u64,
+    ) {
+        // The snapshot takes the first index after the old log, and the new records follow it.
+        self.log_base_index = old_last_index + 1;
+
+        // An incarnation is identified by the node's start number.
+        self.incarnation = options.number;
+        let previous_incarnation = match &saved_state {
+            Some(saved_state) => saved_state.author().incarnation,
+            None => NO_PREVIOUS_INCARNATION,
+        };
+        let replica = Replica::begin(options, saved_state, previous_incarnation);
+
+        // The replica cannot be used until the snapshot is on disk.
+        self.disk_task.send(DiskCommand::StartLog(self.snapshot_source(&replica)));
+        self.starting_replica = Some(replica);
+    }
+
+    /// Records that a new log is on disk, and returns the replica that was waiting for this log.
     ///
-    /// A replica that may have lost data starts such a log. `snapshot_bytes` is the size of the
-    /// snapshot with which the log begins.
+    /// `snapshot_bytes` is the size of the snapshot with which the log begins.
     pub fn handle_log_started(&mut self, snapshot_bytes: u64) -> Replica {
         self.snapshot_bytes = snapshot_bytes;
         self.log_bytes = 0;
 
-        // After a disk failure, changes may be missing in the log, so the next start does not rely
-        // on it. This new log is complete, so the failure no longer matters.
+        // The new log replaces any log that a disk failure has damaged, so clear the failure flag.
         if self.newest_metadata.has_disk_failed {
             self.newest_metadata.has_disk_failed = false;
             self.save_metadata();
         }
 
-        // The replica can now execute writes. They get only timestamps that are reserved on disk,
-        // so that none repeats after a restart.
+        // Give the replica the current timestamp limit, which may have risen while it was waiting.
         let replica = self.starting_replica.take();
         let mut replica = replica.expect("a replica waits for its new log");
         replica.reserve(self.durable_metadata.reserved_until);
@@ -146,8 +165,15 @@ impl Persister {
     }
 
     /// Returns true if this node has ever been in a member list.
-    pub const fn was_member(&self) -> bool {
+    pub const fn has_ever_been_member(&self) -> bool {
         self.newest_metadata.member_list.epoch > 0
+    }
+
+    /// Returns the member list that is on disk, or None if no list has been saved yet.
+    pub fn durable_member_list(&self) -> Option<&MemberList> {
+        let list = &self.durable_metadata.member_list;
+        // The empty initial list has epoch 0.
+        (list.epoch > 0).then_some(list)
     }
 
     /// Saves a member list if it is newer than the last one.
@@ -157,37 +183,36 @@ impl Persister {
             return;
         }
 
-        // The epoch of a list is the index of the Raft log entry that has changed the members. The
-        // first entry contains the nodes that have created the cluster. A node that was added later
-        // is a newcomer. It follows the settings of the others, because they may already have data.
-        let is_list_of_founders = member_list.epoch <= FIRST_INDEX;
-        if !self.was_member() && !is_list_of_founders {
+        // A list's epoch is its Raft log index, and the first entry bootstraps the cluster.
+        let is_bootstrap_list = member_list.epoch <= FIRST_INDEX;
+        let is_joining_existing_cluster = !self.has_ever_been_member() && !is_bootstrap_list;
+        if is_joining_existing_cluster {
             self.newest_metadata.is_newcomer = true;
         }
         self.newest_metadata.member_list = member_list.clone();
         self.save_metadata();
     }
 
-    /// Returns this node's decisions whether each CRDT namespace is durable or volatile.
-    ///
-    /// Each number contains the hash of a namespace's name, and 1 in the lowest bit if the
-    /// namespace is durable.
-    pub const fn durability_decisions(&self) -> &BTreeSet<u64> {
+    /// Returns the saved durability (durable or volatile) of each CRDT namespace.
+    pub const fn durability_decisions(&self) -> &BTreeSet<PackedSetting> {
         &self.newest_metadata.durability_decisions
     }
 
-    /// Returns true if this node was added to an existing cluster and has not received the
-    /// configurations of all members since.
+    /// Returns true if this node has joined an existing cluster, and has not yet received every
+    /// member's namespace settings.
     pub const fn is_newcomer(&self) -> bool {
         self.newest_metadata.is_newcomer
     }
 
-    /// Saves this node's decisions whether each CRDT namespace is durable or volatile, if they have
-    /// changed.
+    /// Saves the durability of each CRDT namespace, if anything has changed.
     ///
-    /// `knows_all_members` is true if the node has received the configurations of all members.
-    pub fn save_durability_decisions(&mut self, decisions: BTreeSet<u64>, knows_all_members: bool) {
-        let is_newcomer = self.is_newcomer() && !knows_all_members;
+    /// A node that has heard the settings of all members also stops counting as a newcomer.
+    pub fn save_durability_decisions(
+        &mut self,
+        decisions: BTreeSet<PackedSetting>,
+        has_heard_all_members: bool,
+    ) {
+        let is_newcomer = self.is_newcomer() && !has_heard_all_members;
         let metadata = &mut self.newest_metadata;
         if decisions == metadata.durability_decisions && is_newcomer == metadata.is_newcomer {
             return;
@@ -197,72 +222,66 @@ impl Persister {
         self.save_metadata();
     }
 
-    /// Reserves all timestamps before `end` for writes of this node, and saves this.
+    /// Raises the limit below which writes get their timestamps, and saves the limit on disk.
     ///
-    /// After a restart, the clock continues at `end`, so no two writes get the same timestamp.
-    pub fn reserve_timestamps(&mut self, end: UnixMillis) {
+    /// A restarted node continues at the saved limit, so no timestamp is used twice.
+    pub fn raise_timestamp_limit(&mut self, limit: UnixMillis) {
         let metadata = &mut self.newest_metadata;
-        metadata.reserved_until = metadata.reserved_until.max(end);
+        metadata.reserved_until = metadata.reserved_until.max(limit);
         self.save_metadata();
     }
 
-    /// Gives up the reserved timestamps from `first_unused` on when the node stops. No write may
-    /// have got one of them.
+    /// Lowers the saved limit for the timestamps of writes when the node stops.
     ///
-    /// After a restart, writes get only timestamps later than all reserved ones. If unused ones
-    /// stayed reserved, these timestamps would be in the future after a quick restart.
-    pub fn release_timestamps(&mut self, first_unused: UnixMillis) {
-        if first_unused < self.newest_metadata.reserved_until {
-            self.newest_metadata.reserved_until = first_unused;
+    /// `limit` must be later than every timestamp used so far.
+    pub fn lower_timestamp_limit(&mut self, limit: UnixMillis) {
+        if limit < self.newest_metadata.reserved_until {
+            self.newest_metadata.reserved_until = limit;
             self.save_metadata();
         }
     }
 
-    /// Returns true while the disk task saves which timestamps are reserved for writes.
-    pub fn is_saving_reservation(&self) -> bool {
+    /// Returns true if a new limit for the timestamps of writes is not on disk yet.
+    pub fn is_saving_timestamp_limit(&self) -> bool {
         self.newest_metadata.reserved_until != self.durable_metadata.reserved_until
     }
 
     /// Returns true if the disk task has room for another record.
     pub const fn accepts_record(&self) -> bool {
-        self.last_sent_record - self.last_durable_record < RECORDS_MAX
+        self.last_sent_record - self.last_durable_record < RECORDS_IN_FLIGHT_MAX
     }
 
-    /// Saves the latest change of the durable replica, in most cases as a record in the log.
-    ///
-    /// `number` and `bytes` are the number and the content of the record.
-    pub fn save_record(&mut self, number: u64, bytes: Bytes, replica: &Replica) {
-        self.last_sent_record = number;
+    /// Appends a record of changes to the log, or saves a snapshot instead if the record is very
+    /// large.
+    pub fn save_record(&mut self, record_number: u64, bytes: Bytes, replica: &Replica) {
+        self.last_sent_record = record_number;
 
-        // A record is large after the replica has received all data of another member. A snapshot
-        // would soon replace it, so save only the snapshot. It also replaces the records that are
-        // already in the log.
+        // A very large record would trigger a snapshot anyway, so save only the snapshot.
         let record_bytes = bytes.len() as u64;
-        if record_bytes >= self.snapshot_threshold().min(CRDT_RECORD_BYTES_MAX) {
-            self.log_bytes_at_snapshot = Some(self.log_bytes);
-            self.send(Work::ReplaceLog(self.copy_of(replica)));
+        let is_very_large = record_bytes >= self.snapshot_threshold().min(CRDT_RECORD_BYTES_MAX);
+        if is_very_large {
+            self.log_bytes_being_compacted = Some(self.log_bytes);
+            self.disk_task.send(DiskCommand::ReplaceLog(self.snapshot_source(replica)));
             return;
         }
 
-        // The replica numbers its records from 1 in each new log, but log indexes never repeat.
-        let index = self.index_offset + number;
+        let index = self.log_base_index + record_number;
         self.log_bytes += record_bytes;
-        self.send(Work::AppendRecord { index, incarnation: self.incarnation, bytes });
+        self.disk_task.send(DiskCommand::AppendRecord(log_entry(index, self.incarnation, bytes)));
     }
 
-    /// Handles the report that the log is durable up to an index. Returns the number that the
-    /// replica has given to the last durable record.
+    /// Records that the log is on disk up to `last_index`. Returns that index as a record number.
     pub const fn handle_records_saved(&mut self, last_index: u64) -> u64 {
-        self.last_durable_record = last_index - self.index_offset;
+        self.last_durable_record = last_index - self.log_base_index;
         self.last_durable_record
     }
 
     /// Starts to save a snapshot if the log has become large.
     pub fn save_snapshot_if_due(&mut self, replica: &Replica) {
-        let is_saving = self.log_bytes_at_snapshot.is_some();
+        let is_saving = self.log_bytes_being_compacted.is_some();
         if !is_saving && self.log_bytes >= self.snapshot_threshold() {
-            self.log_bytes_at_snapshot = Some(self.log_bytes);
-            self.send(Work::SaveSnapshot(self.copy_of(replica)));
+            self.log_bytes_being_compacted = Some(self.log_bytes);
+            self.disk_task.send(DiskCommand::SaveSnapshot(self.snapshot_source(replica)));
         }
     }
 
@@ -271,7 +290,7 @@ impl Persister {
     /// The log now contains only the records that were added while the snapshot was being saved.
     pub fn handle_snapshot_saved(&mut self, snapshot_bytes: u64) {
         self.snapshot_bytes = snapshot_bytes;
-        self.log_bytes -= self.log_bytes_at_snapshot.take().unwrap_or(0);
+        self.log_bytes -= self.log_bytes_being_compacted.take().unwrap_or(0);
     }
 
     /// Returns the size that the log must reach before a snapshot replaces it, in bytes.
@@ -282,16 +301,11 @@ impl Persister {
         self.min_log_bytes.max(self.snapshot_bytes / 2)
     }
 
-    fn copy_of(&self, replica: &Replica) -> Box<ReplicaCopy> {
-        Box::new(ReplicaCopy { replica: replica.clone(), index_offset: self.index_offset })
+    fn snapshot_source(&self, replica: &Replica) -> Box<SnapshotSource> {
+        Box::new(SnapshotSource { replica: replica.clone(), log_base_index: self.log_base_index })
     }
 
     fn save_metadata(&self) {
-        self.send(Work::SaveMetadata(self.newest_metadata.clone()));
-    }
-
-    fn send(&self, work: Work) {
-        // If the disk task has ended, the owner learns it from the closed event queue.
-        _ = self.disk.work.send(work);
+        self.disk_task.send(DiskCommand::SaveMetadata(self.newest_metadata.clone()));
     }
 }

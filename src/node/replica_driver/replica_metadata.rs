@@ -26,35 +26,34 @@ use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::crdt::{MemberId, MemberList, SavedState};
 use crate::error::{Error, Result};
+use crate::node::namespace_settings::PackedSetting;
 use crate::node::storage_error;
 use crate::protocol::{read_flag, read_set};
 use crate::storage::{Disk, Recovered, Storage, StorageError, StorageOptions};
 
 const FORMAT_VERSION: u8 = 2;
 
-/// Saved information about a node's CRDT replicas: owner, timestamps, members and namespaces.
-///
-/// The keys and values of the durable replica are saved separately.
+/// State of a node's CRDT replicas that is saved apart from their keys and values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) struct ReplicaMetadata {
     /// Id of the node to which the directory belongs.
     pub member: MemberId,
-    /// End of the timestamps that this node has reserved for its writes. After a restart, the clock
-    /// continues there, so no two writes get the same timestamp.
+    /// Upper limit for the timestamps of this node's writes.
+    ///
+    /// A restarted node continues at this limit, so no timestamp is used twice.
     pub reserved_until: UnixMillis,
-    /// True after a disk failure. Records may be missing, so the durable replica must get its data
-    /// from other members at the next start.
+    /// True after a disk failure. The saved data may be incomplete, so the next start fetches data
+    /// from other members.
     pub has_disk_failed: bool,
     /// Latest member list of the cluster.
     pub member_list: MemberList,
-    /// True if the node was added to an existing cluster and has not received the configurations of
-    /// all members since.
+    /// True if the node has joined an existing cluster, and has not yet received every member's
+    /// namespace settings.
     pub is_newcomer: bool,
-    /// Decisions whether each of this node's CRDT namespaces is durable or volatile. Each number
-    /// contains the hash of a namespace's name, and 1 in the lowest bit if it is durable.
+    /// The durability (durable or volatile) that applies to each of this node's CRDT namespaces.
     ///
-    /// They may differ from this node's configuration, because the majority of the members decides.
-    pub durability_decisions: BTreeSet<u64>,
+    /// It may differ from this node's configuration, because the majority of the members decides.
+    pub durability_decisions: BTreeSet<PackedSetting>,
 }
 
 /// Content of the directory of the CRDT replicas, as read at the start.
@@ -68,7 +67,7 @@ pub(super) struct OpenedDisk<D> {
 /// State of the durable replica, as read from its snapshot and log at the start.
 #[derive(Debug, Default)]
 pub(super) struct RecoveredLog {
-    /// State after the last record. None if the replica has never been saved.
+    /// State of the replica after replaying the log. None if the replica has never been saved.
     pub saved_state: Option<SavedState>,
     /// Index of the last log entry.
     pub last_index: u64,
@@ -124,11 +123,14 @@ impl ReplicaMetadata {
         let member_list = MemberList { epoch, members };
 
         // Version 1 did not save whether namespaces are durable.
-        let (mut is_newcomer, mut durability_decisions) = (false, BTreeSet::new());
+        let mut is_newcomer = false;
+        let mut durability_decisions = BTreeSet::new();
         if version > 1 {
             is_newcomer = read_flag(&mut reader)?;
             durability_decisions =
-                read_set(&mut reader, "claims in order", |reader| reader.fixed("a claim"))?;
+                read_set(&mut reader, "durability decisions in order", |reader| {
+                    reader.fixed("a durability decision")
+                })?;
         }
         reader.finish("the end of the metadata")?;
         Ok(Self {
@@ -173,8 +175,9 @@ pub(super) fn open<D: Disk>(
     Ok(OpenedDisk { storage, metadata, log })
 }
 
-/// Reads the durable replica of any member, with its metadata. Returns None if the replica was
-/// never saved.
+/// Reads the durable replica and its metadata from a disk, whichever node the disk belongs to.
+///
+/// Returns None if the replica was never saved.
 ///
 /// # Errors
 /// See [`open`].
@@ -190,14 +193,16 @@ pub(in crate::node) fn read_durable_replica<D: Disk>(
     Ok(log.saved_state.map(|saved_state| (metadata, saved_state)))
 }
 
-/// Decodes the metadata of the replicas. Returns None if the directory is empty.
+/// Decodes the replica metadata in recovered storage. Returns None if no metadata was ever saved.
 fn decode_metadata(recovered: &Recovered) -> Result<Option<ReplicaMetadata>> {
-    let metadata = recovered.identity.clone().map(ReplicaMetadata::decode).transpose();
-    metadata.map_err(|_| {
+    // The metadata is stored in the storage's slot for one small value, called its identity.
+    let Some(bytes) = recovered.identity.clone() else { return Ok(None) };
+    let metadata = ReplicaMetadata::decode(bytes).map_err(|_| {
         Error::invalid(
             "cannot read the metadata of the replicas: it was written by another version",
         )
-    })
+    })?;
+    Ok(Some(metadata))
 }
 
 fn unreadable(error: &DecodeError) -> Error {
@@ -212,9 +217,7 @@ fn replay(
 ) -> Result<RecoveredLog, DecodeError> {
     let Some((meta, bytes)) = recovered.snapshot else { return Ok(RecoveredLog::default()) };
 
-    // The directory has the format of a Raft log, but a replica has no terms. Each `term` contains
-    // the replica's *incarnation* instead: the number of the last start at which it may have lost
-    // data. The snapshot and all records must belong to the same incarnation.
+    // Restore the snapshot. The log has Raft's format, with the replica's incarnation as the term.
     let incarnation = meta.term;
     let mut saved_state = SavedState::decode(&bytes, clock_bound_ms)?;
     let author = saved_state.author();
@@ -223,7 +226,7 @@ fn replay(
         return Err(DecodeError { what, offset: 0 });
     }
 
-    // Each log entry is a record with changes that were made after the snapshot.
+    // Apply the changes that were logged after the snapshot.
     let mut last_index = meta.index;
     let mut record_bytes = 0;
     for entry in recovered.entries {
@@ -240,9 +243,9 @@ fn replay(
     Ok(RecoveredLog { saved_state, last_index, snapshot_bytes, record_bytes })
 }
 
-/// Records that the disk has failed, so that the next start does not rely on its content.
+/// Saves a flag that the disk has failed, so that the next start treats the log as incomplete.
 ///
-/// The disk may reject this write too. The next start then uses all records that are undamaged.
+/// This is best effort: a failed disk may reject this write too.
 pub(super) fn mark_failed<D: Disk>(
     disk: D,
     options: StorageOptions,
@@ -256,7 +259,9 @@ pub(super) fn mark_failed<D: Disk>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gossip::ReplicaKind;
     use crate::limits::{CRDT_CLAIMS_MAX, IDENTITY_BYTES_MAX, RAFT_MEMBERS_MAX};
+    use crate::node::namespace_settings::{hash_name, pack};
     use crate::storage::MemDisk;
 
     /// Returns metadata of member 7, with a value in every field.
@@ -268,7 +273,10 @@ mod tests {
             has_disk_failed: true,
             member_list: MemberList { epoch: 9, members },
             is_newcomer: true,
-            durability_decisions: BTreeSet::from([4, 7]),
+            durability_decisions: BTreeSet::from([
+                pack(hash_name("cache"), ReplicaKind::Volatile),
+                pack(hash_name("orders"), ReplicaKind::Durable),
+            ]),
         }
     }
 
@@ -291,15 +299,17 @@ mod tests {
             ..example_metadata()
         };
 
-        // Version 1 had no `is_newcomer` and no decisions. Here, they take one byte each, because
-        // there are no decisions. Remove these bytes to get the old format.
+        // Convert to version 1, which lacks the last two bytes: the newcomer flag and the length of
+        // the (empty) list of decisions.
+        let version_offset = 0;
         let mut bytes = metadata.encode().to_vec();
-        assert_eq!(bytes[0], 2);
-        assert_eq!(bytes.split_off(bytes.len() - 2), [0, 0]);
-        bytes[0] = 1;
+        assert_eq!(bytes[version_offset], 2);
+        let removed_bytes = bytes.split_off(bytes.len() - 2);
+        assert_eq!(removed_bytes, [0, 0]);
+        bytes[version_offset] = 1;
         assert_eq!(ReplicaMetadata::decode(bytes.clone().into()), Ok(metadata));
 
-        bytes[0] = 3;
+        bytes[version_offset] = FORMAT_VERSION + 1;
         assert!(ReplicaMetadata::decode(bytes.into()).is_err());
     }
 

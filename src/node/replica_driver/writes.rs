@@ -1,9 +1,9 @@
 //! Writes that cannot be acknowledged yet.
 //!
-//! A write passes through three stages. It may first wait for a timestamp: the node reserves
-//! timestamps on disk before it uses them, so that none repeats after a restart. After its
-//! execution, a durable write waits until its record is on disk. The response follows when the
-//! changed replica has been published for readers.
+//! A write passes through up to three stages:
+//! 1. It is *blocked* while the clock is at the timestamp limit, until a higher limit is on disk.
+//! 2. After its execution, a write to the durable replica waits until its log record is on disk.
+//! 3. The caller gets the result once the changed replica has been published for readers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,145 +21,141 @@ use crate::value::Encoded;
 
 /// Write to a CRDT replica, with the channel for its result.
 pub(super) struct Write {
-    pub space: ReplicaKind,
+    pub replica_kind: ReplicaKind,
     pub key: QualifiedKey,
-    pub action: Action,
-    pub answer: ResponseSender,
+    pub action: WriteAction,
+    pub result_sender: ResultSender,
 }
 
-pub(super) enum Action {
+pub(super) enum WriteAction {
     Put(Encoded, Option<Ttl>),
     Delete,
 }
 
-pub(super) type ResponseSender = oneshot::Sender<Result<WriteResult, ReplicaRejection>>;
+pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, ReplicaRejection>>;
 
-/// Writes to the CRDT replicas whose callers have not received a result yet.
+/// Holds client writes from their arrival until their result is sent.
 #[derive(Default)]
 pub(super) struct PendingWrites {
-    /// Writes that wait until the node has reserved later timestamps on disk. They have not been
-    /// executed.
-    waiting_for_timestamp: VecDeque<Write>,
-    /// Executed writes whose record is not durable yet, in the order of their records.
-    waiting_for_disk: VecDeque<ExecutedWrite>,
-    /// Results of finished writes. Each is sent to its caller once readers on this node can see the
-    /// changed replica.
-    finished: Vec<(ResponseSender, Result<WriteResult, ReplicaRejection>)>,
+    /// Writes that cannot get a timestamp until the node has saved a higher timestamp limit.
+    blocked_on_timestamp_limit: VecDeque<Write>,
+    /// Executed writes that are not on disk yet, oldest first.
+    waiting_for_disk: VecDeque<UnsyncedWrite>,
+    /// Results that are ready to be sent to their callers.
+    finished: Vec<(ResultSender, Result<WriteResult, ReplicaRejection>)>,
     /// Number of writes that were rejected because clocks differ too much.
-    pub clock_refusals: u64,
-    probe: Option<Arc<dyn NodeObserver>>,
+    pub clock_rejections: u64,
+    observer: Option<Arc<dyn NodeObserver>>,
 }
 
-/// Write whose record is not durable yet.
-struct ExecutedWrite {
-    /// Number of the record that contains the write.
-    record: u64,
-    answer: ResponseSender,
-    written: WriteResult,
+/// An executed write that is not on disk yet.
+struct UnsyncedWrite {
+    /// Sequence number of the log record that contains the write.
+    log_record: u64,
+    result_sender: ResultSender,
+    result: WriteResult,
 }
 
 impl PendingWrites {
-    pub fn new(probe: Option<Arc<dyn NodeObserver>>) -> Self {
-        Self { probe, ..Self::default() }
+    pub fn new(observer: Option<Arc<dyn NodeObserver>>) -> Self {
+        Self { observer, ..Self::default() }
     }
 
-    /// Executes a write, or lets it wait until the node has reserved later timestamps on disk.
-    pub fn execute(&mut self, write: Write, node: &mut Node, now: Now) {
-        let has_caller_left = write.answer.is_closed();
+    /// Executes a write. If no timestamp is available for it yet, queues the write for a retry.
+    pub fn execute(&mut self, write: Write, gossip: &mut Node, now: Now) {
+        let has_caller_left = write.result_sender.is_closed();
         if has_caller_left {
             return;
         }
 
-        // Writes get only timestamps that the node has reserved on disk, so that none repeats after
-        // a restart. If the reserved ones are used up, the write waits for the next ones.
-        let result = self.try_write(&write, node, now);
-        if matches!(result, Err(ReplicaRejection::Clock(ClockRejection::Unreserved))) {
-            self.waiting_for_timestamp.push_back(write);
-            return;
-        }
-        if matches!(result, Err(ReplicaRejection::Clock(_))) {
-            self.clock_refusals += 1;
-        }
-
-        // The durable replica saves each write in a record. The write is acknowledged when the
-        // record is on disk.
-        if let Ok(written @ WriteResult { record: Some(record), .. }) = result {
-            let answer = write.answer;
-            self.waiting_for_disk.push_back(ExecutedWrite { record, answer, written });
-            return;
+        let result = self.apply_to_replica(&write, gossip, now);
+        match result {
+            // The clock has reached the timestamp limit on disk. Retry when the limit is raised.
+            Err(ReplicaRejection::Clock(ClockRejection::Unreserved)) => {
+                self.blocked_on_timestamp_limit.push_back(write);
+                return;
+            }
+            Err(ReplicaRejection::Clock(ClockRejection::Ahead { .. })) => {
+                self.clock_rejections += 1;
+            }
+            _ => {}
         }
 
-        // All other results are ready for the caller.
-        self.finished.push((write.answer, result));
+        // Acknowledge a durable write only when its log record is on disk.
+        let result_sender = write.result_sender;
+        if let Ok(result) = result
+            && let Some(log_record) = result.record
+        {
+            self.waiting_for_disk.push_back(UnsyncedWrite { log_record, result_sender, result });
+            return;
+        }
+        self.finished.push((result_sender, result));
     }
 
-    /// Executes a write in its replica, if the replica accepts it now.
-    fn try_write(
+    fn apply_to_replica(
         &self,
         write: &Write,
-        node: &mut Node,
+        gossip: &mut Node,
         now: Now,
     ) -> Result<WriteResult, ReplicaRejection> {
-        let Write { space, key, action, .. } = write;
-        if node.replica(*space).is_none() {
+        let Write { replica_kind, key, action, .. } = write;
+        if gossip.replica(*replica_kind).is_none() {
             return Err(ReplicaRejection::NotJoined);
         }
         let (value, written) = match action {
-            Action::Put(value, ttl) => {
-                (Some(value), node.put(*space, key, value.clone(), *ttl, now)?)
+            WriteAction::Put(value, ttl) => {
+                (Some(value), gossip.put(*replica_kind, key, value.clone(), *ttl, now)?)
             }
-            Action::Delete => (None, node.delete(*space, key, now)?),
+            WriteAction::Delete => (None, gossip.delete(*replica_kind, key, now)?),
         };
 
         // In a simulation, an observer records all executed writes.
-        if let Some(probe) = &self.probe {
-            probe.replica_written(*space, key, value, &written);
+        if let Some(observer) = &self.observer {
+            observer.replica_written(*replica_kind, key, value, &written);
         }
         Ok(written)
     }
 
-    /// Executes the writes that have waited for a timestamp, now that the node has reserved later
-    /// ones on disk.
-    pub fn retry_waiting_for_timestamp(&mut self, node: &mut Node, now: Now) {
-        for write in std::mem::take(&mut self.waiting_for_timestamp) {
-            self.execute(write, node, now);
+    /// Retries the writes that could not get a timestamp earlier.
+    pub fn retry_blocked_writes(&mut self, gossip: &mut Node, now: Now) {
+        for write in std::mem::take(&mut self.blocked_on_timestamp_limit) {
+            self.execute(write, gossip, now);
         }
     }
 
-    /// Rejects the writes that wait for a timestamp, because the node stops before it can reserve
-    /// one. The writes have had no effect.
-    pub fn reject_waiting_for_timestamp(&mut self) {
-        for write in std::mem::take(&mut self.waiting_for_timestamp) {
-            self.finished
-                .push((write.answer, Err(ReplicaRejection::Clock(ClockRejection::Unreserved))));
+    /// Rejects the writes that are still waiting for a timestamp when the node stops.
+    pub fn reject_blocked_writes(&mut self) {
+        let no_timestamp = ReplicaRejection::Clock(ClockRejection::Unreserved);
+        for write in std::mem::take(&mut self.blocked_on_timestamp_limit) {
+            self.finished.push((write.result_sender, Err(no_timestamp)));
         }
         self.respond();
     }
 
-    /// Finishes the writes whose records are durable: all records up to the given one.
+    /// Marks the writes in all log records up to `last_record` as successful, now that they are on
+    /// disk.
     pub fn handle_durable(&mut self, last_record: u64) {
-        let is_durable = |write: &mut ExecutedWrite| write.record <= last_record;
+        let is_durable = |write: &mut UnsyncedWrite| write.log_record <= last_record;
         while let Some(write) = self.waiting_for_disk.pop_front_if(is_durable) {
-            self.finished.push((write.answer, Ok(write.written)));
+            self.finished.push((write.result_sender, Ok(write.result)));
         }
     }
 
-    /// Responds to the finished writes.
+    /// Sends the results of finished writes to their callers.
     ///
-    /// The changed replicas must have been published before, so that callers can read their own
-    /// writes.
+    /// Readers must already see these writes, so that each caller can read its own write.
     pub fn respond(&mut self) {
-        for (answer, result) in self.finished.drain(..) {
+        for (result_sender, result) in self.finished.drain(..) {
             // The caller may have gone away.
-            _ = answer.send(result);
+            _ = result_sender.send(result);
         }
     }
 
-    pub fn are_waiting_for_timestamp(&self) -> bool {
-        !self.waiting_for_timestamp.is_empty()
+    pub fn has_blocked_writes(&self) -> bool {
+        !self.blocked_on_timestamp_limit.is_empty()
     }
 
-    pub fn are_waiting(&self) -> bool {
-        self.are_waiting_for_timestamp() || !self.waiting_for_disk.is_empty()
+    pub fn has_unfinished_writes(&self) -> bool {
+        self.has_blocked_writes() || !self.waiting_for_disk.is_empty()
     }
 }

@@ -2,8 +2,9 @@
 
 use super::ReplicaKind::{Durable, Volatile};
 use super::*;
+use crate::limits::CRDT_CLAIMS_MAX;
 use Expected::{Final, Preliminary};
-use TestedNode::{Founder, Newcomer};
+use TestedNode::{BootstrapMember, Newcomer};
 
 const OWN_ID: MemberId = MemberId(1);
 const NAMESPACE: &str = "orders";
@@ -19,7 +20,7 @@ struct Cluster<'a> {
     own: Option<ReplicaKind>,
     /// Settings of the other members. None if a setting has not arrived at the tested node.
     others: &'a [Option<ReplicaKind>],
-    /// Decision that the tested node has saved before. None if there is none.
+    /// Durability that the tested node has saved before, or None for a new namespace.
     earlier_decision: Option<ReplicaKind>,
 }
 
@@ -27,7 +28,7 @@ struct Cluster<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TestedNode {
     /// The node has created the cluster together with the others.
-    Founder,
+    BootstrapMember,
     /// The node was added to an existing cluster, which may already have data.
     Newcomer,
 }
@@ -44,15 +45,13 @@ enum Expected {
 /// Returns the configuration of a node with these CRDT namespaces.
 fn configuration(namespaces: &[(&str, ReplicaKind)]) -> BTreeMap<Keyspace, ReplicaKind> {
     let keyspace = |name| Keyspace::new(name).expect("a valid name");
-    namespaces.iter().map(|(name, space)| (keyspace(name), *space)).collect()
+    namespaces.iter().map(|(name, durability)| (keyspace(name), *durability)).collect()
 }
 
 /// Lets the tested node decide whether the namespace is durable or volatile.
 fn decide(cluster: Cluster<'_>, tested_node: TestedNode) -> DurabilityDecisions {
-    // Each member has configured the same namespace as durable or as volatile. Members send each
-    // other this setting as a number, which contains the hash of the name and the value.
-    let encode_setting = |space| encode(hash(NAMESPACE), space);
-    let own_setting = cluster.own.map(|space| (NAMESPACE, space));
+    let encode_setting = |durability| pack(hash_name(NAMESPACE), durability);
+    let own_setting = cluster.own.map(|durability| (NAMESPACE, durability));
 
     // The other members have the ids from 2 on. Some of their settings have not arrived.
     let others = cluster.others.iter().map(|setting| setting.map(encode_setting));
@@ -64,11 +63,10 @@ fn decide(cluster: Cluster<'_>, tested_node: TestedNode) -> DurabilityDecisions 
         }
     }
 
-    // From all of this, the node decides which value applies in the cluster.
     let settings = MemberSettings {
         own_id: OWN_ID,
         own_settings: &configuration(own_setting.as_slice()),
-        missing_members: others.len() - arrived.len(),
+        unheard_members: others.len() - arrived.len(),
         other_settings: arrived,
         earlier_decisions: &cluster.earlier_decision.map(encode_setting).into_iter().collect(),
         is_newcomer: tested_node == Newcomer,
@@ -78,23 +76,23 @@ fn decide(cluster: Cluster<'_>, tested_node: TestedNode) -> DurabilityDecisions 
 
 /// Checks the decision of a node, and whether it reports a conflict.
 fn check(cluster: Cluster<'_>, expected: Expected) {
-    let decisions = decide(cluster, Founder);
+    let decisions = decide(cluster, BootstrapMember);
     let message = format!("{cluster:?}");
 
     // The node saves a final decision, and returns to it after a restart. It does not save a
     // preliminary one, because settings that have yet to arrive may change it.
     let (decided, saved) = match expected {
-        Final(space) => (space, BTreeSet::from([encode(hash(NAMESPACE), space)])),
-        Preliminary(space) => (space, BTreeSet::new()),
+        Final(durability) => (durability, BTreeSet::from([pack(hash_name(NAMESPACE), durability)])),
+        Preliminary(durability) => (durability, BTreeSet::new()),
     };
-    assert_eq!(decisions.final_decisions(), saved, "{message}");
+    assert_eq!(decisions.decisions_to_save(), saved, "{message}");
 
     // Each call uses the namespace either as durable or as volatile. The node accepts a call only
     // if this agrees with the decision.
-    for space in [Durable, Volatile] {
-        let is_accepted = decisions.check(space, NAMESPACE).is_ok();
-        assert_eq!(is_accepted, space == decided, "{message}");
-        assert!(decisions.check(space, "unknown").is_ok(), "no member has this namespace");
+    for durability in [Durable, Volatile] {
+        let is_accepted = decisions.check(durability, NAMESPACE).is_ok();
+        assert_eq!(is_accepted, durability == decided, "{message}");
+        assert!(decisions.check(durability, "unknown").is_ok(), "no member has this namespace");
     }
 
     // The node reports a conflict if another member has configured the opposite of its own setting,
@@ -103,7 +101,7 @@ fn check(cluster: Cluster<'_>, expected: Expected) {
     let opposite_settings = cluster.others.iter().flatten().filter(|other| **other != own).count();
     let is_overruled = decided != own;
     let has_conflict = opposite_settings > 0 || is_overruled;
-    let conflicts = decisions.disputes(&configuration(&[(NAMESPACE, own)]));
+    let conflicts = decisions.conflicts(&configuration(&[(NAMESPACE, own)]));
     assert_eq!(conflicts.len(), usize::from(has_conflict), "{message}");
     for conflict in conflicts {
         assert_eq!(conflict.others.len(), opposite_settings, "{message}");
@@ -141,9 +139,9 @@ fn added_node_follows_the_other_members() {
     // An existing cluster may have data in the namespace. A node that joins it therefore follows
     // the other members if most of them have configured the opposite of its own setting.
     for (own, opposite) in [(Volatile, Durable), (Durable, Volatile)] {
-        let decides_for = |space, others: &[Option<ReplicaKind>]| {
+        let decides_for = |durability, others: &[Option<ReplicaKind>]| {
             let cluster = Cluster { own: Some(own), others, earlier_decision: None };
-            decide(cluster, Newcomer).check(space, NAMESPACE).is_ok()
+            decide(cluster, Newcomer).check(durability, NAMESPACE).is_ok()
         };
         assert!(decides_for(opposite, &[Some(opposite)]));
         assert!(decides_for(opposite, &[Some(own), Some(opposite), Some(opposite)]));
@@ -161,12 +159,12 @@ fn node_without_a_namespace_follows_the_majority() {
     // configured the opposite.
     let rejects_volatile_use = |others: &[Option<ReplicaKind>]| {
         let cluster = Cluster { own: None, others, earlier_decision: None };
-        let decisions = decide(cluster, Founder);
+        let decisions = decide(cluster, BootstrapMember);
         assert!(decisions.check(Durable, NAMESPACE).is_ok());
 
         // Other nodes may have very many namespaces, so the node saves only decisions on its own
         // ones.
-        assert!(decisions.final_decisions().is_empty());
+        assert!(decisions.decisions_to_save().is_empty());
         decisions.check(Volatile, NAMESPACE).is_err()
     };
 
@@ -187,7 +185,7 @@ fn decide_with_peer(
         own_id: OWN_ID,
         own_settings,
         other_settings: BTreeMap::from([(MemberId(2), &peer_settings[..])]),
-        missing_members: 0,
+        unheard_members: 0,
         earlier_decisions: &BTreeSet::new(),
         is_newcomer: false,
     };
@@ -210,7 +208,7 @@ fn node_does_not_check_namespaces_that_it_does_not_publish() {
     // large node rejects volatile calls there, and reports a conflict.
     let decisions = decide_with_peer(&large_node, &small_node);
     assert!(decisions.check(Volatile, first).is_err());
-    let conflicts = decisions.disputes(&large_node);
+    let conflicts = decisions.conflicts(&large_node);
     assert_eq!(conflicts.len(), 1);
     assert_eq!(conflicts[0].keyspace.as_str(), first);
 
@@ -223,5 +221,5 @@ fn node_does_not_check_namespaces_that_it_does_not_publish() {
     let decisions = decide_with_peer(&small_node, &large_node);
     assert!(decisions.check(Durable, first).is_ok());
     assert!(decisions.check(Durable, last).is_ok());
-    assert_eq!(decisions.disputes(&small_node).len(), 1);
+    assert_eq!(decisions.conflicts(&small_node).len(), 1);
 }

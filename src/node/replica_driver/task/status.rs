@@ -3,84 +3,70 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Task;
+use super::ReplicaDriver;
 use crate::clock::{Now, UnixMillis};
 use crate::crdt::MemberId;
+use crate::gossip::{KnownPeer, Peer};
 use crate::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
-use crate::node::replica_driver::SPACES;
+use crate::node::namespace_settings::PackedSetting;
+use crate::node::replica_driver::REPLICA_KINDS;
 use crate::node::replica_driver::durability::MemberSettings;
 use crate::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
 use crate::raft::RaftId;
 
-impl Task {
-    /// Sends the status of the other nodes, as gossip sees them, to the Raft driver.
-    pub(super) fn publish_gossip(&mut self, now: Now) {
-        // Collect what gossip knows about each other node: its address, whether it responds, and
-        // the metadata that it publishes about itself.
+impl ReplicaDriver {
+    /// Sends the address, liveness and metadata of the other nodes to the Raft driver.
+    pub(super) fn publish_peers(&self, now: Now) {
         let mut nodes = BTreeMap::new();
-        for node in self.node.peers() {
+        for KnownPeer { peer, is_up, since_ms } in self.gossip.peers() {
+            let Peer { id, address, about: encoded_metadata, .. } = peer;
             let status = GossipPeer {
-                address: Arc::clone(&node.peer.address),
-                is_up: node.is_up,
-                since_ms: node.since_ms,
-                metadata: PublishedMetadata::decode(node.peer.about.clone()).ok(),
+                address: Arc::clone(address),
+                is_up: *is_up,
+                since_ms: *since_ms,
+                metadata: PublishedMetadata::decode(encoded_metadata.clone()).ok(),
             };
-            nodes.insert(RaftId(node.peer.id.0), status);
+            nodes.insert(RaftId(id.0), status);
         }
-        self.context.gossip.send_modify(|view| {
-            // The time at which gossip started stays the same.
-            let since_ms = view.as_ref().map_or(now.monotonic_ms, |view| view.since_ms);
-            *view = Some(GossipView { since_ms, nodes });
-        });
 
-        // The metadata of a node also contains which CRDT namespaces it has configured as durable.
-        // The value that most members have configured applies, so it may have changed.
-        self.decide_durability();
+        self.context.gossip.send_modify(|view| {
+            let first_report_ms = view.as_ref().map_or(now.monotonic_ms, |view| view.since_ms);
+            *view = Some(GossipView { since_ms: first_report_ms, nodes });
+        });
     }
 
-    /// Decides whether each CRDT namespace is durable or volatile, and saves the decisions.
-    ///
-    /// The configurations of the members may differ. The value that most members have configured
-    /// applies.
+    /// Decides by majority of the members which CRDT namespaces are durable, and saves the result.
     pub(super) fn decide_durability(&mut self) {
         let Some(member_list) = &self.member_list else { return };
         let Some(persister) = &mut self.persister else { return };
 
-        // The configuration of each member says which CRDT namespaces are durable and which are
-        // volatile. Members publish these settings through gossip. If they differ, the majority
-        // decides, including members that are down at present.
+        // Collect the namespace settings that the other members have published through gossip.
+        // Members that are down still count.
         let own_id = self.context.own_id;
-        let gossip = self.context.gossip.borrow();
-        let settings_of = |member: MemberId| {
-            let status = gossip.as_ref()?.nodes.get(&RaftId(member.0))?;
-            Some(&*status.metadata.as_ref()?.namespaces)
-        };
+        let gossip_view = self.context.gossip.borrow();
         let mut other_settings = BTreeMap::new();
-        let mut missing_members = 0;
+        let mut unheard_members = 0;
         for member in member_list.members.iter().filter(|member| **member != own_id) {
-            if let Some(settings) = settings_of(*member) {
+            if let Some(settings) = namespace_settings(gossip_view.as_ref(), *member) {
                 other_settings.insert(*member, settings);
             } else {
-                missing_members += 1;
+                unheard_members += 1;
             }
         }
 
-        // A node that has decided before keeps this decision in case of a tie. A newcomer follows
-        // the others, because they may already have data.
         let settings = MemberSettings {
             own_id,
             own_settings: &self.context.options.namespaces,
             other_settings,
-            missing_members,
+            unheard_members,
             earlier_decisions: persister.durability_decisions(),
             is_newcomer: persister.is_newcomer(),
         };
         let decisions = settings.decide();
 
-        // After a restart, the node returns to the saved decisions until it receives the settings
-        // of the others again.
-        let knows_all_members = missing_members == 0;
-        persister.save_durability_decisions(decisions.final_decisions(), knows_all_members);
+        // Save the decisions, so that they still apply after a restart.
+        let has_heard_all_members = unheard_members == 0;
+        persister.save_durability_decisions(decisions.decisions_to_save(), has_heard_all_members);
         if decisions != *self.durability {
             self.durability = Arc::new(decisions);
         }
@@ -88,31 +74,35 @@ impl Task {
 
     /// Returns the status of the replicas and of gossip, for clients and monitoring.
     pub(super) fn status(&self, now: Now) -> CrdtStatus {
-        // A node has two CRDT replicas, a durable and a volatile one. `lags` compares a replica
-        // with those of the other members: how many writes are missing, and for how long.
         let mut replicas = BTreeMap::new();
-        for space in SPACES {
-            if let Some(replica) = self.node.replica(space) {
-                let lags = self.node.lags(space, now);
-                replicas.insert(space, ReplicaStatus::of(replica, lags));
+        for kind in REPLICA_KINDS {
+            if let Some(replica) = self.gossip.replica(kind) {
+                let replication_lags = self.gossip.lags(kind, now);
+                replicas.insert(kind, ReplicaStatus::of(replica, replication_lags));
             }
         }
 
-        // Gossip knows for each other node whether it responds.
-        let sights = self.node.peers().map(|sight| PeerStatus::of(sight, now.monotonic_ms));
-        let metadata = self.persister.as_ref().map(|persister| &persister.durable_metadata);
+        let peers =
+            self.gossip.peers().map(|peer| PeerStatus::of(peer, now.monotonic_ms)).collect();
+        let durability_conflicts = self.durability.conflicts(&self.context.options.namespaces);
+        let timestamp_limit = match &self.persister {
+            Some(persister) => persister.durable_metadata.reserved_until,
+            None => UnixMillis(0),
+        };
         CrdtStatus {
             spaces: replicas,
-            sights: sights.collect(),
-            // Namespaces that some members have configured as durable, and others as volatile.
-            disputes: self.durability.disputes(&self.context.options.namespaces),
-            // Writes get only timestamps before this time. It is saved on disk.
-            reserved: metadata.map_or(UnixMillis(0), |metadata| metadata.reserved_until),
-            // Number of writes that were rejected because clocks differ too much.
-            clock_refusals: self.writes.clock_refusals,
-            // Numbers of gossip messages that were invalid, and that did not fit into the queue.
-            malformed: self.node.malformed(),
-            lost: self.channels.messages.dropped(),
+            sights: peers,
+            disputes: durability_conflicts,
+            reserved: timestamp_limit,
+            clock_refusals: self.writes.clock_rejections,
+            malformed: self.gossip.malformed(),
+            lost: self.channels.gossip_messages.dropped(),
         }
     }
+}
+
+/// Returns the namespace settings that a member has published, or None if they have not arrived.
+fn namespace_settings(view: Option<&GossipView>, member: MemberId) -> Option<&[PackedSetting]> {
+    let peer = view?.nodes.get(&RaftId(member.0))?;
+    Some(&peer.metadata.as_ref()?.namespaces)
 }
