@@ -1,84 +1,83 @@
 //! Ends the processes of simulated hosts, with or without a power failure.
+//!
+//! A process ends at once, in the middle of any work. The trace shows how much of the logs on its
+//! disks has survived.
 
 use madsim::runtime::Handle;
 use plimsoll::gossip::ReplicaKind;
-use plimsoll::kv::StateMachine;
 use plimsoll::storage::StorageOptions;
 
 use super::disk::HostDisk;
-use super::hosts::{EPOCH, Host, ProcessState};
-use super::record::Relevance;
+use super::event_log::EventKind;
+use super::hosts::Host;
 use super::state::SharedState;
 use crate::trace::Crash;
 use crate::world::Workload;
 
-/// Last index in each of the two logs on the disks of a host.
+/// Last index of the Raft log and of the CRDT replica's log on a host.
 struct LastLogIndexes {
-    raft: u64,
-    /// Last index in the log of the durable CRDT replica.
-    replica: u64,
+    raft_log: u64,
+    replica_log: u64,
+}
+
+/// Data that the disks of a host lose in a crash.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DataLoss {
+    /// The power fails, and all unsynced data is lost.
+    AllUnsynced,
+    /// The seed decides whether the power fails, and which unsynced data then survives.
+    Random { crash_seed: u64 },
 }
 
 impl SharedState {
     /// Kills the process of a host, in most cases together with a power failure.
-    ///
-    /// The crash seed decides whether the power fails, and which unsynced data then survives.
-    /// Without a seed, the power fails and all unsynced data is lost.
-    pub fn crash_host(&self, index: u8, crash_seed: Option<u64>) {
-        // A host is a simulated computer. Its process ends at once, in the middle of any work.
+    pub fn crash_host(&self, host_index: u8, data_loss: DataLoss) {
         let description = {
             let state = self.lock();
             let options = state.plan.storage_options();
-            let host = &state.hosts[usize::from(index)];
+            let host = state.host(host_index);
             Handle::current().kill(host.process);
 
-            // The trace shows how much of both logs the disks have kept.
-            let written = last_log_indexes(host, options);
-            let is_power_lost = crash_disks([&host.raft_disk, &host.replica_disk], crash_seed);
-            describe_crash(is_power_lost, &written, &last_log_indexes(host, options))
+            // Measure the logs before and after the crash, so that the trace shows the loss.
+            let before = last_log_indexes(host, options);
+            let is_power_lost = crash_disks([&host.raft_disk, &host.replica_disk], data_loss);
+            let after = last_log_indexes(host, options);
+            describe_crash(is_power_lost, &before, &after)
         };
-        self.end_process(index, &description);
+        self.end_process(host_index, &description);
     }
 
     /// Kills the process of a host without a power failure.
-    pub fn kill_process(&self, index: u8) {
-        self.end_process(index, "is killed: its disks kept everything written");
+    pub fn kill_process(&self, host_index: u8) {
+        self.end_process(host_index, "is killed: its disks kept everything written");
     }
 
     /// Ends the process of a host, together with its requests and its volatile replica.
-    fn end_process(&self, index: u8, description: &str) {
-        // Reset everything that the simulator knows about the process. The data on the disks stays.
+    fn end_process(&self, host_index: u8, description: &str) {
         {
             let mut state = self.lock();
-            let host = &mut state.hosts[usize::from(index)];
-            Handle::current().kill(host.process);
-            host.process_state = ProcessState::Down;
-            host.handle = None;
-            host.machine = StateMachine::new(EPOCH);
-            host.is_paused = false;
-            host.has_disk_fault = false;
-            host.close_sender = None;
+            state.host_mut(host_index).kill_process();
 
-            state.deadlines.remove_requests(index);
-            state.lose_replica(index, ReplicaKind::Volatile);
-            state.event_log.add(Some(index), Relevance::Major, format_args!("{description}"));
+            // Pending requests and the in-memory replica die with the process.
+            state.deadlines.remove_requests(host_index);
+            state.lose_replica(host_index, ReplicaKind::Volatile);
+            state.event_log.add(Some(host_index), EventKind::Major, format_args!("{description}"));
         }
 
         // The simulated clients lose their connections to this node.
-        self.call_clients(|clients, context| clients.end_node(index, context));
+        self.notify_clients(|clients, context| clients.end_node(host_index, context));
     }
 }
 
-/// Simulates the effect of a killed process on both disks of its host. Returns true if the power
-/// fails.
-fn crash_disks(disks: [&HostDisk; 2], crash_seed: Option<u64>) -> bool {
-    // Without a crash seed, the worst case happens: the power fails, and all unsynced data is lost.
-    let Some(crash_seed) = crash_seed else {
+/// Applies a crash to the Raft disk and the replica disk of a host. Returns true if the crash
+/// includes a power failure.
+fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> bool {
+    let DataLoss::Random { crash_seed } = data_loss else {
         disks.into_iter().for_each(HostDisk::lose_unsynced);
         return true;
     };
 
-    // With a crash seed, the seed and the state of each disk decide whether the power fails too.
+    // The seed and the state of each disk decide whether the power fails with the process.
     let mut is_power_lost = false;
     for disk in disks {
         is_power_lost |= disk.end_process(crash_seed);
@@ -86,26 +85,26 @@ fn crash_disks(disks: [&HostDisk; 2], crash_seed: Option<u64>) -> bool {
 
     // Both disks belong to one computer, so a power failure affects both.
     if is_power_lost {
-        disks.into_iter().for_each(|disk| disk.crash(crash_seed));
+        disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
     }
     is_power_lost
 }
 
-/// Returns the last index in both logs of a host, or 0 for a log that cannot be opened.
+/// Reads the last index of a host's Raft log and replica log. An unreadable log counts as 0.
 fn last_log_indexes(host: &Host, options: StorageOptions) -> LastLogIndexes {
     LastLogIndexes {
-        raft: host.raft_disk.last_log_index(options).unwrap_or(0),
-        replica: host.replica_disk.last_log_index(options).unwrap_or(0),
+        raft_log: host.raft_disk.last_log_index(options).unwrap_or(0),
+        replica_log: host.replica_disk.last_log_index(options).unwrap_or(0),
     }
 }
 
-/// Describes how much of both logs was written before a crash, and how much the disks have kept.
-fn describe_crash(is_power_lost: bool, written: &LastLogIndexes, kept: &LastLogIndexes) -> String {
-    let raft = Crash { is_power_lost, written: written.raft, kept: kept.raft, in_memory: 0 };
-    if written.replica <= kept.replica {
-        return raft.to_string();
+/// Describes how much of the Raft log has survived a crash, and any loss in the replica log.
+fn describe_crash(is_power_lost: bool, before: &LastLogIndexes, after: &LastLogIndexes) -> String {
+    let describe_log = |written, kept| Crash { is_power_lost, written, kept, in_memory: 0 };
+    let raft_log = describe_log(before.raft_log, after.raft_log);
+    if after.replica_log >= before.replica_log {
+        return raft_log.to_string();
     }
-    let replica =
-        Crash { is_power_lost, written: written.replica, kept: kept.replica, in_memory: 0 };
-    format!("{raft}. Its durable replica {replica}")
+    let replica_log = describe_log(before.replica_log, after.replica_log);
+    format!("{raft_log}. Its durable replica {replica_log}")
 }

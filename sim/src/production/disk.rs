@@ -1,6 +1,6 @@
 //! In-memory disk of a simulated host. It survives the end of the process that uses it.
 //!
-//! Operations take no simulated time. The probe of the node (see `probe`) delays each batch of
+//! Operations take no simulated time. The node's observer (see `observer`) delays each batch of
 //! writes instead.
 //!
 //! A *crash seed* is a random number that decides whether the power fails, and which unsynced data
@@ -18,14 +18,15 @@ use crate::world::{crash_disk, end_process};
 pub(super) struct HostDisk(Arc<Mutex<MemDisk>>);
 
 impl HostDisk {
-    /// Simulates the end of the process that uses the disk. Returns true if the power fails too,
-    /// which the crash seed decides.
+    /// Simulates the end of the process that uses the disk.
+    ///
+    /// The random `crash_seed` decides whether the power fails too. Returns true if it does.
     pub fn end_process(&self, crash_seed: u64) -> bool {
         end_process(&mut self.lock(), crash_seed)
     }
 
-    /// Simulates a power failure. The crash seed decides which unsynced data survives.
-    pub fn crash(&self, crash_seed: u64) {
+    /// Simulates a power failure. The random `crash_seed` decides which unsynced data survives.
+    pub fn lose_power(&self, crash_seed: u64) {
         crash_disk(&mut self.lock(), crash_seed);
     }
 
@@ -36,13 +37,12 @@ impl HostDisk {
 
     /// Returns the last index of the log on the disk, or None if the storage cannot open the disk.
     pub fn last_log_index(&self, options: StorageOptions) -> Option<u64> {
-        // The trace shows how much of the log a simulated crash has destroyed. Opening a storage
-        // can change its disk, so this function opens a copy without faults.
+        // Opening a storage can write to its disk, so open a copy without faults.
         let mut disk = self.lock().clone();
         disk.end_faults();
         let (_, recovered) = Storage::open(disk, options).ok()?;
 
-        // Without log entries, the log ends with the last entry that the snapshot contains.
+        // Without log entries, the log ends at the snapshot.
         let snapshot_index = recovered.snapshot.map_or(0, |(meta, _)| meta.index);
         Some(recovered.entries.last().map_or(snapshot_index, |entry| entry.index))
     }
@@ -59,7 +59,7 @@ impl HostDisk {
         self.lock().fail_next_sync();
     }
 
-    /// Limits the capacity to the space in use, or removes the limit.
+    /// Makes the disk full, or gives it unlimited space again.
     pub fn set_full(&self, is_full: bool) {
         let mut disk = self.lock();
         let used_bytes = disk.bytes();
@@ -67,7 +67,7 @@ impl HostDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, MemDisk> {
-        self.0.lock().expect("nobody panics with it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

@@ -36,40 +36,41 @@ macro_rules! fault_kinds {
 // The rate is the probability, per million, that the fault begins in a time slot of 100 ms.
 fault_kinds! {
     /// The computer of a node loses power. Unsynced data survives fully, partly or not at all.
-    Kill = "kill", rate_per_million: 12_000;
+    Crash = "kill", rate_per_million: 12_000;
     /// The computer of the leader loses power.
-    KillLeader = "kill-leader", rate_per_million: 6_000;
+    CrashLeader = "kill-leader", rate_per_million: 6_000;
     /// All computers lose power within 300 ms.
-    KillAll = "kill-all", rate_per_million: 1_500;
-    /// The computer loses power while the disk of the Raft engine writes.
-    KillInWrite = "kill-in-write", rate_per_million: 6_000;
+    CrashAll = "kill-all", rate_per_million: 1_500;
+    /// A host loses power in the middle of a write to its Raft disk.
+    CrashInRaftWrite = "kill-in-write", rate_per_million: 6_000;
     /// A process is killed, but its computer keeps running. All written data survives, synced or
     /// not.
-    End = "end", rate_per_million: 6_000;
-    /// A node is closed properly and restarted. No data may be lost, even if the power fails right
-    /// after.
-    Close = "close", rate_per_million: 5_000;
+    KillProcess = "end", rate_per_million: 6_000;
+    /// A node shuts down cleanly and restarts. No data may be lost, even if the power fails right
+    /// after the shutdown.
+    CloseNode = "close", rate_per_million: 5_000;
     /// A sync of the Raft engine's disk fails. The node must stop.
-    SyncError = "sync-error", rate_per_million: 4_000;
-    /// A sync of the replicas' disk fails. The node must stop.
+    RaftSyncError = "sync-error", rate_per_million: 4_000;
+    /// An fsync fails on the disk that stores the CRDT replicas. The node must stop.
     ReplicaSyncError = "replica-sync-error", rate_per_million: 4_000;
-    /// The computer loses power while the disk of the replicas writes.
-    ReplicaKillInWrite = "replica-kill-in-write", rate_per_million: 6_000;
+    /// A host loses power in the middle of a write to the disk of its CRDT replicas.
+    CrashInReplicaWrite = "replica-kill-in-write", rate_per_million: 6_000;
     /// A host loses the data of its replicas, but keeps its Raft data.
     LostReplicas = "lost-replicas", rate_per_million: 4_000;
     /// The disks of a host are full for a while.
     FullDisk = "full-disk", rate_per_million: 4_000;
     /// A host loses its disks, and a new node with empty ones replaces the old node.
     LostDisk = "lost-disk", rate_per_million: 2_500;
-    /// A host is down for so long that the leader may demote it from voter to learner. This fault
-    /// needs a run in which the leader replaces unreachable voters by itself.
-    Away = "away", rate_per_million: 12_000;
+    /// A host is down for so long that the leader may demote it from voter to learner.
+    ///
+    /// Occurs only in runs with automatic membership changes.
+    LongOutage = "away", rate_per_million: 12_000;
     /// A host with empty disks joins the cluster.
-    Join = "join", rate_per_million: 8_000;
+    AddMember = "join", rate_per_million: 8_000;
     /// A member is removed for good. At least three members remain.
-    Remove = "remove", rate_per_million: 10_000;
+    RemoveMember = "remove", rate_per_million: 10_000;
     /// A host stops and restarts at another address.
-    Move = "move", rate_per_million: 8_000;
+    MoveHost = "move", rate_per_million: 8_000;
     /// A disk is slow for a while.
     SlowDisk = "slow-disk", rate_per_million: 8_000;
     /// A process pauses for a while, but time continues.
@@ -77,20 +78,20 @@ fault_kinds! {
     /// Two groups of hosts and clients are disconnected in both directions for a while.
     Partition = "partition", rate_per_million: 8_000;
     /// One group of hosts and clients cannot send to the others for a while, but still receives.
-    OneWay = "one-way", rate_per_million: 6_000;
-    /// The network blocks the incoming traffic of a host or client for a while, its outgoing
-    /// traffic, or both.
-    Clog = "clog", rate_per_million: 8_000;
-    /// All connections between two hosts or clients close.
-    Cut = "cut", rate_per_million: 12_000;
+    OneWayPartition = "one-way", rate_per_million: 6_000;
+    /// For a while, the network blocks the incoming, the outgoing or all traffic of one host or
+    /// client.
+    BlockTraffic = "clog", rate_per_million: 8_000;
+    /// All connections close between a host and one other host or client.
+    CutConnections = "cut", rate_per_million: 12_000;
     /// A connection closes after a number of bytes, possibly within a frame.
-    Tear = "tear", rate_per_million: 25_000;
+    TruncateConnection = "tear", rate_per_million: 25_000;
     /// A wall clock jumps.
-    ClockStep = "clock-step", rate_per_million: 8_000;
-    /// A host with a slow disk is killed or closed, and restarts with its clock set back.
-    SetBack = "set-back", rate_per_million: 8_000;
+    ClockJump = "clock-step", rate_per_million: 8_000;
+    /// A node is killed or shut down while its disk is slow, and restarts with its clock set back.
+    ClockSetBack = "set-back", rate_per_million: 8_000;
     /// The leader transfers leadership to another node.
-    Transfer = "transfer", rate_per_million: 10_000;
+    TransferLeadership = "transfer", rate_per_million: 10_000;
 }
 
 impl FaultKind {
@@ -112,9 +113,14 @@ impl FaultRates {
         Self(draw_rates(USUAL_RATES, rng))
     }
 
-    /// Draws the faults that begin in one time slot.
+    /// Draws the faults that begin in the next 100 ms of simulated time.
     pub fn draw_faults(&self, rng: &mut Rng) -> Vec<FaultKind> {
-        let drawn = self.0.iter().filter(|(_, rate)| rng.chance(*rate));
-        drawn.map(|(kind, _)| *kind).collect()
+        let mut faults = Vec::new();
+        for &(kind, rate_per_million) in &self.0 {
+            if rng.chance(rate_per_million) {
+                faults.push(kind);
+            }
+        }
+        faults
     }
 }

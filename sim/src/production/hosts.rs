@@ -3,6 +3,8 @@
 //! The simulator kills a process before it restarts it, so that all of its sockets are closed.
 //! All random numbers in a node come from the seed of the run.
 //!
+//! A node's identity is on its disks, so a host with replaced disks runs a new node.
+//!
 //! `crash` ends the processes.
 
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use madsim::runtime::Handle;
-use madsim::task::NodeId;
+use madsim::task::NodeId as ProcessId;
 use plimsoll::clock::{Clock, UnixMillis};
 use plimsoll::crdt;
 use plimsoll::gossip::ReplicaKind;
@@ -21,22 +23,29 @@ use plimsoll::raft::{ClusterId, RaftId};
 use plimsoll::transport::Secret;
 use tokio::sync::oneshot;
 
+use super::clock::HostClock;
 use super::disk::HostDisk;
-use super::probe::{HostClock, NodeProbe};
-use super::proxy::{client_listen_address, ip_of, member_listen_address, member_proxy_address};
-use super::record::Relevance;
+use super::event_log::EventKind;
+use super::observer::HostObserver;
+use super::proxy::{client_listen_address, member_listen_address, member_proxy_address};
 use super::run::MembershipRules;
-use super::state::{RunState, SharedState, now_us, spawn_in};
+use super::state::{RunState, SharedState, create_process, now_us, spawn_in};
 use crate::invariants::{NODE_LIVES, does_not_open};
 use crate::names::NodeName;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
+/// Epoch of every simulated cluster.
+///
+/// A real cluster draws its epoch at random, so that the versions of its entries differ from those
+/// of other clusters.
+const EPOCH: u64 = 0x006d_6164_7369_6d31;
+
 /// Simulated computer, on which at most one node runs.
 pub(super) struct Host {
     pub index: u8,
     /// Simulated process of the node. It keeps its id when it is killed and restarted.
-    pub process: NodeId,
+    pub process: ProcessId,
     /// Disk of the Raft engine.
     pub raft_disk: HostDisk,
     /// Disk of the CRDT replicas. A power failure affects it together with the disk of the Raft
@@ -68,16 +77,23 @@ pub(super) struct Host {
     /// Extra duration of each disk write in microseconds.
     disk_delay_us: Arc<AtomicU64>,
     /// Asks the running node to close.
-    pub close_sender: Option<oneshot::Sender<()>>,
+    close_sender: Option<oneshot::Sender<()>>,
     /// Last status that the node has reported, and the simulated time of the report.
     pub status: Option<(Duration, MemberStatus)>,
+}
+
+/// Identifies a node by its host, and by how often the host's disks were replaced before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Incarnation {
+    pub host_index: u8,
+    pub replaced_disks: u64,
 }
 
 /// Role of a host in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HostRole {
     /// The host takes part in the bootstrap of the cluster.
-    Founder,
+    Bootstrapper,
     /// The host joins the existing cluster.
     Joiner,
     /// The host is being removed from the cluster.
@@ -89,7 +105,7 @@ pub(super) enum HostRole {
 impl HostRole {
     /// Returns true if a host with this role should be a member of the cluster.
     pub fn should_be_member(self) -> bool {
-        matches!(self, Self::Founder | Self::Joiner)
+        matches!(self, Self::Bootstrapper | Self::Joiner)
     }
 }
 
@@ -111,13 +127,9 @@ impl Host {
     ///
     /// `clock_offset_ms` is the initial error of its wall clock in milliseconds.
     pub fn new(index: u8, role: HostRole, clock_offset_ms: i64) -> Self {
-        // A host is a simulated computer: it has a process with its own IP address, two disks and a
-        // wall clock. Its disks and its clock survive the end of the process.
-        let ip = ip_of(index);
-        let process = Handle::current().create_node().name(format!("n{index}")).ip(ip).build();
         Self {
             index,
-            process: process.id(),
+            process: create_process(&format!("n{index}"), index),
             raft_disk: HostDisk::default(),
             replica_disk: HostDisk::default(),
             process_state: ProcessState::Down,
@@ -134,7 +146,7 @@ impl Host {
             role,
             clock: Arc::new(HostClock {
                 offset_ms: AtomicI64::new(clock_offset_ms),
-                latest_ms: AtomicU64::new(0),
+                highest_ms: AtomicU64::new(0),
             }),
             disk_delay_us: Arc::default(),
             close_sender: None,
@@ -154,7 +166,33 @@ impl Host {
 
     /// Returns true if the node can respond: it runs and is not paused.
     pub fn can_respond(&self) -> bool {
-        self.handle.is_some() && !self.is_paused && self.process_state == ProcessState::Up
+        self.handle.is_some() && self.is_running()
+    }
+
+    /// Returns true if the process is up and not paused. Its node may still be starting.
+    pub fn is_running(&self) -> bool {
+        self.process_state == ProcessState::Up && !self.is_paused
+    }
+
+    /// Returns true if the node can shut down cleanly: it responds, and its disks work.
+    pub fn can_close(&self) -> bool {
+        self.can_respond() && !self.has_disk_fault
+    }
+
+    /// Identifies the node that belongs to the host's current disks.
+    pub const fn incarnation(&self) -> Incarnation {
+        Incarnation { host_index: self.index, replaced_disks: self.replaced_disks }
+    }
+
+    /// Kills the process, and forgets its state. The disks and the clock survive.
+    pub fn kill_process(&mut self) {
+        Handle::current().kill(self.process);
+        self.process_state = ProcessState::Down;
+        self.handle = None;
+        self.machine = StateMachine::new(EPOCH);
+        self.is_paused = false;
+        self.has_disk_fault = false;
+        self.close_sender = None;
     }
 
     /// Replaces both disks with empty ones.
@@ -171,7 +209,7 @@ impl Host {
 
     /// Returns the latest time that the wall clock has ever shown.
     pub fn latest_wall_time(&self) -> UnixMillis {
-        UnixMillis(self.clock.latest_ms.load(Ordering::Relaxed))
+        UnixMillis(self.clock.highest_ms.load(Ordering::Relaxed))
     }
 
     /// Sets whether the disks are full.
@@ -215,39 +253,38 @@ impl Host {
         }
     }
 
-    /// Returns the options of the node on this host. `join` contains the addresses of the members.
+    /// Returns the options of the node on this host.
     fn node_options(
         &self,
         plan: &Plan,
         rules: Option<MembershipRules>,
-        join: Vec<String>,
-        probe: NodeProbe,
+        member_addresses: Vec<String>,
+        observer: HostObserver,
     ) -> NodeOptions {
-        // The simulator runs the same node as a production cluster. Only the probe is special: it
-        // reports what the node does, and decides how long each disk write takes.
-        let host_count = usize::try_from(plan.nodes + plan.spares).expect("few nodes");
         let network = NetworkOptions {
             secret: secret(),
             listen: member_listen_address(self.index).to_string(),
             listen_clients: Some(client_listen_address(self.index).to_string()),
             advertise: self.address(),
-            join,
+            join: member_addresses,
         };
+        let host_count = usize::try_from(plan.nodes + plan.spares).expect("a run has few hosts");
+        let may_bootstrap = self.role == HostRole::Bootstrapper;
+        let log_bytes_before_snapshot = plan.record_bytes_max;
         let mut options = NodeOptions {
             network: Some(network),
-            bootstrap_expect: usize::try_from(plan.nodes).expect("few nodes"),
-            may_found: self.role == HostRole::Founder,
+            bootstrap_expect: usize::try_from(plan.nodes).expect("a run has few hosts"),
+            may_found: may_bootstrap,
             voters_max: host_count,
             raft: plan.options(),
             crdt: replica_options(plan),
-            crdt_snapshot_bytes_min: plan.record_bytes_max,
+            crdt_snapshot_bytes_min: log_bytes_before_snapshot,
             storage: plan.storage_options(),
-            probe: Some(Arc::new(probe)),
+            probe: Some(Arc::new(observer)),
             ..NodeOptions::alone(self.name(), self.clock.clone())
         };
 
-        // Some runs test the automatic membership changes of the leader. In all others, every
-        // member votes.
+        // Without rules for automatic membership changes, every member votes.
         if let Some(rules) = rules {
             options.is_eligible = rules.is_eligible(self.index);
             options.failure_domain = Some(rules.failure_domain(self.index));
@@ -256,15 +293,39 @@ impl Host {
         }
         options
     }
+
+    /// Creates the hooks that pass the node's changes to the checks and delay its disk writes.
+    fn observer(&self, shared: SharedState, plan: &Plan, seed: u64) -> HostObserver {
+        HostObserver {
+            shared,
+            host_index: self.index,
+            disk_delay_us: Arc::clone(&self.disk_delay_us),
+            write_us_min: plan.disk_us_min,
+            write_us_max: plan.disk_us_max,
+            seed,
+            batch_count: AtomicU64::new(0),
+        }
+    }
 }
 
 /// Returns the options of the CRDT replicas.
 fn replica_options(plan: &Plan) -> crdt::Options {
-    let size = |value: u64| usize::try_from(value).expect("a small number");
+    let size = |value: u64| usize::try_from(value).expect("the limit is small");
     crdt::Options {
         tombstones_max: size(plan.tombstones_max),
         chunk_bytes: size(plan.chunk_bytes),
         ..crdt::Options::default()
+    }
+}
+
+/// Draws the ids and the seed that a real node takes from the operating system.
+fn draw_node_numbers(rng: &mut Rng) -> RandomNumbers {
+    RandomNumbers {
+        // Raft ids start at 1.
+        id: RaftId(rng.next().max(1)),
+        cluster: ClusterId(rng.next()),
+        epoch: EPOCH,
+        seed: rng.next(),
     }
 }
 
@@ -274,57 +335,42 @@ pub(super) fn secret() -> Secret {
 }
 
 impl SharedState {
-    /// Starts a node on a host. Does nothing if the host already has a process or is not used.
-    pub fn start_node(&self, index: u8) {
-        // A host is a simulated computer. Its node gets the addresses of all expected members, to
-        // join their cluster.
+    /// Starts a node on a host, unless the host is a spare or its process already runs.
+    pub fn start_node(&self, host_index: u8) {
         let mut state = self.lock();
+        let workload_seed = state.workload_seed();
         let RunState { hosts, plan, event_log, membership_rules, members, .. } = &mut *state;
         let expected_members = hosts.iter().filter(|host| host.role.should_be_member());
-        let join = expected_members.map(Host::address).collect();
-        let host = &mut hosts[usize::from(index)];
+        let member_addresses = expected_members.map(Host::address).collect();
+        let host = &mut hosts[usize::from(host_index)];
         if host.process_state != ProcessState::Down || host.role == HostRole::Spare {
             return;
         }
 
-        host.start_count += 1;
+        // A full disk stays full across a restart.
         if host.is_disk_full {
-            // The end of the previous process has reset the mark for a disk fault. Set it again.
             host.set_disk_full(true);
         }
 
-        // Each start of a node has its own random numbers, which depend only on the seed of the
-        // run.
-        let mut rng = Rng::of(plan.natural ^ u64::from(index), host.start_count);
-        let random_numbers = RandomNumbers {
-            id: RaftId(rng.next().max(1)),
-            cluster: ClusterId(rng.next()),
-            epoch: EPOCH,
-            seed: rng.next(),
-        };
-        let probe = NodeProbe {
-            shared: self.clone(),
-            index,
-            disk_delay_us: Arc::clone(&host.disk_delay_us),
-            write_us_min: plan.disk_us_min,
-            write_us_max: plan.disk_us_max,
-            seed: rng.next(),
-            batches: AtomicU64::new(0),
-        };
-        let options = host.node_options(plan, *membership_rules, join, probe);
+        // Each start of a node has its own random numbers, derived from the seed of the run.
+        host.start_count += 1;
+        let mut rng = Rng::of(workload_seed ^ u64::from(host_index), host.start_count);
+        let random_numbers = draw_node_numbers(&mut rng);
+        let observer = host.observer(self.clone(), plan, rng.next());
+        let options = host.node_options(plan, *membership_rules, member_addresses, observer);
 
         let (close_sender, close_receiver) = oneshot::channel();
         host.close_sender = Some(close_sender);
         host.process_state = ProcessState::Up;
         let text = format_args!("starts (start {})", host.start_count);
-        event_log.add(Some(index), Relevance::Major, text);
-        // Reports replace the id of the node by the name of its host.
-        members.entry(random_numbers.id).or_insert((index, host.replaced_disks));
+        event_log.add(Some(host_index), EventKind::Major, text);
+        members.entry(random_numbers.id).or_insert(host.incarnation());
 
-        // The process first restarts without any task, and then runs the node.
+        // Restart the empty process, and run the node in it.
         let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
         Handle::current().restart(host.process);
-        let task = self.clone().run_node(index, disks, options, random_numbers, close_receiver);
+        let task =
+            self.clone().run_node(host_index, disks, options, random_numbers, close_receiver);
         spawn_in(host.process, task);
     }
 
@@ -334,103 +380,97 @@ impl SharedState {
     /// injected.
     async fn run_node(
         self,
-        index: u8,
+        host_index: u8,
         disks: Disks<HostDisk>,
         options: NodeOptions,
         random_numbers: RandomNumbers,
         close_receiver: oneshot::Receiver<()>,
     ) {
-        // This task runs in the simulated process of the node. A simulated crash can end it at any
-        // `await`.
         let mut node = match ClusterNode::open_on(disks, options, random_numbers).await {
             Ok(node) => node,
             Err(error) => {
                 let mut state = self.lock();
-                if !state.hosts[usize::from(index)].has_disk_fault {
-                    let details = format!("{} does not start: {error}", NodeName(index));
+                if !state.host(host_index).has_disk_fault {
+                    let details = format!("{} does not start: {error}", NodeName(host_index));
                     state.record_violation(does_not_open(&details));
                 }
-                return state.record_stopped_node(index, &error.to_string());
+                return state.record_stopped_node(host_index, &error.to_string());
             }
         };
-        self.lock().hosts[usize::from(index)].handle = Some(node.handle().clone());
+        self.lock().host_mut(host_index).handle = Some(node.handle().clone());
 
-        // The result is None if the simulator has asked the node to close.
-        let result = tokio::select! {
+        // Run until the node stops by itself, or until the simulator asks it to close.
+        let stop_result = tokio::select! {
             biased;
             result = node.ended() => Some(result),
             _ = close_receiver => None,
         };
-        let Some(result) = result else {
+        let Some(stop_result) = stop_result else {
             node.close().await;
-            return self.lock().record_closed_node(index);
+            return self.lock().record_closed_node(host_index);
         };
 
-        // The node has stopped by itself. Only a disk fault justifies that.
-        let reason = match result {
+        // Only a disk fault justifies that a node stops by itself.
+        let reason = match stop_result {
             Ok(()) => "no reason given".to_owned(),
             Err(error) => error.to_string(),
         };
         let mut state = self.lock();
-        if !state.hosts[usize::from(index)].has_disk_fault {
-            let details = format!("{} stopped: {reason}", NodeName(index));
+        if !state.host(host_index).has_disk_fault {
+            let details = format!("{} stopped: {reason}", NodeName(host_index));
             state.record_violation(NODE_LIVES.broken(details));
         }
-        state.record_stopped_node(index, &reason);
+        state.record_stopped_node(host_index, &reason);
     }
 }
 
 impl RunState {
     /// Records that a node has closed as requested.
-    fn record_closed_node(&mut self, index: u8) {
-        self.hosts[usize::from(index)].process_state = ProcessState::NodeClosed;
+    fn record_closed_node(&mut self, host_index: u8) {
+        self.host_mut(host_index).process_state = ProcessState::NodeClosed;
         let text = format_args!("has closed as requested");
-        self.event_log.add(Some(index), Relevance::Major, text);
+        self.event_log.add(Some(host_index), EventKind::Major, text);
     }
 
     /// Records that a node has stopped by itself, or has failed to start.
-    fn record_stopped_node(&mut self, index: u8, reason: &str) {
-        self.hosts[usize::from(index)].process_state = ProcessState::NodeStopped;
+    fn record_stopped_node(&mut self, host_index: u8, reason: &str) {
+        self.host_mut(host_index).process_state = ProcessState::NodeStopped;
         let text = format_args!("has stopped: {reason}");
-        self.event_log.add(Some(index), Relevance::Major, text);
+        self.event_log.add(Some(host_index), EventKind::Major, text);
     }
 
     /// Replaces both disks of a host with empty ones.
-    pub fn replace_disks(&mut self, index: u8) {
-        self.hosts[usize::from(index)].replace_disks();
-        self.lose_replica(index, ReplicaKind::Durable);
+    pub fn replace_disks(&mut self, host_index: u8) {
+        self.host_mut(host_index).replace_disks();
+        self.lose_replica(host_index, ReplicaKind::Durable);
     }
 
-    /// Replaces the disk of a host's replicas with an empty one.
+    /// Replaces the disk of a host's CRDT replicas with an empty one.
     ///
-    /// The disk also contained the range of timestamps that the replicas had reserved. Without it,
-    /// new timestamps may be smaller than earlier ones.
-    pub fn replace_replica_disk(&mut self, index: u8) {
-        self.hosts[usize::from(index)].replica_disk = HostDisk::default();
-        self.lose_replica(index, ReplicaKind::Durable);
-        self.replica_checker.forget_last_stamps(index);
+    /// The replicas lose their saved clock too, so their next timestamps may be smaller than
+    /// earlier ones.
+    pub fn replace_replica_disk(&mut self, host_index: u8) {
+        self.host_mut(host_index).replica_disk = HostDisk::default();
+        self.lose_replica(host_index, ReplicaKind::Durable);
+        self.replica_checker.forget_last_stamps(host_index);
     }
 
     /// Pauses a process until [`Self::resume`].
-    pub fn pause(&mut self, index: u8) {
-        let host = &mut self.hosts[usize::from(index)];
+    pub fn pause(&mut self, host_index: u8) {
+        let host = self.host_mut(host_index);
         host.is_paused = true;
         Handle::current().pause(host.process);
     }
 
     /// Resumes a process. Does nothing if it is not paused.
-    pub fn resume(&mut self, index: u8) {
-        let host = &mut self.hosts[usize::from(index)];
+    pub fn resume(&mut self, host_index: u8) {
+        let host = self.host_mut(host_index);
         if host.is_paused {
             host.is_paused = false;
             host.resumed_us = now_us();
             Handle::current().resume(host.process);
             let text = format_args!("continues after a pause");
-            self.event_log.add(Some(index), Relevance::Major, text);
+            self.event_log.add(Some(host_index), EventKind::Major, text);
         }
     }
 }
-
-/// Epoch of the cluster's state machine: the number that distinguishes its versions from those of
-/// other clusters. Real clusters draw it at random; all simulated clusters use this one.
-pub(super) const EPOCH: u64 = 0x006d_6164_7369_6d31;

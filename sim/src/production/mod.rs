@@ -4,33 +4,39 @@
 //! encrypted connections. Only the async runtime is replaced: it simulates the network and the
 //! time, and the seed determines the order of all tasks. The disks, most clients, the recorded
 //! history and the invariants are those of `cargo sim`. Some clients use the shipped
-//! `node::Client`, with its sessions and watches, over the network.
+//! `plimsoll::client::Client`, with its sessions and watches, over the network.
 //!
-//! - `run` runs one seed, from the start of the cluster to the final checks.
+//! - `run` simulates one seed, from the start of the cluster to the final checks.
 //! - `state` holds the state that the hosts and the clients of a run share; `deadlines` checks that
-//!   requests end in time, and `record` keeps all events.
-//! - `hosts` starts and ends the simulated processes; `disk` is the disk of a host.
+//!   requests end in time, and `event_log` keeps the trace.
+//! - `hosts` starts the simulated processes, and `crash` ends them. Each host has a `disk`, a
+//!   `clock` and an `observer` of its node.
 //! - `proxy` forwards the connections between hosts and from clients to hosts.
 //! - `faults` lists the kinds of faults and their rates.
-//! - `callers` runs the clients that use the shipped client.
-//! - `writers` runs the clients of the CRDT replicas; `replicas` checks the replicas.
+//! - `remote_clients` and `remote_watches` use the shipped client.
+//! - `replica_clients` makes `replica_calls` to the CRDT replicas, which `replica_checker` checks.
 //! - `cli` is the command line.
+//!
+//! Each source of randomness mixes a *salt* of its own into the seed, so that its choices do not
+//! depend on those of the other sources.
 //!
 //! This simulator looks for bugs around the Raft engine and observes nodes only from outside.
 //! [`crate::world`] tests the engine itself: it is much faster and inspects the state inside nodes.
 
-mod caller_watches;
-mod callers;
 pub mod cli;
+mod clock;
 mod crash;
 mod deadlines;
 mod disk;
+mod event_log;
 mod faults;
 mod hosts;
-mod probe;
+mod observer;
 mod proxy;
-mod record;
-mod replicas;
+mod remote_clients;
+mod remote_watches;
+mod replica_calls;
+mod replica_checker;
+mod replica_clients;
 mod run;
 mod state;
-mod writers;

@@ -10,8 +10,9 @@
 //! 3. Every watch has received all changes, and the replicas have converged.
 //! 4. The history of all clients is linearizable.
 //!
-//! `setup` derives the settings from the seed, `inject` and `members` begin the faults, `recovery`,
-//! `replicas` and `steady` contain the final checks, and `outcome` reports the result.
+//! `setup` derives the settings from the seed. `inject`, `network_faults` and `membership_faults`
+//! begin the faults, and `membership_rules` checks the leader's own membership changes. `recovery`,
+//! `convergence` and `small_faults` contain the final checks, and `report` reports the result.
 //!
 //! A *crash seed* decides which unsynced data survives a power failure.
 
@@ -20,41 +21,56 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
-use madsim::task::NodeId;
+use madsim::task::NodeId as ProcessId;
 use madsim::time::{sleep, timeout};
 use plimsoll::protocol::{MemberStatus, NodeStatus, Phase};
 use plimsoll::raft::Role;
 
+use super::crash::DataLoss;
+use super::event_log::EventKind;
 use super::faults::{FaultKind, FaultRates};
 use super::hosts::{Host, HostRole, ProcessState};
 use super::proxy::{
-    Link, OPERATOR, PROXY_IP, Proxy, client_listen_address, client_proxy_address, ip_of,
+    Link, OPERATOR, PROXY_IP, Proxy, client_listen_address, client_proxy_address,
     member_listen_address, member_proxy_address,
 };
-use super::record::Relevance;
-use super::state::{SharedState, now, now_us, spawn_in};
+use super::state::{SharedState, create_process, now, now_us, spawn_in};
 use crate::invariants::Violation;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::trace::Filter;
 use crate::world::{Summary, Workload};
 
+mod convergence;
 mod inject;
-mod members;
-mod outcome;
+mod membership_faults;
+mod membership_rules;
+mod network_faults;
 mod recovery;
-mod replicas;
-mod rules;
+mod report;
 mod setup;
-mod steady;
+mod small_faults;
 
-pub(super) use outcome::{Report, run};
-use rules::MembershipMonitor;
-pub(super) use rules::MembershipRules;
+use membership_rules::MembershipMonitor;
+pub(super) use membership_rules::MembershipRules;
+pub(super) use report::{Report, run};
 use setup::draw_remote_clients;
 pub(super) use setup::has_membership_rules;
 
-/// Cluster of one seed, with the faults that are in effect.
+/// Length of a time slot. Faults begin only between two slots.
+const TIME_SLOT: Duration = Duration::from_millis(100);
+/// Delay between the start of one node and the next at the beginning of a run, in milliseconds.
+const START_STAGGER_MS: u64 = 7;
+/// Shortest time until a node that has stopped by itself starts again, in milliseconds.
+const RESTART_MS_MIN: u64 = 100;
+/// Longest time until a node that has stopped by itself starts again, in milliseconds.
+const RESTART_MS_MAX: u64 = 2_000;
+/// Time within which a running node must return its status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(50);
+/// Salt for the random seed from which a run draws its faults.
+const FAULT_SEED_SALT: u64 = 0x6661_756c;
+
+/// One simulation: a cluster, its network, and the faults that are in effect.
 struct Run {
     shared: SharedState,
     proxy: Proxy,
@@ -64,12 +80,12 @@ struct Run {
     scheduled_events: BTreeMap<(u64, u64), ScheduledEvent>,
     /// Number of events scheduled so far, which is also the last sequence number.
     scheduled_count: u64,
-    /// Links whose bytes wait in the proxy, by the number of the partition that causes this.
-    held_links: BTreeMap<u64, BTreeSet<Link>>,
-    proxy_process: NodeId,
+    /// Links that each current network partition blocks, by the id of the partition.
+    blocked_links: BTreeMap<u64, BTreeSet<Link>>,
+    proxy_process: ProcessId,
     /// Process of the operator, who changes the membership.
-    operator_process: NodeId,
-    /// The only host whose wall clock may be wrong.
+    operator_process: ProcessId,
+    /// Host that all clock faults hit. A cluster must tolerate one wrong clock, but not several.
     wrong_clock_host: u8,
     membership: MembershipMonitor,
 }
@@ -88,14 +104,15 @@ enum ScheduledEvent {
     /// The partition with this number ends.
     EndPartition(u64),
     /// The network delivers all traffic of the process again.
-    Unclog(NodeId),
+    UnblockTraffic(ProcessId),
     /// The operator shuts down a host that was removed from the cluster.
     ShutDownRemoved(u8),
     /// The disks of the host are as fast as usual again.
     EndSlowDisk(u8),
     /// The disks of the host have free space again.
     EndFullDisk(u8),
-    /// The wall clock of the host is set back, and its node is closed or killed.
+    /// The wall clock of the host is set back, and the node restarts. The seed decides whether the
+    /// node shuts down cleanly or crashes.
     SetClockBack { host: u8, crash_seed: u64 },
 }
 
@@ -105,31 +122,28 @@ impl Run {
         plan: Plan,
         membership_rules: Option<MembershipRules>,
         seed: u64,
-        printed: Option<Filter>,
+        trace_filter: Option<Filter>,
     ) -> Self {
-        // A run simulates a whole cluster under random faults. Each host is a simulated computer,
-        // and the clients reach the hosts only through a proxy, which can disturb the network.
-        let mut rng = Rng::of(seed, FAULTS);
+        let mut rng = Rng::of(seed, FAULT_SEED_SALT);
         let hosts = new_hosts(&plan, membership_rules.is_some(), &mut rng);
-        let host_count = u8::try_from(hosts.len()).expect("few nodes");
+        let host_count = u8::try_from(hosts.len()).expect("a run has few hosts");
 
-        // No fault affects the processes of the proxy, of the operator and of the clients' timers.
-        let handle = Handle::current();
-        let client_process = handle.create_node().name("clients").build().id();
-        let proxy_process = handle.create_node().name("relay").ip(PROXY_IP).build().id();
-        let operator_process =
-            handle.create_node().name("operator").ip(ip_of(OPERATOR)).build().id();
+        // No fault affects the processes of the clients' timers, the proxy and the operator.
+        let runtime = Handle::current();
+        let client_process = runtime.create_node().name("clients").build().id();
+        let proxy_process = runtime.create_node().name("relay").ip(PROXY_IP).build().id();
+        let operator_process = create_process("operator", OPERATOR);
 
-        let wrong_clock_host = u8::try_from(rng.below(u64::from(host_count))).expect("few nodes");
+        let wrong_clock_host = draw_host(&mut rng, host_count);
         let remote_clients = draw_remote_clients(&plan, seed);
         let run = Self {
-            shared: SharedState::new(plan, hosts, client_process, printed),
+            shared: SharedState::new(plan, hosts, client_process, trace_filter),
             proxy: Proxy::default(),
             fault_rates: FaultRates::draw(&mut rng),
             rng,
             scheduled_events: BTreeMap::new(),
             scheduled_count: 0,
-            held_links: BTreeMap::new(),
+            blocked_links: BTreeMap::new(),
             proxy_process,
             operator_process,
             wrong_clock_host,
@@ -137,11 +151,12 @@ impl Run {
         };
         run.shared.lock().membership_rules = membership_rules;
 
-        // The proxy has one address for the members of the cluster and one for clients.
-        for index in 0..host_count {
-            let proxy_address = member_proxy_address(index, 0);
-            run.start_proxy(index, proxy_address, member_listen_address(index));
-            run.start_proxy(index, client_proxy_address(index), client_listen_address(index));
+        // Each host has one proxy address for the other members, and one for clients.
+        let address_changes = 0;
+        for host in 0..host_count {
+            let proxy_address = member_proxy_address(host, address_changes);
+            run.start_proxy(host, proxy_address, member_listen_address(host));
+            run.start_proxy(host, client_proxy_address(host), client_listen_address(host));
         }
         run.shared.start_remote_clients(&remote_clients);
         run.shared.start_replica_clients(&run.proxy, seed);
@@ -157,115 +172,110 @@ impl Run {
 
     /// Simulates the whole run: a cluster under faults, their repair, and the final checks.
     async fn simulate(&mut self) -> Result<Summary, Violation> {
-        // The nodes and the clients start. The simulated time passes in slots of 100 ms, and faults
-        // begin and end only between them.
-        for index in self.expected_members() {
-            let start_ms = u64::from(index) * TIME_BETWEEN_STARTS_MS;
-            self.schedule(start_ms, ScheduledEvent::StartNode(index));
+        // Start the nodes, one shortly after the other, and the clients.
+        for host_index in self.expected_members() {
+            let start_ms = u64::from(host_index) * START_STAGGER_MS;
+            self.schedule(start_ms, ScheduledEvent::StartNode(host_index));
         }
-        self.shared.call_clients(|clients, context| clients.start(context));
+        self.shared.notify_clients(|clients, context| clients.start(context));
+
+        // Inject random faults for the planned duration of the run.
         let duration = Duration::from_millis(self.shared.lock().plan.duration_ms);
         while now() < duration {
-            self.run_slot().await?;
+            self.advance_time_slot().await?;
             self.inject_faults().await;
         }
 
         // After the repair of all faults, the cluster must recover completely.
-        self.heal();
+        self.repair_all_faults();
         self.expect_leader().await?;
-        self.expect_resolved().await?;
-        self.expect_equal_members().await?;
+        self.expect_known_outcomes().await?;
+        let revision = self.expect_equal_members().await?;
+        self.expect_watches_to_catch_up(revision).await?;
         self.expect_equal_replicas().await?;
         self.expect_stable_voters().await?;
         self.expect_tolerance_of_small_faults().await?;
 
-        // The last check compares all results that the clients have received.
+        // Finally, check that the history of all clients is linearizable.
         let mut state = self.shared.lock();
-        state.event_log.add(None, Relevance::Major, format_args!("end of the run"));
-        state.is_over = true;
+        state.event_log.add(None, EventKind::Major, format_args!("end of the run"));
+        state.is_checking_history = true;
         state.clients.finish()
     }
 
-    /// Waits for one time slot, checks for violations, and handles the scheduled events that are
-    /// due.
-    async fn run_slot(&mut self) -> Result<(), Violation> {
-        // Meanwhile, the simulated nodes and clients work. Their checks record violations of
-        // invariants.
-        sleep(SLOT).await;
+    /// Lets the cluster work for 100 ms, then checks for violations and handles due events.
+    async fn advance_time_slot(&mut self) -> Result<(), Violation> {
+        sleep(TIME_SLOT).await;
         self.shared.lock().check_violations()?;
         self.restart_stopped_nodes();
         self.schedule_shutdowns();
+        self.handle_due_events();
+        self.observe_hosts();
+        self.update_leader().await
+    }
 
-        // Most scheduled events end a fault.
-        while let Some(entry) = self.scheduled_events.first_entry()
-            && entry.key().0 <= now_us()
-        {
+    fn handle_due_events(&mut self) {
+        while let Some(entry) = self.scheduled_events.first_entry() {
+            let (due_us, _) = *entry.key();
+            if due_us > now_us() {
+                break;
+            }
             let event = entry.remove();
             self.handle_event(event);
         }
-        self.find_leader().await
     }
 
-    /// Kills each process whose node has stopped or closed, and schedules the next start of the
-    /// node.
+    /// Schedules a restart of each node that has exited, as a service manager would.
     fn restart_stopped_nodes(&mut self) {
-        // A node stops by itself after a fault of its disk, or closes on request. Like the service
-        // manager of a real computer, the simulator then starts it again after a while.
-        for index in self.host_indexes() {
-            let process_state = self.shared.lock().hosts[usize::from(index)].process_state;
-            let crash_seed = match process_state {
+        for host_index in self.host_indexes() {
+            let process_state = self.shared.lock().host(host_index).process_state;
+            let data_loss = match process_state {
                 ProcessState::Down | ProcessState::Up => continue,
-                ProcessState::NodeStopped => Some(self.rng.next()),
-                // A closed node must have synced everything. Without a crash seed, all unsynced
-                // data is lost.
-                ProcessState::NodeClosed => None,
+                // The node has exited after a disk error.
+                ProcessState::NodeStopped => self.draw_data_loss(),
+                // A clean shutdown must have synced everything. Cut the power to verify that.
+                ProcessState::NodeClosed => DataLoss::AllUnsynced,
             };
-            self.shared.crash_host(index, crash_seed);
+            self.shared.crash_host(host_index, data_loss);
             let down_ms = self.rng.between(RESTART_MS_MIN, RESTART_MS_MAX);
-            self.schedule(down_ms, ScheduledEvent::StartNode(index));
+            self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
         }
     }
 
-    /// Finds the current leader, and checks the membership that it reports.
-    async fn find_leader(&mut self) -> Result<(), Violation> {
-        // Some faults affect the leader, so the simulator must know which host leads. It asks all
-        // nodes.
-        self.observe_hosts();
-
-        // An isolated node may still believe that it leads. The current leader has the highest
-        // term.
+    /// Records which host is the leader, and checks the membership that the leader reports.
+    async fn update_leader(&mut self) -> Result<(), Violation> {
+        // An isolated node may still believe that it leads, so take the leader of the highest term.
         let mut leader: Option<(u8, MemberStatus)> = None;
-        for index in self.host_indexes() {
-            let Some(status) = self.status(index).await else { continue };
-            self.observe_node(index, status.raft.id);
+        for host_index in self.host_indexes() {
+            let Some(status) = self.status(host_index).await else { continue };
+            self.observe_node(host_index, status.raft.id);
             let highest_term = leader.as_ref().map_or(0, |(_, leader)| leader.raft.term);
             if status.raft.role == Role::Leader && status.raft.term > highest_term {
-                leader = Some((index, status));
+                leader = Some((host_index, status));
             }
         }
 
-        let Some((index, status)) = leader else {
+        let Some((host_index, status)) = leader else {
             self.shared.lock().leader = None;
             return Ok(());
         };
         {
             let mut state = self.shared.lock();
-            if state.leader != Some(index) {
+            if state.leader != Some(host_index) {
                 let text = format_args!("is the leader of term {}", status.raft.term);
-                state.event_log.add(Some(index), Relevance::Major, text);
+                state.event_log.add(Some(host_index), EventKind::Major, text);
             }
-            state.leader = Some(index);
+            state.leader = Some(host_index);
         }
         self.check_membership(&status)
     }
 
     /// Returns the status of the node on a host, or None if it is not a running member or does not
     /// respond in time.
-    async fn status(&self, index: u8) -> Option<MemberStatus> {
-        // A host is a simulated computer. Its node may be down, paused, or slow because of a fault.
+    async fn status(&self, host_index: u8) -> Option<MemberStatus> {
         let handle = {
             let state = self.shared.lock();
-            let host = &state.hosts[usize::from(index)];
+            let host = state.host(host_index);
             if !host.can_respond() {
                 return None;
             }
@@ -273,18 +283,26 @@ impl Run {
         };
         match timeout(STATUS_TIMEOUT, handle.status()).await {
             Ok(Some(NodeStatus { phase: Phase::Member(status), .. })) => {
-                // A failure report shows the last status of each node.
-                let mut state = self.shared.lock();
-                state.hosts[usize::from(index)].status = Some((now(), (*status).clone()));
+                // Keep the last status of each node for the failure report.
+                self.shared.lock().host_mut(host_index).status = Some((now(), (*status).clone()));
                 Some(*status)
             }
             _ => None,
         }
     }
 
+    fn host_count(&self) -> u8 {
+        self.shared.lock().host_count()
+    }
+
+    /// Draws the data that a crash destroys.
+    fn draw_data_loss(&mut self) -> DataLoss {
+        DataLoss::Random { crash_seed: self.rng.next() }
+    }
+
     /// Returns the indexes of all hosts.
     fn host_indexes(&self) -> std::ops::Range<u8> {
-        0..u8::try_from(self.shared.lock().hosts.len()).expect("few nodes")
+        0..self.host_count()
     }
 
     /// Returns the hosts that should be members of the cluster.
@@ -294,40 +312,36 @@ impl Run {
         expected.map(|host| host.index).collect()
     }
 
-    /// Schedules an event that happens after `in_ms` milliseconds, at the end of a time slot.
-    fn schedule(&mut self, in_ms: u64, event: ScheduledEvent) {
+    /// Schedules an event. The delay is rounded up to the end of a 100 ms time slot.
+    fn schedule(&mut self, delay_ms: u64, event: ScheduledEvent) {
         self.scheduled_count += 1;
-        let at_us = now_us() + in_ms * 1_000;
+        let at_us = now_us() + delay_ms * 1_000;
         self.scheduled_events.insert((at_us, self.scheduled_count), event);
     }
 }
 
-/// Creates the hosts of a run. Their wall clocks differ by less than half of the clock bound.
+/// Creates the hosts of a run, with slightly different wall clocks.
 fn new_hosts(plan: &Plan, has_membership_rules: bool, rng: &mut Rng) -> Vec<Host> {
-    // A host is a simulated computer. Some hosts do not take part in the bootstrap of the cluster.
-    // With automatic membership changes they join right after it, otherwise later or never.
-    let other_role = if has_membership_rules { HostRole::Joiner } else { HostRole::Spare };
-    let offset_max_ms = i64::try_from(plan.clock_bound_ms / 2).expect("a small bound");
-    let mut hosts = Vec::new();
-    for index in 0..u8::try_from(plan.nodes + plan.spares).expect("few nodes") {
-        let role = if u64::from(index) < plan.nodes { HostRole::Founder } else { other_role };
+    // With automatic membership changes, the extra hosts join right after the bootstrap.
+    let extra_host_role = if has_membership_rules { HostRole::Joiner } else { HostRole::Spare };
 
-        // Each wall clock is ahead by a random part of the accepted difference.
-        let thousandths = i64::try_from(rng.below(1_000)).expect("small");
-        hosts.push(Host::new(index, role, thousandths * offset_max_ms / 1_000));
+    // Each clock is ahead by up to half of the clock skew that the cluster tolerates.
+    let offset_max_ms = i64::try_from(plan.clock_bound_ms / 2).expect("the clock skew is small");
+    let host_count = u8::try_from(plan.nodes + plan.spares).expect("a run has few hosts");
+    let mut hosts = Vec::new();
+    for host_index in 0..host_count {
+        let role = if u64::from(host_index) < plan.nodes {
+            HostRole::Bootstrapper
+        } else {
+            extra_host_role
+        };
+        let offset_per_mille = rng.below(1_000).cast_signed();
+        hosts.push(Host::new(host_index, role, offset_max_ms * offset_per_mille / 1_000));
     }
     hosts
 }
 
-/// Length of a time slot. Faults begin only between two slots.
-const SLOT: Duration = Duration::from_millis(100);
-/// Time between the first starts of two successive nodes, in milliseconds.
-const TIME_BETWEEN_STARTS_MS: u64 = 7;
-/// Shortest time until a node that has stopped by itself starts again, in milliseconds.
-const RESTART_MS_MIN: u64 = 100;
-/// Longest time until a node that has stopped by itself starts again, in milliseconds.
-const RESTART_MS_MAX: u64 = 2_000;
-/// Time within which a running node must return its status.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(50);
-/// Number that makes the random choices about faults independent of others.
-const FAULTS: u64 = 0x6661_756c;
+/// Returns the index of a random host. The host may be down or unused.
+fn draw_host(rng: &mut Rng, host_count: u8) -> u8 {
+    u8::try_from(rng.below(u64::from(host_count))).expect("the index is below the host count")
+}

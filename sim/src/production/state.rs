@@ -2,8 +2,11 @@
 //!
 //! Most clients are those of `cargo sim`. Each of their requests becomes a task in the process of
 //! the requested node. The task calls the [`NodeHandle`] and ends with the process; the client then
-//! sees a broken connection. Other clients run in processes of their own (see `callers`); this
-//! module only tracks their calls.
+//! sees a broken connection. Other clients run in processes of their own (see `remote_clients`);
+//! this module only tracks their calls.
+//!
+//! The clients of `cargo sim` do no IO. They react to an event by returning *actions* ([`Order`]):
+//! requests to send and timers to set. This module carries the actions out.
 //!
 //! No task awaits anything while it holds the lock of the [`RunState`]. A run has one thread, so
 //! the lock is always free.
@@ -14,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use madsim::runtime::Handle;
-use madsim::task::NodeId;
+use madsim::task::NodeId as ProcessId;
 use madsim::time::{TimeHandle, sleep};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::Version;
@@ -26,11 +29,13 @@ use plimsoll::raft::{
     Success,
 };
 
+use super::clock::correct_wall_time;
 use super::deadlines::Deadlines;
+use super::event_log::{EventKind, EventLog};
 use super::faults::FaultKind;
-use super::hosts::{Host, HostRole};
-use super::record::{EventLog, Relevance};
-use super::replicas::ReplicaChecker;
+use super::hosts::{Host, HostRole, Incarnation};
+use super::proxy::{Endpoint, ip_address};
+use super::replica_checker::ReplicaChecker;
 use super::run::MembershipRules;
 use crate::choices::Choices;
 use crate::client::Clients;
@@ -40,6 +45,14 @@ use crate::names::NodeName;
 use crate::scenario::Plan;
 use crate::trace::Filter;
 use crate::world::{Context, Nodes, Order, Workload};
+
+/// Time until a client learns that no node runs on a host.
+pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1);
+
+const APPLIED_ONCE: Promise = Promise {
+    name: "applied once",
+    sentence: "all nodes apply the same command at a log index, with the same outcome",
+};
 
 /// Handle to the [`RunState`] of a run. Clones share the same state.
 #[derive(Clone)]
@@ -57,38 +70,36 @@ pub(super) struct RunState {
     pub event_log: EventLog,
     pub choices: Choices,
     coverage: Coverage,
-    /// Requests to send and wake-ups to schedule, which the clients have ordered during the current
-    /// call.
-    orders: Vec<Order>,
-    /// Number of requests so far, which is also the id of the last one.
-    request_count: u64,
+    /// Id of the latest request. Ids count up from 1.
+    last_request_id: u64,
     pub deadlines: Deadlines,
     /// Last version that each watch of a remote client has received, by the id of the watch.
     pub watch_versions: BTreeMap<u64, Option<Version>>,
     /// Hosts whose removal from the cluster is complete.
     pub removed_hosts: Vec<u8>,
-    /// Endpoint and process of each remote client.
-    pub remote_clients: Vec<(u8, NodeId)>,
+    /// Network identity and simulated process of each remote client.
+    pub remote_clients: Vec<(Endpoint, ProcessId)>,
     /// True once all faults are repaired, at the end of the run.
-    pub is_healed: bool,
-    /// First command that a node applied at each log index, to compare with the other nodes.
+    pub are_faults_repaired: bool,
+    /// Command at each log index, as reported by the first node to apply it. All other nodes must
+    /// apply the same command.
     applied: BTreeMap<u64, AppliedCommand>,
-    /// First violation of an invariant, until [`RunState::check_violations`] returns it.
+    /// First invariant violation found. It ends the run after the current time slot.
     pub violation: Option<Violation>,
     /// Process in which the timers of the clients run.
-    pub client_process: NodeId,
+    pub client_process: ProcessId,
     pub replica_checker: ReplicaChecker,
     /// Rules by which the leader replaces unreachable voters, or None if it does not do so in this
     /// run.
     pub membership_rules: Option<MembershipRules>,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
-    /// Host and disk of each node, by its Raft id. The first disk of a host has the number 0.
-    pub members: BTreeMap<RaftId, (u8, u64)>,
-    /// Time that a correct clock shows at the start of the run.
+    /// Host on which each node was started, by the node's Raft id.
+    pub members: BTreeMap<RaftId, Incarnation>,
+    /// Simulated wall-clock time at the start of the run.
     pub clock_start: UnixMillis,
-    /// True once only the results of the clients remain to be checked.
-    pub is_over: bool,
+    /// True once the simulation has ended and the linearizability check has begun.
+    pub is_checking_history: bool,
 }
 
 impl SharedState {
@@ -96,18 +107,13 @@ impl SharedState {
     pub fn new(
         plan: Plan,
         hosts: Vec<Host>,
-        client_process: NodeId,
-        printed: Option<Filter>,
+        client_process: ProcessId,
+        trace_filter: Option<Filter>,
     ) -> Self {
-        // The simulated hosts, the clients and the checks of a run share this state. The CRDT
-        // replicas of the hosts have a checker of their own.
+        // Only the clients draw from `choices`, so its seed for faults is irrelevant.
+        let Plan { natural: workload_seed, .. } = plan;
+        let choices = Choices::drawn(workload_seed, workload_seed);
         let replica_checker = ReplicaChecker::new(hosts.len(), CRDT_CLOCK_BOUND_MS_DEFAULT);
-
-        // The plan contains the seed for the random choices of the clients. `Choices` can also draw
-        // faults from a second seed, but this simulator chooses its faults elsewhere.
-        let client_seed = plan.natural;
-        let unused_fault_seed = client_seed;
-        let choices = Choices::drawn(client_seed, unused_fault_seed);
         Self(Arc::new(Mutex::new(RunState {
             clients: Clients::new(&plan),
             choices,
@@ -115,16 +121,14 @@ impl SharedState {
             hosts,
             leader: None,
             fault_counts: BTreeMap::new(),
-            event_log: EventLog::new(printed),
+            event_log: EventLog::new(trace_filter),
             coverage: Coverage::default(),
-            // The clients order requests and wake-ups, and the simulator carries them out.
-            orders: Vec::new(),
-            request_count: 0,
+            last_request_id: 0,
             deadlines: Deadlines::default(),
             watch_versions: BTreeMap::new(),
             removed_hosts: Vec::new(),
             remote_clients: Vec::new(),
-            is_healed: false,
+            are_faults_repaired: false,
             applied: BTreeMap::new(),
             violation: None,
             client_process,
@@ -132,13 +136,13 @@ impl SharedState {
             membership_rules: None,
             demoted_voters: 0,
             members: BTreeMap::new(),
-            clock_start: clock_now(),
-            is_over: false,
+            clock_start: correct_wall_time(),
+            is_checking_history: false,
         })))
     }
 
     pub fn lock(&self) -> MutexGuard<'_, RunState> {
-        self.0.lock().expect("a panic ends the run")
+        self.0.lock().expect("the lock is not poisoned, because a panic ends the run")
     }
 
     /// Returns the state of a run that a panic has ended.
@@ -146,18 +150,15 @@ impl SharedState {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets the simulated clients react to an event, and then sends the requests and schedules the
-    /// wake-ups that they order. `action` passes the event to the clients.
-    pub fn call_clients(&self, action: impl FnOnce(&mut Clients, &mut Context<'_>)) {
-        // The simulated clients do nothing by themselves. They return orders: requests to send, and
-        // times at which they want to be woken. Each order locks the state again, so the lock must
-        // be free by then.
-        let orders = self.lock().call_clients(action);
-        for order in orders {
-            match order {
+    /// Calls `notify` with the simulated clients, then sends their requests and sets their timers.
+    pub fn notify_clients(&self, notify: impl FnOnce(&mut Clients, &mut Context<'_>)) {
+        // Release the lock before the loop, because each action locks the state again.
+        let actions = self.lock().collect_client_actions(notify);
+        for action in actions {
+            match action {
                 Order::Wake { at_us, token } => self.schedule_wake_up(at_us, token),
-                Order::Ask { node, id, request, patience_ms } => {
-                    self.send_request(node, id, request, Duration::from_millis(patience_ms));
+                Order::Ask { node, id, request, patience_ms: timeout_ms } => {
+                    self.send_request(node, id, request, Duration::from_millis(timeout_ms));
                 }
             }
         }
@@ -169,31 +170,32 @@ impl SharedState {
         let process = self.lock().client_process;
         spawn_in(process, async move {
             sleep(Duration::from_micros(at_us.saturating_sub(now_us()))).await;
-            shared.call_clients(|clients, context| clients.wake(token, context));
+            shared.notify_clients(|clients, context| clients.wake(token, context));
         });
     }
 
     /// Sends the request of a client to a node. The client receives the response later.
     fn send_request(&self, node: u8, id: RequestId, request: Request, timeout: Duration) {
-        // The trace of the run shows each request with its contents.
         let shared = self.clone();
         let mut state = self.lock();
-        let contents =
-            state.clients.describe(id).unwrap_or_else(|| "change the cluster".to_owned());
-        let text = format_args!("receives request {}: {contents}", id.0);
-        state.event_log.add(Some(node), Relevance::Request(id.0), text);
 
-        // If no node runs on the host, the client soon learns that its connection was refused.
-        let host = &state.hosts[usize::from(node)];
+        // The clients describe only reads and writes. Any other request changes the cluster.
+        let description =
+            state.clients.describe(id).unwrap_or_else(|| "change the cluster".to_owned());
+        let text = format_args!("receives request {}: {description}", id.0);
+        state.event_log.add(Some(node), EventKind::Request(id.0), text);
+
+        // If no node runs on the host, refuse the connection after a short delay.
+        let host = state.host(node);
         let Some(handle) = host.handle.clone() else {
             spawn_in(state.client_process, async move {
                 sleep(REFUSAL_DELAY).await;
-                shared.call_clients(|clients, context| clients.refuse(node, id, context));
+                shared.notify_clients(|clients, context| clients.refuse(node, id, context));
             });
             return;
         };
 
-        // The request runs in the process of the node, so it ends if the process ends.
+        // Run the request in the node's process, so that a crash of the node aborts it.
         let process = host.process;
         state.deadlines.add_request(id, node, timeout);
         spawn_in(process, shared.perform_request(handle, node, id, request, timeout));
@@ -208,47 +210,81 @@ impl SharedState {
         request: Request,
         timeout: Duration,
     ) {
-        // This task runs in the simulated process of the node. If a fault ends the process, the
-        // client receives no response.
-        let result = handle.request(request, timeout).await;
-        let published = handle.published().borrow().clone();
-        let result = match result {
-            // The client reads from the state machine that is published now, so the response must
-            // name the index of this state.
-            Ok(Success::Read { .. }) => Ok(Success::Read { index: published.applied }),
-            other => other,
-        };
+        let mut result = handle.request(request, timeout).await;
 
-        // The run fails if a request times out before its deadline.
+        // A client reads from the node's latest state, which can be ahead of the read index.
+        // Report the index that the client really sees.
+        let latest_state = handle.published().borrow().clone();
+        if let Ok(Success::Read { index }) = &mut result {
+            *index = latest_state.applied;
+        }
+
+        let has_timed_out = result.as_ref().is_err_and(|failure| {
+            matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader)
+        });
         {
             let mut state = self.lock();
-            let has_timed_out = result.as_ref().is_err_and(|failure| {
-                matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader)
-            });
             state.end_request(id, has_timed_out);
-            let text = format_args!("responds to request {}: {}", id.0, result_text(&result));
-            state.event_log.add(Some(node), Relevance::Request(id.0), text);
-            state.hosts[usize::from(node)].machine = published.machine;
+            let text = format_args!("responds to request {}: {}", id.0, describe_result(&result));
+            state.event_log.add(Some(node), EventKind::Request(id.0), text);
+            state.host_mut(node).machine = latest_state.machine;
         }
         let response = Response { request: id, result };
-        self.call_clients(|clients, context| clients.respond(node, response, context));
+        self.notify_clients(|clients, context| clients.respond(node, response, context));
     }
 
-    /// Handles a command that a node has applied, or a snapshot that it has installed: records and
-    /// checks it, and passes it to the clients.
-    pub fn handle_progress(&self, node: u8, progress: &StateChange) {
-        let is_new = self.lock().record_progress(node, progress);
-        self.call_clients(|clients, context| clients.progress(node, progress, is_new, context));
+    /// Records that a node has applied a command or installed a snapshot, and notifies the clients.
+    pub fn handle_state_change(&self, node: u8, change: &StateChange) {
+        let is_new_command = match change {
+            StateChange::Applied(command) => self.lock().record_applied_command(node, command),
+            StateChange::Installed { index } => {
+                let text = format_args!("installs a snapshot up to index {index}");
+                self.lock().event_log.add(Some(node), EventKind::Major, text);
+                false
+            }
+        };
+        self.notify_clients(|clients, context| {
+            clients.progress(node, change, is_new_command, context);
+        });
     }
 }
 
 impl RunState {
-    /// Calls the clients, and returns the requests and wake-ups that they order.
-    fn call_clients(&mut self, action: impl FnOnce(&mut Clients, &mut Context<'_>)) -> Vec<Order> {
-        // The same simulated clients run in `cargo sim`. They do not send requests themselves, but
-        // add orders to a list: requests to send, and times at which they want to be woken.
-        // `action` tells them what has happened, for example that a response has arrived.
-        let nodes = NodesForClients { hosts: &self.hosts, leader: self.leader };
+    pub fn host(&self, host_index: u8) -> &Host {
+        &self.hosts[usize::from(host_index)]
+    }
+
+    pub fn host_mut(&mut self, host_index: u8) -> &mut Host {
+        &mut self.hosts[usize::from(host_index)]
+    }
+
+    pub fn host_count(&self) -> u8 {
+        u8::try_from(self.hosts.len()).expect("a run has few hosts")
+    }
+
+    /// Returns the seed for all random choices other than faults, such as keys and disk latencies.
+    pub const fn workload_seed(&self) -> u64 {
+        self.plan.natural
+    }
+
+    /// Returns the longest timeout of a client's request, in milliseconds.
+    pub const fn client_timeout_ms(&self) -> u64 {
+        self.plan.patience_ms
+    }
+
+    /// Sets the time at which the history records the clients' next results to the current time.
+    pub fn advance_history_clock(&mut self) {
+        self.clients.set_time(self.event_log.now());
+    }
+
+    /// Calls `notify` with the simulated clients. Returns the requests that the clients want to
+    /// send, and the timers that they want to set.
+    fn collect_client_actions(
+        &mut self,
+        notify: impl FnOnce(&mut Clients, &mut Context<'_>),
+    ) -> Vec<Order> {
+        let mut actions = Vec::new();
+        let nodes = ClusterView { hosts: &self.hosts, leader: self.leader };
         let mut context = Context {
             now_us: now_us(),
             step: self.event_log.now().step,
@@ -256,38 +292,26 @@ impl RunState {
             nodes: &nodes,
             choices: &mut self.choices,
             coverage: &mut self.coverage,
-            orders: &mut self.orders,
-            requests: &mut self.request_count,
+            orders: &mut actions,
+            requests: &mut self.last_request_id,
         };
-        action(&mut self.clients, &mut context);
-        std::mem::take(&mut self.orders)
+        notify(&mut self.clients, &mut context);
+        actions
     }
 
-    /// Records a command that a node has applied, or a snapshot that it has installed.
-    ///
-    /// Returns true if no other node has applied the command before. Otherwise, checks that both
-    /// nodes have applied the same command with the same result.
-    fn record_progress(&mut self, node: u8, progress: &StateChange) -> bool {
-        // A simulated node has applied the next command of its log, or a snapshot that contains the
-        // effects of many commands.
-        let applied = match progress {
-            StateChange::Applied(applied) => applied,
-            StateChange::Installed { index } => {
-                let text = format_args!("installs a snapshot up to index {index}");
-                self.event_log.add(Some(node), Relevance::Major, text);
-                return false;
-            }
-        };
-        let (index, term) = (applied.index, applied.term);
+    /// Records a command that a node has applied. Returns true if no node has applied it before.
+    fn record_applied_command(&mut self, node: u8, applied: &AppliedCommand) -> bool {
+        let AppliedCommand { index, term, .. } = *applied;
         let text = format_args!("applies index {index} of term {term}");
-        self.event_log.add(Some(node), Relevance::Applied(index), text);
+        self.event_log.add(Some(node), EventKind::Applied(index), text);
 
-        // All nodes must apply the same command at a log index, with the same outcome.
         let Some(first) = self.applied.get(&index) else {
-            self.applied.insert(index, (**applied).clone());
+            self.applied.insert(index, applied.clone());
             return true;
         };
-        if *first != **applied {
+
+        // All nodes must apply the same command at a log index, with the same outcome.
+        if first != applied {
             let details = format!(
                 "at index {index}, the first node applied {:?} of term {} with the outcome {:?}, and \
                  {} applied {:?} of term {term} with the outcome {:?}",
@@ -308,7 +332,9 @@ impl RunState {
         self.violation.get_or_insert(violation);
     }
 
-    /// Frees most memory. Tasks that outlive their runtime may keep the [`RunState`] alive.
+    /// Frees the history, the applied commands and the trace at the end of a run.
+    ///
+    /// Waiting for the [`RunState`] to be dropped is not enough: leaked tasks can keep it alive.
     pub fn free_memory(&mut self) {
         self.clients = Clients::new(&self.plan);
         self.applied.clear();
@@ -316,43 +342,42 @@ impl RunState {
     }
 
     /// Returns the id for a new request. The trace and the failure report use it.
-    pub const fn next_request(&mut self) -> RequestId {
-        self.request_count += 1;
-        RequestId(self.request_count)
+    pub const fn next_request_id(&mut self) -> RequestId {
+        self.last_request_id += 1;
+        RequestId(self.last_request_id)
     }
 
-    /// Counts and records a fault that begins. `endpoint` is the host or client that it affects,
-    /// and `details` describes the fault further or is empty.
+    /// Counts an injected fault, and adds it to the trace.
+    ///
+    /// `endpoint` is the affected host or client. `details` may be empty.
     pub fn record_fault(
         &mut self,
         kind: FaultKind,
-        endpoint: Option<u8>,
+        endpoint: Option<Endpoint>,
         details: fmt::Arguments<'_>,
     ) {
-        // The counts show at the end whether the runs have tested each kind of fault.
         *self.fault_counts.entry(kind).or_default() += 1;
 
         // Connections break all the time, so these faults rarely explain a failure.
-        let is_frequent = matches!(kind, FaultKind::Tear | FaultKind::Cut);
-        let relevance = if is_frequent { Relevance::Normal } else { Relevance::Major };
+        let is_frequent = matches!(kind, FaultKind::TruncateConnection | FaultKind::CutConnections);
+        let event_kind = if is_frequent { EventKind::Normal } else { EventKind::Major };
 
-        // A line of the trace begins with the node to which the event happens. A fault that affects
-        // a client has no node; clients are the endpoints with numbers above those of the hosts.
+        // Attribute the event to a node only if the endpoint is a host, not a client.
         let node = endpoint.filter(|endpoint| usize::from(*endpoint) < self.hosts.len());
         let details = details.to_string();
         let separator = if details.is_empty() { "" } else { " " };
         let text = format_args!("fault: {}{separator}{details}", kind.as_str());
-        self.event_log.add(node, relevance, text);
+        self.event_log.add(node, event_kind, text);
     }
 }
 
-/// Hosts of a run, in the form that the simulated clients require.
-struct NodesForClients<'a> {
+/// Read-only view of the hosts and the leader, for the simulated clients.
+struct ClusterView<'a> {
     hosts: &'a [Host],
     leader: Option<u8>,
 }
 
-impl Nodes for NodesForClients<'_> {
+impl Nodes for ClusterView<'_> {
     fn known(&self) -> Vec<u8> {
         let used = self.hosts.iter().filter(|host| host.role != HostRole::Spare);
         used.map(|host| host.index).collect()
@@ -373,7 +398,7 @@ impl Nodes for NodesForClients<'_> {
 }
 
 /// Describes the result of a request to a node.
-fn result_text(result: &Result<Success, Failure>) -> String {
+fn describe_result(result: &Result<Success, Failure>) -> String {
     match result {
         Ok(Success::Read { index }) => format!("state at index {index}"),
         Ok(Success::Applied { reply, .. }) => format!("{reply:?}"),
@@ -382,8 +407,13 @@ fn result_text(result: &Result<Success, Failure>) -> String {
     }
 }
 
+/// Creates a simulated process with the IP address of a host or client.
+pub(super) fn create_process(name: &str, endpoint: Endpoint) -> ProcessId {
+    Handle::current().create_node().name(name).ip(ip_address(endpoint)).build().id()
+}
+
 /// Spawns a task in a simulated process. The task ends when the process is killed.
-pub(super) fn spawn_in(process: NodeId, task: impl Future<Output = ()> + Send + 'static) {
+pub(super) fn spawn_in(process: ProcessId, task: impl Future<Output = ()> + Send + 'static) {
     let process = Handle::current().get_node(process).expect("the process exists");
     drop(process.spawn(task));
 }
@@ -395,19 +425,5 @@ pub(super) fn now() -> Duration {
 
 /// Returns the simulated time since the start of the run in microseconds.
 pub(super) fn now_us() -> u64 {
-    u64::try_from(now().as_micros()).expect("a run does not take so long")
+    u64::try_from(now().as_micros()).expect("the simulated time fits into 64 bits")
 }
-
-/// Returns the time that a correct clock shows now.
-fn clock_now() -> UnixMillis {
-    let since = TimeHandle::current().now_time().duration_since(std::time::UNIX_EPOCH);
-    let millis = since.expect("a run starts after 1970").as_millis();
-    UnixMillis(u64::try_from(millis).expect("a run ends long before the year 3000"))
-}
-
-const APPLIED_ONCE: Promise = Promise {
-    name: "applied once",
-    sentence: "all nodes apply the same command at a log index, with the same outcome",
-};
-/// Time until a client learns that no node runs on a host.
-pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1);

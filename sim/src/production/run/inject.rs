@@ -4,388 +4,333 @@
 //! disk is lost, or a member added, removed or moved, only while the members are the expected
 //! hosts, so that the cluster has only one such change to handle at a time.
 //!
-//! A *crash seed* decides which unsynced data survives a power failure. An *endpoint* is the number
-//! of a host or of a remote client.
+//! A *crash seed* decides which unsynced data survives a power failure.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use madsim::net::NetSim;
-use madsim::task::NodeId;
 use plimsoll::raft::Request;
 
-use super::{FaultKind, Run, ScheduledEvent};
+use super::{FaultKind, Run, ScheduledEvent, draw_host};
 use crate::names::NodeName;
+use crate::production::crash::DataLoss;
+use crate::production::event_log::EventKind;
 use crate::production::hosts::ProcessState;
-use crate::production::proxy::{Link, name_of};
-use crate::production::record::Relevance;
 use crate::production::state::spawn_in;
 use crate::world::Workload;
 
+/// When a fault crashes all hosts, the crashes are spread over this many milliseconds.
+const CRASH_ALL_WITHIN_MS: u64 = 300;
+/// Shortest time for which a crashed host is down, in milliseconds.
+const DOWN_MS_MIN: u64 = 50;
+/// Upper bounds for the downtime of a crashed host, in milliseconds. Each crash picks one.
+const DOWN_MS_BOUNDS: [u64; 3] = [500, 2_000, 8_000];
+/// A failing disk first completes a random number of operations below this limit.
+const DISK_OPERATIONS_MAX: u64 = 12;
+/// Shortest and longest time for which a disk is slow or full, in milliseconds.
+const DISK_FAULT_MS: (u64, u64) = (500, 4_000);
+/// Possible extra latencies of each write on a slow disk, in microseconds.
+const DISK_DELAYS_US: [u64; 3] = [20_000, 100_000, 400_000];
+/// Shortest and longest pause of a process, in milliseconds.
+const PAUSE_MS: (u64, u64) = (100, 4_000);
+/// Offsets from the correct time to which a fault can set a wall clock, in milliseconds.
+const CLOCK_OFFSETS_MS: [i64; 7] = [-600_000, -20_000, -1_500, 0, 1_500, 20_000, 600_000];
+/// Shortest and longest delay from the start of a clock-set-back fault to the restart of the node,
+/// in milliseconds.
+const SET_BACK_AFTER_MS: (u64, u64) = (200, 1_500);
+/// Timeout of a request to transfer leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Extra latency of disk writes during a clock-set-back fault, in microseconds.
+///
+/// The latency makes it likely that the node restarts before its replica has saved its clock.
+const SET_BACK_DISK_DELAY_US: u64 = 700_000;
+/// Amount by which a fault sets a wall clock back, in milliseconds.
+///
+/// A larger amount would make the replicas reject writes because of clock skew.
+const SET_BACK_MS: i64 = 2_300;
+/// Time for which a host is down after its clock was set back, in milliseconds.
+const SET_BACK_DOWN_MS: u64 = 50;
+
 impl Run {
-    /// Draws the faults that begin after this time slot, and injects them.
+    /// Draws the faults for the next 100 ms of the run, and injects each at a random host.
     pub(super) async fn inject_faults(&mut self) {
-        // Between two time slots of 100 ms, the simulator disturbs the cluster. Each kind of fault
-        // begins with its own probability, usually at a random host.
+        let host_count = self.host_count();
         for kind in self.fault_rates.draw_faults(&mut self.rng) {
-            let index = self.any_host();
-            if self.should_skip_fault() {
-                continue;
-            }
-            match kind {
-                FaultKind::Kill => self.crash(kind, index),
-                FaultKind::KillLeader => {
-                    let leader = self.shared.lock().leader;
-                    if let Some(leader) = leader {
-                        self.crash(kind, leader);
-                    }
-                }
-                FaultKind::KillAll => self.crash_all(),
-                FaultKind::KillInWrite
-                | FaultKind::SyncError
-                | FaultKind::ReplicaKillInWrite
-                | FaultKind::ReplicaSyncError
-                | FaultKind::FullDisk
-                | FaultKind::SlowDisk => self.begin_disk_fault(kind, index),
-                FaultKind::End => self.kill_process(index),
-                FaultKind::LostReplicas => self.lose_replicas(index),
-                FaultKind::SetBack => self.begin_clock_set_back(),
-                FaultKind::Close => self.close_node(index),
-                FaultKind::LostDisk => self.lose_disk(index).await,
-                FaultKind::Join => self.add_member().await,
-                FaultKind::Remove => self.remove_member().await,
-                FaultKind::Move => self.move_host(index).await,
-                FaultKind::Pause => self.pause(index),
-                FaultKind::Partition | FaultKind::OneWay => self.begin_partition(kind),
-                FaultKind::Clog => self.clog(),
-                FaultKind::Cut | FaultKind::Tear => self.break_connections(kind, index),
-                FaultKind::ClockStep => self.step_clock(),
-                FaultKind::Away => self.begin_long_outage(index),
-                FaultKind::Transfer => self.transfer_leadership(index).await,
+            let host_index = draw_host(&mut self.rng, host_count);
+            if !self.should_skip_fault() {
+                self.inject_fault(kind, host_index).await;
             }
         }
     }
 
-    /// Kills the process of a host, in most cases together with a power failure. It restarts later.
-    fn crash(&mut self, kind: FaultKind, index: u8) {
-        // A host is a simulated computer. The crash seed decides whether its power fails, and which
-        // data survives that was written but not synced.
-        if !self.is_up(index) {
+    /// Injects one fault. Faults that choose their own target ignore the given host.
+    async fn inject_fault(&mut self, kind: FaultKind, host_index: u8) {
+        match kind {
+            // Faults of processes.
+            FaultKind::Crash => self.crash(kind, host_index),
+            FaultKind::CrashLeader => self.crash_leader(),
+            FaultKind::CrashAll => self.crash_all(),
+            FaultKind::KillProcess => self.kill_process(host_index),
+            FaultKind::CloseNode => self.close_node(host_index),
+            FaultKind::Pause => self.pause(host_index),
+            FaultKind::LongOutage => self.begin_long_outage(host_index),
+
+            // Faults of disks.
+            FaultKind::CrashInRaftWrite
+            | FaultKind::RaftSyncError
+            | FaultKind::CrashInReplicaWrite
+            | FaultKind::ReplicaSyncError
+            | FaultKind::FullDisk
+            | FaultKind::SlowDisk => self.begin_disk_fault(kind, host_index),
+            FaultKind::LostReplicas => self.lose_replicas(host_index),
+            FaultKind::LostDisk => self.lose_disk(host_index).await,
+
+            // Faults of the network.
+            FaultKind::Partition | FaultKind::OneWayPartition => self.begin_partition(kind),
+            FaultKind::BlockTraffic => self.block_traffic(),
+            FaultKind::CutConnections | FaultKind::TruncateConnection => {
+                self.break_connections(kind, host_index)
+            }
+
+            // Faults of the wall clock.
+            FaultKind::ClockJump => self.jump_clock(),
+            FaultKind::ClockSetBack => self.begin_clock_set_back(),
+
+            // Actions of an operator.
+            FaultKind::AddMember => self.add_member().await,
+            FaultKind::RemoveMember => self.remove_member().await,
+            FaultKind::MoveHost => self.move_host(host_index).await,
+            FaultKind::TransferLeadership => self.transfer_leadership(host_index).await,
+        }
+    }
+
+    /// Kills the process of a host, in most cases with a power failure, and schedules its restart.
+    fn crash(&mut self, kind: FaultKind, host_index: u8) {
+        if !self.is_up(host_index) {
             return;
         }
-        let (crash_seed, down_ms) = (self.rng.next(), self.draw_down_ms());
-        self.shared.lock().record_fault(kind, Some(index), format_args!("for {down_ms} ms"));
-        self.shared.crash_host(index, Some(crash_seed));
-        self.schedule(down_ms, ScheduledEvent::StartNode(index));
+        let data_loss = self.draw_data_loss();
+        let down_ms = self.draw_down_ms();
+        self.shared.lock().record_fault(kind, Some(host_index), format_args!("for {down_ms} ms"));
+        self.shared.crash_host(host_index, data_loss);
+        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+    }
+
+    fn crash_leader(&mut self) {
+        let leader = self.shared.lock().leader;
+        if let Some(leader) = leader {
+            self.crash(FaultKind::CrashLeader, leader);
+        }
     }
 
     /// Crashes all hosts within a short time.
     fn crash_all(&mut self) {
-        self.shared.lock().record_fault(FaultKind::KillAll, None, format_args!(""));
+        self.shared.lock().record_fault(FaultKind::CrashAll, None, format_args!(""));
         for host in self.host_indexes() {
-            let (in_ms, crash_seed) = (self.rng.below(CRASH_ALL_WITHIN_MS), self.rng.next());
-            self.schedule(in_ms, ScheduledEvent::Crash { host, crash_seed });
+            let delay_ms = self.rng.below(CRASH_ALL_WITHIN_MS);
+            let crash_seed = self.rng.next();
+            self.schedule(delay_ms, ScheduledEvent::Crash { host, crash_seed });
         }
     }
 
-    /// Makes the disks of a host slow or full, or makes one of them fail.
-    fn begin_disk_fault(&mut self, kind: FaultKind, index: u8) {
-        // Each simulated computer has two disks: one for the log of the Raft engine, and one for
-        // the CRDT replicas. The fault either lasts for some time, or happens after a few more disk
-        // operations.
-        if !self.is_up(index) {
+    /// Makes the disks of a host slow or full for a while, or makes one of them fail.
+    fn begin_disk_fault(&mut self, kind: FaultKind, host_index: u8) {
+        if !self.is_up(host_index) {
             return;
         }
+
+        // Draw the parameters of all disk faults, even though each kind uses only some.
         let operations = self.rng.below(DISK_OPERATIONS_MAX);
         let duration_ms = self.draw_ms(DISK_FAULT_MS);
         let delay_us = self.rng.pick(&DISK_DELAYS_US);
-        let details = match kind {
-            FaultKind::SlowDisk => format!("by {delay_us} µs for {duration_ms} ms"),
-            FaultKind::FullDisk => format!("for {duration_ms} ms"),
-            FaultKind::KillInWrite | FaultKind::ReplicaKillInWrite => {
-                format!("after {operations} operations")
-            }
-            _ => "at the next sync".to_owned(),
-        };
-        {
-            let mut state = self.shared.lock();
-            state.record_fault(kind, Some(index), format_args!("{details}"));
-            let host = &mut state.hosts[usize::from(index)];
-            match kind {
-                FaultKind::SlowDisk => host.set_disk_delay(delay_us),
-                FaultKind::FullDisk => host.set_disk_full(true),
-                FaultKind::SyncError => host.raft_disk.fail_next_sync(),
-                FaultKind::ReplicaSyncError => host.replica_disk.fail_next_sync(),
-                FaultKind::ReplicaKillInWrite => host.replica_disk.fail_after(operations),
-                _ => host.raft_disk.fail_after(operations),
-            }
-            // A slow disk does not justify that a node stops. All other disk faults do.
-            host.has_disk_fault |= kind != FaultKind::SlowDisk;
-        }
-
-        // A failed disk stops its node, and the restart repairs it. Only these two faults end by
-        // themselves.
         match kind {
-            FaultKind::SlowDisk => self.schedule(duration_ms, ScheduledEvent::EndSlowDisk(index)),
-            FaultKind::FullDisk => self.schedule(duration_ms, ScheduledEvent::EndFullDisk(index)),
-            _ => {}
+            FaultKind::SlowDisk => self.slow_down_disks(host_index, delay_us, duration_ms),
+            FaultKind::FullDisk => self.fill_disks(host_index, duration_ms),
+            _ => self.fail_disk(kind, host_index, operations),
         }
     }
 
-    /// Kills the process of a host without a power failure. It restarts later.
-    fn kill_process(&mut self, index: u8) {
-        // A failed disk works again only after a power failure, so such a host is left out.
-        if !self.is_up(index) || self.shared.lock().hosts[usize::from(index)].has_disk_fault {
+    fn slow_down_disks(&mut self, host_index: u8, delay_us: u64, duration_ms: u64) {
+        let details = format_args!("by {delay_us} µs for {duration_ms} ms");
+        self.shared.lock().record_fault(FaultKind::SlowDisk, Some(host_index), details);
+        self.shared.lock().host(host_index).set_disk_delay(delay_us);
+        self.schedule(duration_ms, ScheduledEvent::EndSlowDisk(host_index));
+    }
+
+    fn fill_disks(&mut self, host_index: u8, duration_ms: u64) {
+        let details = format_args!("for {duration_ms} ms");
+        self.shared.lock().record_fault(FaultKind::FullDisk, Some(host_index), details);
+        self.shared.lock().host_mut(host_index).set_disk_full(true);
+        self.schedule(duration_ms, ScheduledEvent::EndFullDisk(host_index));
+    }
+
+    /// Makes a disk fail at its next sync, or after a number of operations. The node then stops,
+    /// and its restart repairs the disk.
+    fn fail_disk(&self, kind: FaultKind, host_index: u8, operations: u64) {
+        let mut state = self.shared.lock();
+        let host = state.host_mut(host_index);
+        host.has_disk_fault = true;
+
+        let is_replica_disk =
+            matches!(kind, FaultKind::ReplicaSyncError | FaultKind::CrashInReplicaWrite);
+        let disk = if is_replica_disk { &host.replica_disk } else { &host.raft_disk };
+        if matches!(kind, FaultKind::RaftSyncError | FaultKind::ReplicaSyncError) {
+            disk.fail_next_sync();
+            state.record_fault(kind, Some(host_index), format_args!("at the next sync"));
+        } else {
+            disk.fail_after(operations);
+            let details = format_args!("after {operations} operations");
+            state.record_fault(kind, Some(host_index), details);
+        }
+    }
+
+    /// Kills the process of a host without a power failure, and schedules its restart.
+    fn kill_process(&mut self, host_index: u8) {
+        // Skip a host with a failing disk: only rebooting the whole host repairs the disk.
+        if !self.is_up(host_index) || self.shared.lock().host(host_index).has_disk_fault {
             return;
         }
         let down_ms = self.draw_down_ms();
         let details = format_args!("for {down_ms} ms");
-        self.shared.lock().record_fault(FaultKind::End, Some(index), details);
-        self.shared.kill_process(index);
-        self.schedule(down_ms, ScheduledEvent::StartNode(index));
+        self.shared.lock().record_fault(FaultKind::KillProcess, Some(host_index), details);
+        self.shared.kill_process(host_index);
+        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
     }
 
-    /// Crashes a host and deletes the data of its replicas. Any number of hosts may lose this data,
-    /// because the checks know which writes remain.
-    fn lose_replicas(&mut self, index: u8) {
-        if self.is_up(index) {
-            self.crash(FaultKind::LostReplicas, index);
-            self.shared.lock().replace_replica_disk(index);
+    /// Crashes a host and deletes the data of its CRDT replicas.
+    ///
+    /// This may hit any number of hosts: the checks track which writes are lost, and stop expecting
+    /// them.
+    fn lose_replicas(&mut self, host_index: u8) {
+        if self.is_up(host_index) {
+            self.crash(FaultKind::LostReplicas, host_index);
+            self.shared.lock().replace_replica_disk(host_index);
         }
     }
 
-    /// Makes the disk of a host slow, and schedules that its clock is set back and its node ends.
+    /// Slows down the disk of a host, and schedules a restart with the clock set back.
+    ///
+    /// A replica must never reuse a timestamp, so it saves an upper limit for its timestamps before
+    /// it uses them. The slow disk exposes a replica that does not wait for this write.
     fn begin_clock_set_back(&mut self) {
-        // This fault tests that a replica never uses a timestamp again after a restart, even if its
-        // clock was set back. A replica therefore saves an upper limit for its timestamps on disk
-        // before it uses them. The disk becomes slow first, to catch a replica that does not wait
-        // until the limit is saved.
         let host = self.wrong_clock_host;
         if !self.is_up(host) {
             return;
         }
         let crash_seed = self.rng.next();
-        let in_ms = self.draw_ms(SET_BACK_AFTER_MS);
+        let delay_ms = self.draw_ms(SET_BACK_AFTER_MS);
+
+        // Slow down the disk first, so that the replica's clock may be unsaved at the restart.
         {
             let mut state = self.shared.lock();
-            let details = format_args!("in {in_ms} ms");
-            state.record_fault(FaultKind::SetBack, Some(host), details);
-            state.hosts[usize::from(host)].set_disk_delay(SET_BACK_DISK_DELAY_US);
+            let details = format_args!("in {delay_ms} ms");
+            state.record_fault(FaultKind::ClockSetBack, Some(host), details);
+            state.host(host).set_disk_delay(SET_BACK_DISK_DELAY_US);
         }
-        self.schedule(in_ms, ScheduledEvent::SetClockBack { host, crash_seed });
-        self.schedule(in_ms, ScheduledEvent::EndSlowDisk(host));
+        self.schedule(delay_ms, ScheduledEvent::SetClockBack { host, crash_seed });
+        self.schedule(delay_ms, ScheduledEvent::EndSlowDisk(host));
     }
 
-    /// Sets the clock of a host back, and ends its node. The node starts again soon.
-    fn set_clock_back(&mut self, index: u8, crash_seed: u64) {
-        // This fault tests that a node never uses a timestamp twice, even if its clock was wrong
-        // before the restart.
-        if !self.is_up(index) {
+    /// Sets the wall clock of a host back, and restarts its node, cleanly or by a crash.
+    fn restart_with_clock_set_back(&mut self, host_index: u8, crash_seed: u64) {
+        if !self.is_up(host_index) {
             return;
         }
-        {
-            let mut state = self.shared.lock();
-            let host = &mut state.hosts[usize::from(index)];
-            host.set_clock_back(SET_BACK_MS);
+        self.shared.lock().host_mut(host_index).set_clock_back(SET_BACK_MS);
 
-            // The node is closed properly in half of the cases, and killed in the others. A closed
-            // node is restarted like any other that has stopped.
-            let should_close = crash_seed & 1 == 1;
-            if should_close && host.can_respond() && !host.has_disk_fault {
-                return host.close_node();
-            }
+        // Shut down cleanly in half of the cases; `restart_stopped_nodes` then restarts the node.
+        let prefers_clean_shutdown = crash_seed % 2 == 1;
+        if prefers_clean_shutdown && self.shared.lock().host(host_index).can_close() {
+            self.shared.lock().host_mut(host_index).close_node();
+            return;
         }
-        self.shared.crash_host(index, Some(crash_seed));
-        self.schedule(SET_BACK_DOWN_MS, ScheduledEvent::StartNode(index));
+        self.shared.crash_host(host_index, DataLoss::Random { crash_seed });
+        self.schedule(SET_BACK_DOWN_MS, ScheduledEvent::StartNode(host_index));
     }
 
-    /// Closes a node properly. It is restarted like any other that has stopped.
-    fn close_node(&mut self, index: u8) {
+    /// Shuts a node down cleanly. [`Self::restart_stopped_nodes`] restarts the node later.
+    fn close_node(&mut self, host_index: u8) {
         let mut state = self.shared.lock();
-        let host = &mut state.hosts[usize::from(index)];
-        if host.can_respond() && !host.has_disk_fault {
+        let host = state.host_mut(host_index);
+        if host.can_close() {
             host.close_node();
-            state.record_fault(FaultKind::Close, Some(index), format_args!(""));
+            state.record_fault(FaultKind::CloseNode, Some(host_index), format_args!(""));
         }
     }
 
-    /// Pauses the process of a host for a while.
-    fn pause(&mut self, index: u8) {
-        // The node does nothing during the pause, but the time continues. It must notice this
-        // afterwards: another node may lead the cluster by then.
+    /// Pauses the process of a host for a while. Another node may lead when the process resumes.
+    fn pause(&mut self, host_index: u8) {
         let duration_ms = self.draw_ms(PAUSE_MS);
         {
             let mut state = self.shared.lock();
-            if !state.hosts[usize::from(index)].can_respond() {
+            if !state.host(host_index).can_respond() {
                 return;
             }
-            state.pause(index);
+            state.pause(host_index);
             let details = format_args!("for {duration_ms} ms");
-            state.record_fault(FaultKind::Pause, Some(index), details);
+            state.record_fault(FaultKind::Pause, Some(host_index), details);
         }
-        self.schedule(duration_ms, ScheduledEvent::Resume(index));
+        self.schedule(duration_ms, ScheduledEvent::Resume(host_index));
     }
 
-    /// Disconnects two groups of hosts and clients for a while, in both directions or in one.
-    fn begin_partition(&mut self, kind: FaultKind) {
-        // An endpoint is a host or a client in the simulated network, and a link leads from one
-        // endpoint to another. Each bit of this random number decides whether one endpoint belongs
-        // to the first group.
-        let first_group = self.rng.next();
-        let is_in_first_group = |endpoint: u8| first_group & (1 << endpoint) != 0;
-        let endpoints: Vec<_> = self.endpoints().iter().map(|(endpoint, _)| *endpoint).collect();
-        let mut links = BTreeSet::new();
-        for from in &endpoints {
-            for to in &endpoints {
-                let is_between_groups = is_in_first_group(*from) != is_in_first_group(*to);
-                let is_blocked = kind == FaultKind::Partition || is_in_first_group(*from);
-                if is_between_groups && is_blocked {
-                    links.insert((*from, *to));
-                }
-            }
-        }
-        if links.is_empty() {
-            return;
-        }
-
-        let duration_ms = self.draw_ms(PARTITION_MS);
-        let closes_connections = self.rng.chance(CLOSING_PARTITIONS_PER_MILLION);
-        {
-            let members = endpoints.iter().filter(|endpoint| is_in_first_group(**endpoint));
-            let names: Vec<_> = members.map(|endpoint| name_of(*endpoint)).collect();
-            let group = names.join(", ");
-            let direction =
-                if kind == FaultKind::OneWay { "to the others" } else { "from the others" };
-            let connections =
-                if closes_connections { "connections close" } else { "connections stay open" };
-            let details =
-                format_args!("of {group} {direction} for {duration_ms} ms; {connections}");
-            self.shared.lock().record_fault(kind, None, details);
-        }
-
-        // The proxy holds the bytes on these links until the partition ends. Several partitions may
-        // overlap, so each has a number.
-        if closes_connections {
-            self.proxy.cut(links.clone());
-        }
-        let partition = self.scheduled_count;
-        self.held_links.insert(partition, links);
-        self.update_held_links();
-        self.schedule(duration_ms, ScheduledEvent::EndPartition(partition));
-    }
-
-    /// Blocks the incoming traffic of a host or client, its outgoing traffic, or both.
-    fn clog(&mut self) {
-        // A host whose traffic is blocked works, but the others may believe that it is down.
-        let traffic = self.rng.pick(&["incoming", "outgoing", "all"]);
-        let duration_ms = self.draw_ms(CLOG_MS);
-        let (endpoint, process) = self.any_endpoint();
-
-        let name = name_of(endpoint);
-        let details = format_args!("{traffic} traffic of {name} for {duration_ms} ms");
-        self.shared.lock().record_fault(FaultKind::Clog, Some(endpoint), details);
-        match traffic {
-            "incoming" => NetSim::current().clog_node_in(process),
-            "outgoing" => NetSim::current().clog_node_out(process),
-            _ => NetSim::current().clog_node(process),
-        }
-        self.schedule(duration_ms, ScheduledEvent::Unclog(process));
-    }
-
-    /// Breaks connections between two hosts or clients: either all of them at once, or one after a
-    /// random number of bytes, possibly in the middle of a message.
-    fn break_connections(&mut self, kind: FaultKind, endpoint: u8) {
-        // An endpoint is a host or a client in the simulated network.
-        let (other, _) = self.any_endpoint();
-        if other == endpoint {
-            return;
-        }
-
-        // A link is the direction from one host or client to another. All their data goes through a
-        // proxy, which can close a connection after any number of bytes.
-        let bytes = usize::try_from(self.rng.below(TEAR_BYTES_MAX)).expect("small");
-        let (link, reverse_link): (Link, Link) = ((endpoint, other), (other, endpoint));
-        let is_link_torn = self.rng.chance(HALF_PER_MILLION);
-        let torn_link = if is_link_torn { link } else { reverse_link };
-        let (from, to) = (name_of(torn_link.0), name_of(torn_link.1));
-        let details = match kind {
-            FaultKind::Cut => format!("the connections between {from} and {to}"),
-            _ => format!("a connection from {from} to {to} after {bytes} bytes"),
-        };
-        self.shared.lock().record_fault(kind, Some(endpoint), format_args!("{details}"));
-        if kind == FaultKind::Cut {
-            self.proxy.cut([link, reverse_link].into());
-        } else {
-            self.proxy.tear(torn_link, bytes);
-        }
-    }
-
-    /// Changes the error of the only clock that may be wrong.
-    fn step_clock(&mut self) {
-        // A cluster must tolerate one wrong clock, so always the same simulated host has one. The
-        // error is at most ten minutes, and sometimes so small that other nodes hardly notice it.
+    /// Makes the wall clock of one host jump to a random offset of up to ten minutes.
+    fn jump_clock(&mut self) {
         let host = self.wrong_clock_host;
         let offset_ms = self.rng.pick(&CLOCK_OFFSETS_MS);
         let mut state = self.shared.lock();
-        state.hosts[usize::from(host)].set_clock_offset(offset_ms);
+        state.host_mut(host).set_clock_offset(offset_ms);
         let details = format_args!("to an error of {offset_ms} ms");
-        state.record_fault(FaultKind::ClockStep, Some(host), details);
+        state.record_fault(FaultKind::ClockJump, Some(host), details);
     }
 
     /// Requests that the leader transfers leadership to another node.
     async fn transfer_leadership(&mut self, to: u8) {
-        // An operator can ask the leader of the cluster to let another node lead instead.
         let Some(target) = self.status(to).await else { return };
         let mut state = self.shared.lock();
         let Some(leader) = state.leader.filter(|leader| *leader != to) else { return };
-        let host = &state.hosts[usize::from(leader)];
+        let host = state.host(leader);
         let Some(handle) = host.handle.clone() else { return };
         spawn_in(host.process, async move {
-            // The transfer may fail.
+            // Ignore the result: the transfer may fail under faults.
             let _ = handle.request(Request::Transfer(target.raft.id), TRANSFER_TIMEOUT).await;
         });
         let details = format_args!("to {}", NodeName(to));
-        state.record_fault(FaultKind::Transfer, Some(leader), details);
+        state.record_fault(FaultKind::TransferLeadership, Some(leader), details);
     }
 
     /// Handles a scheduled event, such as the end of a fault.
     pub(super) fn handle_event(&mut self, event: ScheduledEvent) {
-        // When a fault begins, the simulator schedules its end or its next step.
         match event {
             ScheduledEvent::StartNode(host) => self.shared.start_node(host),
             ScheduledEvent::Crash { host, crash_seed } => {
                 if self.is_up(host) {
-                    self.shared.crash_host(host, Some(crash_seed));
+                    self.shared.crash_host(host, DataLoss::Random { crash_seed });
                     let down_ms = self.draw_down_ms();
                     self.schedule(down_ms, ScheduledEvent::StartNode(host));
                 }
             }
             ScheduledEvent::Resume(host) => self.shared.lock().resume(host),
-            ScheduledEvent::EndPartition(partition) => {
-                self.held_links.remove(&partition);
-                self.update_held_links();
-            }
-            ScheduledEvent::Unclog(process) => NetSim::current().unclog_node(process),
+            ScheduledEvent::EndPartition(partition_id) => self.end_partition(partition_id),
+            ScheduledEvent::UnblockTraffic(process) => NetSim::current().unclog_node(process),
             ScheduledEvent::ShutDownRemoved(host) => self.shut_down_removed(host),
             ScheduledEvent::EndFullDisk(host) => {
-                self.shared.lock().hosts[usize::from(host)].set_disk_full(false);
+                self.shared.lock().host_mut(host).set_disk_full(false);
             }
             ScheduledEvent::SetClockBack { host, crash_seed } => {
-                self.set_clock_back(host, crash_seed);
+                self.restart_with_clock_set_back(host, crash_seed);
             }
             ScheduledEvent::EndSlowDisk(host) => {
-                self.shared.lock().hosts[usize::from(host)].set_disk_delay(0);
+                self.shared.lock().host(host).set_disk_delay(0);
             }
         }
     }
 
-    /// Ends all faults and restarts all hosts that are down. Clocks keep their error.
-    pub(super) fn heal(&mut self) {
-        // At the end of the run, the simulator repairs everything. The cluster must then recover.
+    /// Ends all faults and restarts all hosts that are down. Wrong clocks stay wrong.
+    pub(super) fn repair_all_faults(&mut self) {
         let text = format_args!("all faults are repaired");
-        self.shared.lock().event_log.add(None, Relevance::Major, text);
+        self.shared.lock().event_log.add(None, EventKind::Major, text);
 
-        // The scheduled events end the current faults. Those that would crash a host are dropped.
+        // Handle the events that end a fault right now, and drop the events that crash a host.
         for event in std::mem::take(&mut self.scheduled_events).into_values() {
             let is_crash =
                 matches!(event, ScheduledEvent::Crash { .. } | ScheduledEvent::SetClockBack { .. });
@@ -393,103 +338,40 @@ impl Run {
                 self.handle_event(event);
             }
         }
-        self.held_links.clear();
-        self.proxy.heal();
+        self.blocked_links.clear();
+        self.proxy.end_faults();
 
-        // A disk with a planned failure could still fail later, so its host restarts now.
-        for index in self.host_indexes() {
+        // Reboot each host whose disk is still set to fail.
+        for host_index in self.host_indexes() {
             let has_failing_disk = {
                 let state = self.shared.lock();
-                let host = &state.hosts[usize::from(index)];
+                let host = state.host(host_index);
                 host.has_disk_fault && host.process_state == ProcessState::Up
             };
             if has_failing_disk {
-                let crash_seed = self.rng.next();
-                self.shared.crash_host(index, Some(crash_seed));
-                self.schedule(0, ScheduledEvent::StartNode(index));
+                let data_loss = self.draw_data_loss();
+                self.shared.crash_host(host_index, data_loss);
+                self.schedule(0, ScheduledEvent::StartNode(host_index));
             }
         }
-        self.shared.lock().is_healed = true;
-        self.shared.call_clients(|clients, context| clients.heal(context));
+        self.shared.lock().are_faults_repaired = true;
+        self.shared.notify_clients(|clients, context| clients.heal(context));
     }
 
-    /// Makes the proxy hold the links of all current partitions, and no others.
-    fn update_held_links(&self) {
-        self.proxy.hold(self.held_links.values().flatten().copied().collect());
+    /// Returns true if the node on a host is starting, running or paused.
+    pub(super) fn is_up(&self, host_index: u8) -> bool {
+        self.shared.lock().host(host_index).process_state == ProcessState::Up
     }
 
-    /// Returns true if a node runs or starts on a host. It may be paused.
-    pub(super) fn is_up(&self, index: u8) -> bool {
-        self.shared.lock().hosts[usize::from(index)].process_state == ProcessState::Up
-    }
-
-    /// Returns the numbers and processes of all hosts and remote clients.
-    fn endpoints(&self) -> Vec<(u8, NodeId)> {
-        let state = self.shared.lock();
-        let hosts = state.hosts.iter().map(|host| (host.index, host.process));
-        hosts.chain(state.remote_clients.iter().copied()).collect()
-    }
-
-    /// Returns a random host or remote client, with its process.
-    fn any_endpoint(&mut self) -> (u8, NodeId) {
-        let endpoints = self.endpoints();
-        self.rng.pick(&endpoints)
-    }
-
-    /// Returns a random host. It may be down or unused.
-    fn any_host(&mut self) -> u8 {
-        let host_count = u64::from(self.host_indexes().end);
-        u8::try_from(self.rng.below(host_count)).expect("few nodes")
-    }
-
-    /// Draws a time between the shortest and the longest one, in milliseconds.
-    fn draw_ms(&mut self, (shortest_ms, longest_ms): (u64, u64)) -> u64 {
+    /// Returns a random duration within the given bounds, in milliseconds.
+    pub(super) fn draw_ms(&mut self, (shortest_ms, longest_ms): (u64, u64)) -> u64 {
         self.rng.between(shortest_ms, longest_ms)
     }
 
-    /// Draws the time for which a host is down, in milliseconds. It is often shorter than an
-    /// election.
+    /// Returns a random downtime for a host, in milliseconds. Many are shorter than an election
+    /// timeout.
     pub(super) fn draw_down_ms(&mut self) -> u64 {
-        let down_ms_max = self.rng.pick(&DOWN_MS_MAX);
+        let down_ms_max = self.rng.pick(&DOWN_MS_BOUNDS);
         self.rng.between(DOWN_MS_MIN, down_ms_max)
     }
 }
-
-/// Time within which all hosts crash, in milliseconds.
-const CRASH_ALL_WITHIN_MS: u64 = 300;
-/// Shortest time for which a crashed host is down, in milliseconds.
-const DOWN_MS_MIN: u64 = 50;
-/// Longest time for which a crashed host is down, in milliseconds: one of these, at random.
-const DOWN_MS_MAX: [u64; 3] = [500, 2_000, 8_000];
-/// Upper limit for the number of disk operations before a disk fails.
-const DISK_OPERATIONS_MAX: u64 = 12;
-/// Shortest and longest time for which a disk is slow or full, in milliseconds.
-const DISK_FAULT_MS: (u64, u64) = (500, 4_000);
-/// Extra duration of each write on a slow disk, in microseconds: one of these, at random.
-const DISK_DELAYS_US: [u64; 3] = [20_000, 100_000, 400_000];
-/// Shortest and longest pause of a process, in milliseconds.
-const PAUSE_MS: (u64, u64) = (100, 4_000);
-/// Shortest and longest partition of the network, in milliseconds.
-const PARTITION_MS: (u64, u64) = (200, 6_000);
-/// Probability, per million, that a partition closes connections. Otherwise their data only waits.
-const CLOSING_PARTITIONS_PER_MILLION: u32 = 500_000;
-/// Shortest and longest time for which the traffic of a host or client is blocked, in milliseconds.
-const CLOG_MS: (u64, u64) = (200, 3_000);
-/// Upper limit for the number of bytes that a connection still forwards before it is torn.
-const TEAR_BYTES_MAX: u64 = 600;
-/// Probability of one half, per million.
-const HALF_PER_MILLION: u32 = 500_000;
-/// Possible errors of the only wrong wall clock, in milliseconds.
-const CLOCK_OFFSETS_MS: [i64; 7] = [-600_000, -20_000, -1_500, 0, 1_500, 20_000, 600_000];
-/// Shortest and longest time for which a disk is slow before the clock of its host is set back, in
-/// milliseconds.
-const SET_BACK_AFTER_MS: (u64, u64) = (200, 1_500);
-/// Timeout of a request to transfer leadership.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Extra duration of disk writes before a clock is set back, in microseconds.
-const SET_BACK_DISK_DELAY_US: u64 = 700_000;
-/// Time by which a clock is set back, in milliseconds. With a larger difference between their
-/// clocks, replicas would refuse writes.
-const SET_BACK_MS: i64 = 2_300;
-/// Time for which a host is down after its clock was set back, in milliseconds.
-const SET_BACK_DOWN_MS: u64 = 50;

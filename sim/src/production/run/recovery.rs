@@ -9,24 +9,46 @@ use plimsoll::raft::Role;
 
 use super::Run;
 use crate::invariants::{
-    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, RESOLVED_AFTER_HEALING, Violation,
+    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, Promise, RESOLVED_AFTER_HEALING, Violation,
 };
 use crate::names::{MemberName, NodeName, member_names};
-use crate::production::caller_watches::missing_changes;
+use crate::production::event_log::EventKind;
 use crate::production::hosts::Host;
-use crate::production::record::Relevance;
 use crate::production::state::now;
 use crate::world::Workload;
+
+/// Largest number of pending operations that a failure report lists.
+const REPORTED_OPERATIONS_MAX: usize = 5;
+/// Number of election timeouts within which a leader must be elected after all faults are repaired.
+const ELECTION_TIMEOUTS: u32 = 10;
+/// Number of attempts that a client gets to learn an outcome once all faults are repaired.
+const RESOLVE_ATTEMPTS: u32 = 3;
+/// Time allowed for the pauses between a client's attempts to learn the outcome of a write.
+const RESOLVE_BACKOFF_ALLOWANCE: Duration = Duration::from_secs(5);
+/// Time within which all nodes must reach the same state once all faults are repaired.
+///
+/// The time is generous, because entries expire meanwhile and clocks differ.
+const SETTLE_TIME: Duration = Duration::from_secs(30);
+/// Time that the leader gets to replace unreachable voters, as a multiple of the failure timeout.
+///
+/// The leader replaces a voter only after the voter has been unreachable for one failure timeout.
+const FAILURE_TIMEOUTS_TO_REPLACE_VOTERS: u32 = 6;
+/// Time within which all watches must receive the last change.
+const WATCH_TIME: Duration = Duration::from_secs(15);
+
+const WATCHES_CATCH_UP: Promise = Promise {
+    name: "watches catch up",
+    sentence: "every watch receives all changes soon after all faults are repaired",
+};
 
 impl Run {
     /// Waits for some election timeouts, and checks that the members then have a common leader.
     pub(super) async fn expect_leader(&mut self) -> Result<(), Violation> {
-        // The simulator has just repaired all faults. A healthy cluster must now elect a leader.
         let election_timeout = Duration::from_micros(self.shared.lock().plan.election_us());
         let wait = election_timeout * ELECTION_TIMEOUTS;
         let deadline = now() + wait;
         while now() < deadline {
-            self.run_slot().await?;
+            self.advance_time_slot().await?;
         }
         if self.common_leader().await.is_none() {
             let leaders = self.describe_leaders().await;
@@ -37,13 +59,12 @@ impl Run {
         Ok(())
     }
 
-    /// Describes which leader each expected member follows.
+    /// Describes which leader each member follows, for a failure report.
     async fn describe_leaders(&self) -> String {
-        // The simulated run has failed, because the members have not agreed on a leader.
         let mut texts = Vec::new();
-        for index in self.expected_members() {
-            let name = NodeName(index);
-            texts.push(match self.status(index).await.map(|status| status.raft.leader) {
+        for host_index in self.expected_members() {
+            let name = NodeName(host_index);
+            texts.push(match self.status(host_index).await.map(|status| status.raft.leader) {
                 None => format!("{name} does not respond as a member"),
                 Some(None) => format!("{name} knows no leader"),
                 Some(Some(leader)) => format!("{name} follows {}", MemberName(leader.0)),
@@ -52,34 +73,31 @@ impl Run {
         texts.join(", ")
     }
 
-    /// Returns the status of the leader if all expected members follow it, otherwise None.
+    /// Returns the status of the leader, or None unless all members follow the same leader.
     async fn common_leader(&self) -> Option<MemberStatus> {
-        // After a fault, two nodes can both believe that they lead. All members must agree on one
-        // of them.
         let mut leader = None;
         let mut followed_leaders = BTreeSet::new();
-        for index in self.expected_members() {
-            let status = self.status(index).await?;
+        for host_index in self.expected_members() {
+            let status = self.status(host_index).await?;
             followed_leaders.insert(status.raft.leader?);
             if status.raft.role == Role::Leader {
                 leader = Some(status);
             }
         }
 
+        // After a fault, two nodes can both believe that they lead.
         let leader = leader?;
         let is_common = followed_leaders == BTreeSet::from([leader.raft.id]);
         is_common.then_some(leader)
     }
 
     /// Waits until every operation of the clients has a known outcome.
-    pub(super) async fn expect_resolved(&mut self) -> Result<(), Violation> {
-        // A fault may have left a client without a response. After the repair of all faults, it
-        // must learn what has happened to its operation. This may need several attempts, and each
-        // may take the full timeout.
-        let timeout = Duration::from_millis(self.shared.lock().plan.patience_ms);
-        let deadline = now() + timeout * 3 + RESOLVE_TIME;
+    pub(super) async fn expect_known_outcomes(&mut self) -> Result<(), Violation> {
+        // A client may need several attempts, and each may take the full timeout.
+        let attempt_timeout = Duration::from_millis(self.shared.lock().client_timeout_ms());
+        let deadline = now() + attempt_timeout * RESOLVE_ATTEMPTS + RESOLVE_BACKOFF_ALLOWANCE;
         while self.shared.lock().clients.pending() > 0 {
-            self.run_slot().await?;
+            self.advance_time_slot().await?;
             if now() > deadline {
                 return Err(self.unresolved_operations());
             }
@@ -87,35 +105,38 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the violation for operations without a known outcome.
+    /// Returns the violation for operations whose outcome is still unknown long after all faults
+    /// were repaired.
     fn unresolved_operations(&self) -> Violation {
         let state = self.shared.lock();
         let mut details = format!("{} operations have no outcome", state.clients.pending());
-        for operation in state.clients.describe_pending().iter().take(PENDING_MAX) {
+        for operation in state.clients.describe_pending().iter().take(REPORTED_OPERATIONS_MAX) {
             details += &format!("\n  {operation}");
         }
         RESOLVED_AFTER_HEALING.broken(details)
     }
 
-    /// Waits until the members are the expected hosts and have the same state at the same log
-    /// index. Then waits until all watches have received the last change.
-    pub(super) async fn expect_equal_members(&mut self) -> Result<(), Violation> {
-        // After the repair of all faults, all members must catch up. With automatic membership
-        // changes, the leader may first have to replace some voters.
+    /// Waits until all membership changes are complete, and all members have the same state.
+    /// Returns the revision of that state.
+    pub(super) async fn expect_equal_members(&mut self) -> Result<u64, Violation> {
+        // With automatic membership changes, allow extra time for the leader to replace voters.
         let rules = self.shared.lock().membership_rules;
-        let failure_timeout_ms = rules.map_or(0, |rules| rules.failure_timeout_ms);
-        let failure_timeout = Duration::from_millis(failure_timeout_ms);
-        let deadline = now() + SETTLE_TIME + FAILURE_TIMEOUTS * failure_timeout;
+        let failure_timeout =
+            Duration::from_millis(rules.map_or(0, |rules| rules.failure_timeout_ms));
+        let voter_replacement_time = failure_timeout * FAILURE_TIMEOUTS_TO_REPLACE_VOTERS;
+        let deadline = now() + SETTLE_TIME + voter_replacement_time;
         loop {
-            self.run_slot().await?;
-            let cluster = self.settled_cluster().await;
-            if let Some(cluster) = cluster.filter(|cluster| cluster.has_equal_members) {
-                let leader = cluster.leader;
-                let (applied, digest) = (leader.raft.applied, leader.digest);
-                let text =
-                    format_args!("all members have the digest {digest} after index {applied}");
-                self.shared.lock().event_log.add(None, Relevance::Major, text);
-                return self.expect_complete_watches(leader.revision).await;
+            self.advance_time_slot().await?;
+            if let Some(cluster) = self.settled_cluster().await
+                && cluster.has_equal_members
+            {
+                let MemberStatus { raft, digest, revision, .. } = cluster.leader;
+                let text = format_args!(
+                    "all members have the digest {digest} after index {}",
+                    raft.applied
+                );
+                self.shared.lock().event_log.add(None, EventKind::Major, text);
+                return Ok(revision);
             }
             if now() > deadline {
                 let details = self.describe_members().await;
@@ -124,18 +145,15 @@ impl Run {
         }
     }
 
-    /// Describes the state of each expected member. The text also lists the outdated addresses at
-    /// which a member still tries to reach others.
+    /// Describes how the members differ from each other, for a failure report.
     async fn describe_members(&self) -> String {
-        // The simulated run has failed, because its members do not agree. This text shows the
-        // differences.
         let expected = self.expected_members();
-        let names = expected.iter().map(|index| NodeName(*index).to_string());
+        let names = expected.iter().map(|host_index| NodeName(*host_index).to_string());
         let names = names.collect::<Vec<_>>().join(", ");
-        let mut text = format!("expected are the members {names} with equal states");
-        for index in expected {
-            let name = NodeName(index);
-            let Some(status) = self.status(index).await else {
+        let mut text = format!("the members should be {names}, with equal states");
+        for host_index in expected {
+            let name = NodeName(host_index);
+            let Some(status) = self.status(host_index).await else {
                 text += &format!("\n  {name} does not respond as a member");
                 continue;
             };
@@ -145,64 +163,52 @@ impl Run {
                 status.raft.applied, status.digest
             );
 
-            // A member that has moved may still be known at its old address.
+            // Add the members that this node still knows at their address from before a move.
             let state = self.shared.lock();
             for member in status.members.values() {
                 let host = state.hosts.iter().find(|host| host.name() == member.name);
                 let Some(address) = host.map(Host::address) else { continue };
                 if address != member.address {
-                    let (other, known) = (&member.name, &member.address);
-                    text += &format!("; it expects {other} at {known} instead of {address}");
+                    text += &format!(
+                        "; it expects {} at {} instead of {address}",
+                        member.name, member.address
+                    );
                 }
             }
         }
         text
     }
 
-    /// Waits until the watches of all remote clients have received the changes up to a revision.
-    async fn expect_complete_watches(&mut self, revision: u64) -> Result<(), Violation> {
-        // A watch reports all changes of some keys to a client. Each change has a revision.
+    /// Waits until the watches of all remote clients have received every change up to `revision`.
+    pub(super) async fn expect_watches_to_catch_up(
+        &mut self,
+        revision: u64,
+    ) -> Result<(), Violation> {
         let deadline = now() + WATCH_TIME;
         loop {
-            self.run_slot().await?;
-            let Some((watch, last)) = self.incomplete_watch(revision) else { return Ok(()) };
-            if now() > deadline {
-                return Err(missing_changes(watch, last, revision));
+            self.advance_time_slot().await?;
+            let result = self.check_watches_caught_up(revision);
+            if result.is_ok() || now() > deadline {
+                return result;
             }
         }
     }
 
-    /// Returns the id of a watch that has not received all changes up to a revision, with the last
-    /// version that it has received. Returns None if there is no such watch.
-    fn incomplete_watch(&self, revision: u64) -> Option<(u64, Option<Version>)> {
-        // A watch reports all changes of some keys to a simulated client. Each change has a
-        // revision.
-        let state = self.shared.lock();
-        for (watch, last) in &state.watch_versions {
-            let is_complete = match last {
-                Some(Version::Numbered { revision: received, .. }) => *received >= revision,
-                _ => false,
+    /// Checks that every watch has received the change with the cluster's latest revision.
+    fn check_watches_caught_up(&self, cluster_revision: u64) -> Result<(), Violation> {
+        for (watch_id, last_version) in &self.shared.lock().watch_versions {
+            let received = match last_version {
+                Some(Version::Numbered { revision, .. }) if *revision >= cluster_revision => {
+                    continue;
+                }
+                Some(Version::Numbered { revision, .. }) => format!("revision {revision}"),
+                _ => "no revision".to_owned(),
             };
-            if !is_complete {
-                return Some((*watch, *last));
-            }
+            return Err(WATCHES_CATCH_UP.broken(format!(
+                "watch {watch_id} has received {received}, and the cluster is at revision \
+                 {cluster_revision}"
+            )));
         }
-        None
+        Ok(())
     }
 }
-
-/// Number of pending operations that a violation lists.
-const PENDING_MAX: usize = 5;
-/// Number of election timeouts within which a leader must be elected after all faults are repaired.
-const ELECTION_TIMEOUTS: u32 = 10;
-/// Extra time that clients get, after the repair of all faults, to learn the outcomes of their
-/// operations. It covers the pauses between their attempts, which have timeouts of their own.
-const RESOLVE_TIME: Duration = Duration::from_secs(5);
-/// Time within which all nodes must reach the same state. Entries expire meanwhile, and clocks
-/// differ.
-const SETTLE_TIME: Duration = Duration::from_secs(30);
-/// Extra time to reach the same state in runs in which the leader replaces unreachable voters, as a
-/// number of failure timeouts. A voter must be unreachable for one failure timeout before.
-const FAILURE_TIMEOUTS: u32 = 6;
-/// Time within which all watches must receive the last change.
-const WATCH_TIME: Duration = Duration::from_secs(15);

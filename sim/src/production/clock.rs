@@ -1,0 +1,33 @@
+//! Wall clock of a simulated host. It can be wrong, and faults can make it jump.
+
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
+
+use madsim::time::TimeHandle;
+use plimsoll::clock::{Clock, UnixMillis};
+
+/// Wall clock of a host: the simulated time plus an offset.
+pub(super) struct HostClock {
+    /// Offset from the simulated time in milliseconds. A fault can change it.
+    pub offset_ms: AtomicI64,
+    /// Highest time that the clock has ever shown, in milliseconds since the Unix epoch.
+    pub highest_ms: AtomicU64,
+}
+
+impl Clock for HostClock {
+    fn now(&self) -> UnixMillis {
+        let offset_ms = self.offset_ms.load(Ordering::Relaxed);
+        let now_ms = correct_wall_time().0.saturating_add_signed(offset_ms);
+
+        // Keep the highest reading for the checks, because a fault may set the clock back.
+        self.highest_ms.fetch_max(now_ms, Ordering::Relaxed);
+        UnixMillis(now_ms)
+    }
+}
+
+/// Returns the simulated wall-clock time, without the offset of any host.
+pub(super) fn correct_wall_time() -> UnixMillis {
+    let now = TimeHandle::current().now_time();
+    let since_epoch = now.duration_since(UNIX_EPOCH).expect("a run starts after 1970");
+    UnixMillis(u64::try_from(since_epoch.as_millis()).expect("the time fits into 64 bits"))
+}

@@ -1,0 +1,158 @@
+//! The *trace* of a run: a log of all its events, as text.
+//!
+//! Events are numbered from 1, and reports call the number of an event its *step*. Two runs of a
+//! seed must have exactly the same events, so the log also maintains their hash. The events remain
+//! available after a panic has shut down the simulated runtime, and the failure report shows those
+//! that matter.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use super::state::{now, now_us};
+use crate::invariants::Violation;
+use crate::report::Failure;
+use crate::report::text::Replacements;
+use crate::report::timeline::{Event, MentionedNumbers};
+use crate::trace::{Filter, Importance, SimTime, event_line};
+
+/// Largest number of events that the log keeps. It drops the oldest ones first.
+const EVENTS_MAX: usize = 300_000;
+
+/// Log of the events of a run, oldest first.
+pub(super) struct EventLog {
+    /// Hash of all events so far, including those that the log has dropped.
+    hash: Xxh3,
+    lines: VecDeque<Line>,
+    /// Number of events so far, including those that the log has dropped.
+    count: u64,
+    /// Filter for the events to print while the run lasts; None prints nothing.
+    trace_filter: Option<Filter>,
+}
+
+/// One event with its text.
+struct Line {
+    event: Event,
+    node: Option<u8>,
+    text: String,
+}
+
+/// Category of an event, which decides whether a failure report shows the event.
+#[derive(Clone, Copy)]
+pub(super) enum EventKind {
+    /// The event rarely explains a failure.
+    Routine,
+    /// The event can explain a failure that follows shortly after it, but no later one.
+    Normal,
+    /// A fault, or the start or end of a node. Reports show these events even long after they
+    /// happened.
+    Major,
+    /// The event belongs to the client request with this number.
+    Request(u64),
+    /// A node has applied the command at this log index.
+    Applied(u64),
+}
+
+impl EventLog {
+    /// Creates an empty log. `trace_filter` selects the events to print; None prints nothing.
+    pub fn new(trace_filter: Option<Filter>) -> Self {
+        Self { hash: Xxh3::new(), lines: VecDeque::new(), count: 0, trace_filter }
+    }
+
+    /// Adds an event that happens now. `node` is the node that it concerns, or None.
+    pub fn add(&mut self, node: Option<u8>, event_kind: EventKind, text: fmt::Arguments<'_>) {
+        self.count += 1;
+        let time = self.now();
+        let text = text.to_string();
+
+        // Hash the time (at full resolution), the node and the text, to compare two runs of a seed.
+        let elapsed_ns = now().as_nanos();
+        self.hash.update(&elapsed_ns.to_le_bytes());
+        self.hash.update(&[node.unwrap_or(u8::MAX)]);
+        self.hash.update(text.as_bytes());
+
+        if self.trace_filter.is_some_and(|filter| filter.selects(time.step, node)) {
+            println!("{}", event_line(time, node, &text));
+        }
+
+        // Keep the latest events for the failure report.
+        if self.lines.len() == EVENTS_MAX {
+            self.lines.pop_front();
+        }
+        let event = event_metadata(time, node, event_kind);
+        self.lines.push_back(Line { event, node, text });
+    }
+
+    /// Returns the simulated time, together with the sequence number of the latest event.
+    pub fn now(&self) -> SimTime {
+        SimTime { step: self.count, at_us: now_us() }
+    }
+
+    /// Returns the time of the latest event. Works even after the simulation has shut down.
+    pub fn last_time(&self) -> SimTime {
+        self.lines.back().map_or_else(SimTime::default, |line| line.event.time)
+    }
+
+    /// Returns the simulated time, together with the sequence number that the next event will get.
+    pub fn next_time(&self) -> SimTime {
+        let now = self.now();
+        SimTime { step: now.step + 1, ..now }
+    }
+
+    /// Returns the hash of all events so far.
+    pub fn hash(&self) -> u64 {
+        self.hash.digest()
+    }
+
+    /// Builds the failure report for a violation that happened at `end_us`.
+    ///
+    /// `replacements` maps node ids to readable names. `is_history_violation` is true if the final
+    /// linearizability check has found the violation.
+    pub fn failure_report(
+        &self,
+        violation: &Violation,
+        end_us: u64,
+        replacements: &Replacements,
+        node_descriptions: Vec<String>,
+        is_history_violation: bool,
+    ) -> Failure {
+        let time = SimTime { step: self.count, at_us: end_us };
+        let events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
+
+        // Include the events that the violation refers to, such as those of "request 17".
+        let mentioned = MentionedNumbers::in_text(&violation.details);
+
+        // Format an event only if the report shows it.
+        let format_event = |position: usize| {
+            let Line { event, node, text } = &self.lines[position];
+            event_line(event.time, *node, &replacements.apply(text))
+        };
+        Failure::new(
+            time,
+            &events,
+            &mentioned,
+            is_history_violation,
+            format_event,
+            node_descriptions,
+        )
+    }
+
+    /// Removes all events, to free their memory.
+    pub fn clear(&mut self) {
+        self.lines = VecDeque::new();
+    }
+}
+
+/// Returns the metadata by which a failure report selects the events to show.
+fn event_metadata(time: SimTime, node: Option<u8>, event_kind: EventKind) -> Event {
+    let event =
+        Event { time, node, importance: Importance::Normal, request: None, applied_index: None };
+    match event_kind {
+        EventKind::Routine => Event { importance: Importance::Routine, ..event },
+        EventKind::Normal => event,
+        EventKind::Major => Event { importance: Importance::Major, ..event },
+        EventKind::Request(request) => Event { request: Some(request), ..event },
+        EventKind::Applied(index) => Event { applied_index: Some(index), ..event },
+    }
+}

@@ -1,0 +1,65 @@
+//! Observes a node from within its process, and simulates the latency of its disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use plimsoll::crdt::{MemberId, MemberList, Replica, WriteResult};
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::kv::QualifiedKey;
+use plimsoll::node::NodeObserver;
+use plimsoll::raft::StateChange;
+use plimsoll::value::Encoded;
+
+use super::state::SharedState;
+use crate::rng::Rng;
+
+/// Hooks inside a simulated node. They pass the node's changes to the checks, and delay the node's
+/// disk writes.
+pub(super) struct HostObserver {
+    pub shared: SharedState,
+    /// Index of the host on which the node runs.
+    pub host_index: u8,
+    /// Extra duration of each disk write in microseconds, while a fault makes the disks slow.
+    pub disk_delay_us: Arc<AtomicU64>,
+    /// Shortest duration of a write on a healthy disk, in microseconds.
+    pub write_us_min: u64,
+    /// Longest duration of a write on a healthy disk, in microseconds.
+    pub write_us_max: u64,
+    /// Seed for the durations of the writes.
+    pub seed: u64,
+    /// Number of write batches that the node has sent to its disks.
+    pub batch_count: AtomicU64,
+}
+
+impl NodeObserver for HostObserver {
+    fn progress(&self, change: &StateChange) {
+        self.shared.handle_state_change(self.host_index, change);
+    }
+
+    fn replica_written(
+        &self,
+        replica_kind: ReplicaKind,
+        key: &QualifiedKey,
+        value: Option<&Encoded>,
+        written: &WriteResult,
+    ) {
+        self.shared.lock().record_replica_write(self.host_index, replica_kind, key, value, written);
+    }
+
+    fn replicas(
+        &self,
+        member: MemberId,
+        list: Option<&MemberList>,
+        replicas: &BTreeMap<ReplicaKind, Replica>,
+    ) {
+        self.shared.lock().check_replicas(self.host_index, member, list, replicas);
+    }
+
+    fn disk_wait(&self) -> Duration {
+        let batch = self.batch_count.fetch_add(1, Ordering::Relaxed);
+        let write_us = Rng::of(self.seed, batch).between(self.write_us_min, self.write_us_max);
+        Duration::from_micros(write_us + self.disk_delay_us.load(Ordering::Relaxed))
+    }
+}

@@ -1,0 +1,166 @@
+//! Simulated clients of the CRDT replicas. They put, delete, read and list a few keys in the
+//! volatile and in the durable replicas, one call at a time.
+//!
+//! *Local* clients call the node of a host from within its process, and now and then switch to
+//! another host. *Remote* clients use the library's [`Client`] in processes of their own, and stay
+//! with a node as long as their connection lasts. The operations are generated as in `cargo sim`;
+//! `replica_calls` performs and checks them.
+
+use std::time::Duration;
+
+use madsim::task::NodeId as ProcessId;
+use madsim::time::sleep;
+use plimsoll::client::Client;
+use plimsoll::cluster::ClusterAccess;
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::kv::QualifiedKey;
+
+use super::event_log::EventKind;
+use super::hosts::HostRole;
+use super::proxy::{FIRST_REPLICA_CLIENT, LOCAL_REPLICA_CLIENTS, Proxy};
+use super::remote_clients::{FIRST_BURST_MS, TIMEOUT_MIN_MS, client_options, draw_burst_pause};
+use super::replica_calls::{CallStatus, ReplicaCall, Route};
+use super::state::{SharedState, create_process, spawn_in};
+use crate::crdt::requests::{ReplicaRequest, keys, value};
+use crate::crdt::{SPACES, space_index};
+use crate::rng::Rng;
+
+/// Number of replica clients that connect over the network.
+const REMOTE_REPLICA_CLIENTS: u8 = 2;
+/// Index of the extra client that checks, at the end of a run, that every replica accepts writes.
+const FINAL_CHECK_CLIENT: u8 = LOCAL_REPLICA_CLIENTS + REMOTE_REPLICA_CLIENTS;
+/// Timeout of each write that checks whether a replica accepts writes again.
+const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Salt for the random seeds of the replica clients.
+const SEED_SALT: u64 = 0x7772_6974_6572;
+/// Delay between the start of one client and the next, in milliseconds.
+const START_STAGGER_MS: u64 = 41;
+/// Probability, per million, that a client switches to another host after a successful call.
+const SWITCH_CHANCE_AFTER_SUCCESS: u32 = 20_000;
+/// Probability, per million, that a client switches to another host after a failed call.
+const SWITCH_CHANCE_AFTER_FAILURE: u32 = 300_000;
+/// Padding of the values that check whether a replica accepts writes again.
+const FINAL_CHECK_PADDING_BYTES: usize = 0;
+
+/// Simulated client of the CRDT replicas.
+struct ReplicaClient {
+    shared: SharedState,
+    index: u8,
+    route: Route,
+    /// Keys that the client uses: `[keys of the volatile replica, keys of the durable replica]`.
+    keys: [Vec<QualifiedKey>; 2],
+    rng: Rng,
+}
+
+impl SharedState {
+    /// Starts the local and the remote clients of the CRDT replicas.
+    pub fn start_replica_clients(&self, proxy: &Proxy, seed: u64) {
+        let start_client = |index: u8, process: ProcessId, route: Route| {
+            let keys = keys(&self.lock().plan);
+            let rng = Rng::of(seed ^ SEED_SALT, u64::from(index));
+            let client = ReplicaClient { shared: self.clone(), index, route, keys, rng };
+            spawn_in(process, client.run());
+        };
+        let host_count = self.lock().host_count();
+
+        // Local clients live in a process that never crashes. Only their calls run on the hosts.
+        let client_process = self.lock().client_process;
+        for index in 0..LOCAL_REPLICA_CLIENTS {
+            start_client(index, client_process, Route::Local { host_index: index % host_count });
+        }
+
+        // Each remote client gets its own process and IP address, which network faults can hit.
+        for offset in 0..REMOTE_REPLICA_CLIENTS {
+            let index = LOCAL_REPLICA_CLIENTS + offset;
+            let endpoint = FIRST_REPLICA_CLIENT + offset;
+            let process = create_process(&format!("w{index}"), endpoint);
+            self.lock().remote_clients.push((endpoint, process));
+            let access = ClusterAccess::Client(Client::new(client_options(endpoint, host_count)));
+            start_client(index, process, Route::Remote { endpoint, access, proxy: proxy.clone() });
+        }
+    }
+
+    /// Writes a value to the volatile or durable replica of a host. Returns true if the replica
+    /// accepts the write.
+    pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
+        let call_number = self.lock().begin_replica_call();
+        let keys = keys(&self.lock().plan)[space_index(replica_kind)].clone();
+        let value = value(call_number, FINAL_CHECK_PADDING_BYTES);
+        let call = ReplicaCall {
+            shared: self.clone(),
+            client: FINAL_CHECK_CLIENT,
+            route: Route::Local { host_index },
+            replica_kind,
+            request: ReplicaRequest::Put { key: keys[0].clone(), value, ttl: None },
+            keys,
+            page_size: 1,
+            timeout: FINAL_CHECK_TIMEOUT,
+        };
+        call.perform().await == CallStatus::Succeeded
+    }
+}
+
+impl ReplicaClient {
+    /// Makes bursts of successive calls until all faults are repaired.
+    async fn run(mut self) {
+        let burst_max = self.shared.lock().plan.burst_max;
+        let burst_period_ms = self.shared.lock().plan.burst_period_ms;
+        let first_burst_ms = FIRST_BURST_MS + u64::from(self.index) * START_STAGGER_MS;
+        sleep(Duration::from_millis(first_burst_ms)).await;
+
+        while !self.shared.lock().are_faults_repaired {
+            let call_count = self.rng.between(1, burst_max);
+            for _ in 0..call_count {
+                let status = self.generate_call().perform().await;
+                self.maybe_switch_host(status);
+            }
+            sleep(draw_burst_pause(&mut self.rng, burst_period_ms)).await;
+        }
+    }
+
+    /// Moves a local client to a random host: rarely after a success, and often after a failure.
+    fn maybe_switch_host(&mut self, last_call: CallStatus) {
+        let switch_chance = match last_call {
+            CallStatus::Succeeded => SWITCH_CHANCE_AFTER_SUCCESS,
+            CallStatus::Failed | CallStatus::Unknown => SWITCH_CHANCE_AFTER_FAILURE,
+        };
+        let should_switch = self.rng.chance(switch_chance);
+        if should_switch && let Route::Local { host_index } = &mut self.route {
+            let state = self.shared.lock();
+            let used_hosts = state.hosts.iter().filter(|host| host.role != HostRole::Spare);
+            let candidates: Vec<u8> = used_hosts.map(|host| host.index).collect();
+            *host_index = self.rng.pick(&candidates);
+        }
+    }
+
+    /// Generates a random put, delete, get or list, and adds it to the trace.
+    fn generate_call(&mut self) -> ReplicaCall {
+        // Choose the volatile or the durable replica, a key and an operation.
+        let replica_kind = self.rng.pick(&SPACES);
+        let keys = self.keys[space_index(replica_kind)].clone();
+        let key_count = keys.len() as u64;
+        let key_index = usize::try_from(self.rng.below(key_count)).expect("a run has few keys");
+        let key = keys[key_index].clone();
+        let mut state = self.shared.lock();
+        let call_number = state.begin_replica_call();
+        let request = ReplicaRequest::random(&state.plan, key, call_number, &mut self.rng);
+
+        let description = request.text(replica_kind);
+        let text = format_args!("replica client {} calls {description}", self.index);
+        state.event_log.add(None, EventKind::Normal, text);
+
+        // Use 25 % to 100 % of the full timeout, so that some calls time out during a fault.
+        let timeout_ms = state.client_timeout_ms() * self.rng.between(1, 4) / 4;
+        let page_size = self.rng.between(1, key_count);
+        ReplicaCall {
+            shared: self.shared.clone(),
+            client: self.index,
+            route: self.route.clone(),
+            replica_kind,
+            request,
+            keys,
+            page_size: usize::try_from(page_size).expect("a run has few keys"),
+            timeout: Duration::from_millis(timeout_ms.max(TIMEOUT_MIN_MS)),
+        }
+    }
+}

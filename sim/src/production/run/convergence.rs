@@ -1,0 +1,193 @@
+//! Final checks of the CRDT replicas, after all faults are repaired.
+//!
+//! A replica rejects writes whose timestamps are too far ahead of its clock. After clock faults,
+//! the replicas could therefore need minutes of idle time to converge. The run skips this time: it
+//! sets all clocks to a time after every timestamp and every expiry time.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use plimsoll::crdt::{MemberId, Replica};
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::limits::CLOCK_RESERVE_MS;
+use plimsoll::node::CrdtHandle;
+use plimsoll::protocol::CrdtStatus;
+
+use super::Run;
+use crate::crdt::SPACES;
+use crate::invariants::{
+    NO_ALARM, OPERATION_ENDS, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, Violation,
+};
+use crate::names::{MemberName, NodeName};
+use crate::production::event_log::EventKind;
+use crate::production::state::now;
+
+/// Time within which all nodes must accept writes after the simulator has advanced their clocks.
+///
+/// A node may reject writes until it learns that the clocks of its peers have advanced too.
+const WRITE_TIME: Duration = Duration::from_secs(20);
+/// Time within which all writes must reach all replicas, and the tombstones must be deleted.
+const SETTLE_TIME: Duration = Duration::from_secs(40);
+
+/// Replicas and statistics of one node.
+struct NodeReplicas {
+    host_index: u8,
+    /// Volatile and durable replica.
+    replicas: [Replica; 2],
+    status: CrdtStatus,
+}
+
+impl Run {
+    /// Waits until all replicas accept writes, then until they are equal and have deleted all
+    /// tombstones.
+    pub(super) async fn expect_equal_replicas(&mut self) -> Result<(), Violation> {
+        self.advance_clocks_past_all_writes();
+        self.expect_accepted_writes().await?;
+        self.expect_convergence().await?;
+
+        let mut state = self.shared.lock();
+        state.event_log.add(None, EventKind::Major, format_args!("all replicas are equal"));
+        state.replica_checker.update_merge_statistics();
+
+        // By now every call must have ended, and no rejected write may have taken effect.
+        let pending_calls = state.replica_checker.counts.pending;
+        if pending_calls > 0 {
+            let details = format!("{pending_calls} calls of replica clients have no outcome");
+            return Err(OPERATION_ENDS.broken(details));
+        }
+        state.replica_checker.check_rejected_writes()
+    }
+
+    /// Waits until the replicas of all members are equal and have the expected contents.
+    async fn expect_convergence(&mut self) -> Result<(), Violation> {
+        let deadline = now() + SETTLE_TIME;
+        loop {
+            self.advance_time_slot().await?;
+            let result = self.check_convergence().await;
+            if result.is_ok() || now() > deadline {
+                return result;
+            }
+        }
+    }
+
+    /// Sets all wall clocks to one time that is later than every timestamp and expiry time of the
+    /// run.
+    fn advance_clocks_past_all_writes(&self) {
+        let mut state = self.shared.lock();
+        let latest_in_writes = state.replica_checker.latest_instant();
+        let latest_time = state.latest_wall_time().max(latest_in_writes);
+
+        // The timestamps of a restarted replica can be up to `CLOCK_RESERVE_MS` ahead of its clock.
+        let time = latest_time.after(CLOCK_RESERVE_MS);
+        for host in &mut state.hosts {
+            host.set_wall_time(time);
+        }
+        let text = format_args!("all clocks are set to {}", time.0);
+        state.event_log.add(None, EventKind::Major, text);
+    }
+
+    /// Waits until both replicas of every member accept a write.
+    async fn expect_accepted_writes(&mut self) -> Result<(), Violation> {
+        let deadline = now() + WRITE_TIME;
+        for host_index in self.expected_members() {
+            for replica_kind in SPACES {
+                while !self.shared.try_replica_write(host_index, replica_kind).await {
+                    self.advance_time_slot().await?;
+                    if now() > deadline {
+                        let name = NodeName(host_index);
+                        let details = format!(
+                            "the {} replica of {name} rejects writes",
+                            replica_kind.as_str()
+                        );
+                        return Err(SERVES_AFTER_HEALING.broken(details));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the replicas of all members are equal and have the expected content.
+    async fn check_convergence(&self) -> Result<(), Violation> {
+        // Fetch a copy of the volatile and the durable replica from every member.
+        let mut nodes = Vec::new();
+        for host_index in self.expected_members() {
+            let handle = self.shared.lock().host(host_index).handle.clone();
+            let node = match &handle {
+                Some(handle) => NodeReplicas::read(host_index, handle.crdt()).await,
+                None => None,
+            };
+            let Some(node) = node else {
+                let details = format!("the replicas of {} do not respond", NodeName(host_index));
+                return Err(SERVES_AFTER_HEALING.broken(details));
+            };
+            nodes.push(node);
+        }
+
+        // Every node must see its peers as alive, and must have found no inconsistency.
+        let members: BTreeSet<_> = nodes.iter().map(NodeReplicas::member).collect();
+        for node in &nodes {
+            node.check_peers(&members)?;
+            node.check_error_counters()?;
+        }
+
+        // Compare the replicas with each other, and with all recorded writes.
+        let state = self.shared.lock();
+        for (position, replica_kind) in SPACES.into_iter().enumerate() {
+            let replicas = nodes.iter().map(|node| (node.host_index, &node.replicas[position]));
+            let replicas: Vec<_> = replicas.collect();
+            state.replica_checker.check_end(replica_kind, &replicas)?;
+        }
+        Ok(())
+    }
+}
+
+impl NodeReplicas {
+    /// Fetches a copy of a node's CRDT replicas, or None if the node does not respond.
+    async fn read(host_index: u8, crdt: &CrdtHandle) -> Option<Self> {
+        let volatile = crdt.replica(ReplicaKind::Volatile).await.ok()?;
+        let durable = crdt.replica(ReplicaKind::Durable).await.ok()?;
+        Some(Self { host_index, replicas: [volatile, durable], status: crdt.figures().await? })
+    }
+
+    /// Returns the id of the node as a CRDT member.
+    fn member(&self) -> MemberId {
+        self.replicas[0].author().member
+    }
+
+    /// Checks that the node's gossip reports all other members as alive.
+    fn check_peers(&self, members: &BTreeSet<MemberId>) -> Result<(), Violation> {
+        let CrdtStatus { sights: peers, .. } = &self.status;
+        for &member in members {
+            let is_alive = peers.iter().any(|peer| peer.member == member && peer.is_up);
+            if member != self.member() && !is_alive {
+                let name = NodeName(self.host_index);
+                let details = format!("{name} does not see {} as alive", MemberName(member.0));
+                return Err(SEEN_AFTER_HEALING.broken(details));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the node reports no malformed messages and no inconsistencies in its replicas.
+    fn check_error_counters(&self) -> Result<(), Violation> {
+        let malformed_messages = self.status.malformed;
+        let has_inconsistency = self.replicas.iter().any(|replica| {
+            let status = replica.status();
+            status.faults > 0 || status.divergences > 0
+        });
+        if malformed_messages == 0 && !has_inconsistency {
+            return Ok(());
+        }
+
+        let [volatile, durable] = self.replicas.each_ref().map(|replica| {
+            let status = replica.status();
+            format!("{} faults and {} divergences", status.faults, status.divergences)
+        });
+        Err(NO_ALARM.broken(format!(
+            "{} reports {malformed_messages} malformed messages, {volatile} in its volatile \
+             replica, and {durable} in its durable one",
+            NodeName(self.host_index)
+        )))
+    }
+}

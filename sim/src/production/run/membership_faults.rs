@@ -1,0 +1,217 @@
+//! Faults that change the membership: hosts join, leave, move, or lose their disks.
+//!
+//! Each fault begins only while the cluster is *settled*: the previous change is complete, and the
+//! members are the hosts that the simulator has added. The cluster can therefore always recover: at
+//! most one voter has lost its disk or changed its address, and at least three voters remain.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use madsim::time::sleep;
+use plimsoll::client::Client;
+use plimsoll::error::{Error, ErrorKind};
+use plimsoll::protocol::MemberStatus;
+use plimsoll::raft::{Member, MemberChange, RaftId, Role};
+
+use super::{FaultKind, Run, ScheduledEvent};
+use crate::production::crash::DataLoss;
+use crate::production::event_log::EventKind;
+use crate::production::hosts::HostRole;
+use crate::production::proxy::{OPERATOR, member_listen_address, member_proxy_address};
+use crate::production::remote_clients::client_options;
+use crate::production::state::{SharedState, spawn_in};
+
+/// Smallest number of voters after a removal. With fewer, the cluster could not survive the loss of
+/// a disk.
+const VOTERS_MIN: usize = 3;
+/// Possible times for which a removed node keeps running, in milliseconds.
+const SHUTDOWN_AFTER_MS: [u64; 3] = [0, 300, 5_000];
+/// Timeout of one attempt to change the membership.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time between a failed attempt to change the membership and the next one.
+const CHANGE_PAUSE: Duration = Duration::from_millis(500);
+
+/// State of a cluster that has completed all membership changes.
+pub(super) struct SettledCluster {
+    /// Status of the leader.
+    pub leader: MemberStatus,
+    /// True if all members have applied the same log index and have the same state.
+    pub has_equal_members: bool,
+}
+
+impl Run {
+    /// Returns the state of the cluster, or None while a membership change is incomplete.
+    pub(super) async fn settled_cluster(&self) -> Option<SettledCluster> {
+        // Ask every host that should be a member for its status.
+        let mut statuses = Vec::new();
+        let mut expected_members = BTreeMap::new();
+        let mut member_hosts = BTreeMap::new();
+        for host_index in self.expected_members() {
+            let status = self.status(host_index).await?;
+            let id = status.raft.id;
+            let state = self.shared.lock();
+            let host = state.host(host_index);
+            expected_members.insert(id, Member { id, name: host.name(), address: host.address() });
+            member_hosts.insert(id, host_index);
+            statuses.push(status);
+        }
+
+        // Every member must know the current members, and the right members must vote.
+        let leader = statuses.iter().rfind(|status| status.raft.role == Role::Leader)?;
+        let all_know_members = statuses.iter().all(|status| status.members == expected_members);
+        let has_expected_voters = self.has_expected_voters(&leader.raft, &member_hosts);
+        if !all_know_members || !has_expected_voters || self.has_leaving_host() {
+            return None;
+        }
+
+        // Compare the state machines by their hashes.
+        let has_equal_members = statuses.iter().all(|status| {
+            status.raft.applied == leader.raft.applied && status.digest == leader.digest
+        });
+        Some(SettledCluster { leader: leader.clone(), has_equal_members })
+    }
+
+    /// Returns true until the cluster has completed its latest membership change.
+    async fn is_membership_changing(&self) -> bool {
+        self.settled_cluster().await.is_none()
+    }
+
+    /// Replaces the disks of a host with empty ones. The host then joins the cluster as a new node.
+    pub(super) async fn lose_disk(&mut self, host_index: u8) {
+        // The data survives only if a majority of the voters keep their disks.
+        let has_enough_members = self.expected_members().len() >= VOTERS_MIN;
+        if !has_enough_members || !self.should_be_member(host_index) {
+            return;
+        }
+
+        // Skip the fault while the cluster may still be replacing a node that lost its disk.
+        if self.is_membership_changing().await {
+            return;
+        }
+
+        let down_ms = self.draw_down_ms();
+        let details = format_args!("for {down_ms} ms");
+        self.shared.lock().record_fault(FaultKind::LostDisk, Some(host_index), details);
+        self.shared.crash_host(host_index, DataLoss::AllUnsynced);
+        self.shared.lock().replace_disks(host_index);
+        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+    }
+
+    /// Adds a spare host to the cluster, unless another membership change is in progress.
+    pub(super) async fn add_member(&mut self) {
+        let spare_host =
+            self.host_indexes().find(|host_index| self.host_role(*host_index) == HostRole::Spare);
+        let Some(host_index) = spare_host else { return };
+        if self.has_leaving_host() || self.is_membership_changing().await {
+            return;
+        }
+        {
+            let mut state = self.shared.lock();
+            state.host_mut(host_index).role = HostRole::Joiner;
+            state.record_fault(FaultKind::AddMember, Some(host_index), format_args!(""));
+        }
+        self.schedule(0, ScheduledEvent::StartNode(host_index));
+    }
+
+    /// Starts to remove a random member, as an operator would: the request is repeated until it
+    /// succeeds, and the host is shut down later.
+    pub(super) async fn remove_member(&mut self) {
+        let members = self.expected_members();
+        if members.len() <= VOTERS_MIN || self.is_membership_changing().await {
+            return;
+        }
+        let host_index = self.rng.pick(&members);
+        let Some(status) = self.status(host_index).await else { return };
+        {
+            let mut state = self.shared.lock();
+            state.host_mut(host_index).role = HostRole::Leaving;
+            state.record_fault(FaultKind::RemoveMember, Some(host_index), format_args!(""));
+        }
+
+        // Request the removal in the background, from the operator's process.
+        let operator = Client::new(client_options(OPERATOR, self.host_count()));
+        let task = request_removal(self.shared.clone(), operator, host_index, status.raft.id);
+        spawn_in(self.operator_process, task);
+    }
+
+    /// Schedules the shutdown of hosts whose removal from the cluster is complete.
+    pub(super) fn schedule_shutdowns(&mut self) {
+        let removed_hosts = std::mem::take(&mut self.shared.lock().removed_hosts);
+        for host_index in removed_hosts {
+            // A removed node may keep running for a while, and must do no harm.
+            let delay_ms = self.rng.pick(&SHUTDOWN_AFTER_MS);
+            self.schedule(delay_ms, ScheduledEvent::ShutDownRemoved(host_index));
+        }
+    }
+
+    /// Shuts down a removed host. It may join again later, with empty disks.
+    pub(super) fn shut_down_removed(&mut self, host_index: u8) {
+        self.shared.crash_host(host_index, DataLoss::AllUnsynced);
+        let mut state = self.shared.lock();
+        state.replace_disks(host_index);
+        state.host_mut(host_index).role = HostRole::Spare;
+    }
+
+    /// Restarts a host at a new address that the other members do not know yet.
+    pub(super) async fn move_host(&mut self, host_index: u8) {
+        if !self.should_be_member(host_index) || self.is_membership_changing().await {
+            return;
+        }
+        let data_loss = self.draw_data_loss();
+        let down_ms = self.draw_down_ms();
+        let (old_address, new_address) = {
+            let mut state = self.shared.lock();
+            let host = state.host_mut(host_index);
+            let old_address = member_proxy_address(host_index, host.address_changes);
+            host.address_changes += 1;
+            let new_address = member_proxy_address(host_index, host.address_changes);
+            let details = format_args!("to {new_address}");
+            state.record_fault(FaultKind::MoveHost, Some(host_index), details);
+            (old_address, new_address)
+        };
+
+        // Only the proxy's address changes. Behind the proxy, the host listens where it did before.
+        self.shared.crash_host(host_index, data_loss);
+        self.proxy.close_address(old_address);
+        self.start_proxy(host_index, new_address, member_listen_address(host_index));
+        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+    }
+
+    fn host_role(&self, host_index: u8) -> HostRole {
+        self.shared.lock().host(host_index).role
+    }
+
+    fn should_be_member(&self, host_index: u8) -> bool {
+        self.host_role(host_index).should_be_member()
+    }
+
+    /// Returns true while a host is being removed from the cluster.
+    fn has_leaving_host(&self) -> bool {
+        self.shared.lock().hosts.iter().any(|host| host.role == HostRole::Leaving)
+    }
+}
+
+/// Repeats the request to remove a member until it succeeds.
+async fn request_removal(shared: SharedState, operator: Client, host_index: u8, id: RaftId) {
+    loop {
+        let result = operator.change(vec![MemberChange::Remove(id)], CHANGE_TIMEOUT).await;
+        let error = result.err();
+        {
+            let mut state = shared.lock();
+            let outcome = error.as_ref().map_or("success".to_owned(), ToString::to_string);
+            let text = format_args!("the operator removes this member: {outcome}");
+            state.event_log.add(Some(host_index), EventKind::Normal, text);
+            if error.is_none_or(|error| is_already_removed(&error)) {
+                state.removed_hosts.push(host_index);
+                return;
+            }
+        }
+        sleep(CHANGE_PAUSE).await;
+    }
+}
+
+/// Returns true if a request to remove a member has failed because an earlier one had succeeded.
+fn is_already_removed(error: &Error) -> bool {
+    let is_rejection = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unavailable);
+    is_rejection && error.message().contains("is no member")
+}

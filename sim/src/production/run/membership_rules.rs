@@ -1,0 +1,405 @@
+//! Runs in which the leader changes the membership automatically, after a short timeout.
+//!
+//! The leader demotes a voter that is unreachable for too long, promotes a standby instead, and
+//! spreads the voters over failure domains. A *standby* is a learner that may become a voter. This
+//! module checks each membership change that a leader reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use plimsoll::protocol::MemberStatus;
+use plimsoll::raft::{RaftId, Status};
+
+use super::{FaultKind, Run, ScheduledEvent};
+use crate::invariants::{Promise, Violation};
+use crate::names::member_names;
+use crate::production::event_log::EventKind;
+use crate::production::hosts::Incarnation;
+use crate::production::state::now_us;
+use crate::rng::Rng;
+use crate::scenario::Plan;
+
+/// Probability, per million, that a run with three initial nodes has automatic membership changes.
+const AUTOMATIC_MEMBERSHIP_CHANCE: u32 = 400_000;
+/// Probability, per million, that a run has a host that is not eligible to vote.
+const INELIGIBLE_HOST_CHANCE: u32 = 300_000;
+/// Probability, per million, that a run spreads its hosts over only two racks.
+const TWO_RACKS_CHANCE: u32 = 300_000;
+/// Possible times after which the leader may demote an unreachable voter, in milliseconds.
+const FAILURE_TIMEOUTS_MS: [u64; 2] = [3_000, 6_000];
+/// Shortest time that a host stays down after the leader may have demoted it, in milliseconds.
+const EXTRA_OUTAGE_MS_MIN: u64 = 6_000;
+/// Longest time that a host stays down after the leader may have demoted it, in milliseconds.
+const EXTRA_OUTAGE_MS_MAX: u64 = 14_000;
+/// Probability, per million, that a further fault is injected while a host is in a long outage.
+const FAULT_DURING_OUTAGE_CHANCE: u32 = 150_000;
+/// Time for which the leader may still count a voter as reachable after the voter has stopped, in
+/// microseconds.
+const FAILURE_DETECTION_MAX_US: u64 = 10_000_000;
+/// Longest time that the leader needs to reach a host after a restart or a network fault, in
+/// microseconds.
+const TIME_TO_REACH_HOST_US: u64 = 7_000_000;
+
+const MEMBERSHIP_RULES: Promise = Promise {
+    name: "membership rules",
+    sentence: "a leader removes no member by itself, takes the vote only of unreachable members while a \
+               majority of the old and new voters is reachable, promotes a standby at once, and keeps \
+               to the configured number and eligibility of voters",
+};
+
+/// Settings of a run in which the leader automatically replaces unreachable voters.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::production) struct MembershipRules {
+    /// Time after which the leader may demote an unreachable voter, in milliseconds.
+    pub failure_timeout_ms: u64,
+    /// Largest number of voters.
+    pub voters_max: usize,
+    /// Host that must not become a voter, or None.
+    ineligible_host: Option<u8>,
+    /// True if the hosts are spread over only two racks. Otherwise, each rack has at most two
+    /// hosts.
+    has_two_racks: bool,
+}
+
+/// Last observed membership, and the data needed to check the next change.
+#[derive(Debug, Default)]
+pub(super) struct MembershipMonitor {
+    /// Applied log index of the leader when the membership was last checked.
+    last_checked_log_index: u64,
+    voters: BTreeSet<RaftId>,
+    learners: BTreeSet<RaftId>,
+    /// Members that were removed from the cluster.
+    removed: BTreeSet<RaftId>,
+    /// Host of each current or former member.
+    member_hosts: BTreeMap<RaftId, u8>,
+    /// Raft id of every node seen so far. A host gets a new id when its disks are replaced.
+    nodes: BTreeMap<Incarnation, RaftId>,
+    /// Simulated time at which the last long outage of a host ends, in microseconds. During a long
+    /// outage, the leader may demote the host from voter to learner.
+    long_outage_until_us: u64,
+    /// Last time at which the network had a fault, in microseconds.
+    last_network_fault_us: u64,
+    /// Time since which each running host has been running without a break, in microseconds.
+    running_since_us: BTreeMap<u8, u64>,
+    /// Last time at which each host was running, in microseconds.
+    last_running_us: BTreeMap<u8, u64>,
+}
+
+impl MembershipRules {
+    /// Decides whether a run has automatic membership changes, and draws their settings if so.
+    pub fn draw(plan: &mut Plan, rng: &mut Rng) -> Option<Self> {
+        if plan.nodes != 3 || !rng.chance(AUTOMATIC_MEMBERSHIP_CHANCE) {
+            return None;
+        }
+
+        // Hosts 0 to 2 bootstrap the cluster. Hosts 3 and 4 join later, and can replace voters.
+        plan.spares = 2;
+        let first_joiner = 3;
+        Some(Self {
+            ineligible_host: rng.chance(INELIGIBLE_HOST_CHANCE).then_some(first_joiner),
+            failure_timeout_ms: rng.pick(&FAILURE_TIMEOUTS_MS),
+            has_two_racks: rng.chance(TWO_RACKS_CHANCE),
+            voters_max: 3,
+        })
+    }
+
+    /// Returns true if a host may become a voter.
+    pub fn is_eligible(&self, host: u8) -> bool {
+        self.ineligible_host != Some(host)
+    }
+
+    /// Returns the failure domain of a host.
+    pub fn failure_domain(&self, host: u8) -> String {
+        format!("rack {}", if self.has_two_racks { host % 2 } else { host / 2 })
+    }
+
+    /// Returns the number of distinct failure domains among the given hosts.
+    fn count_domains(&self, hosts: &[u8]) -> usize {
+        let domains: BTreeSet<_> = hosts.iter().map(|host| self.failure_domain(*host)).collect();
+        domains.len()
+    }
+
+    /// Returns true if the voters are as numerous as `voters_max` and eligibility allow, and span
+    /// as many failure domains as possible. All other members must be learners.
+    fn is_best_membership(&self, status: &Status, member_hosts: &BTreeMap<RaftId, u8>) -> bool {
+        // Calculate how many voters and failure domains the current members allow.
+        let eligible = member_hosts.values().copied().filter(|host| self.is_eligible(*host));
+        let eligible: Vec<u8> = eligible.collect();
+        let voter_count = eligible.len().min(self.voters_max);
+        let domain_count = self.count_domains(&eligible).min(voter_count);
+
+        // Compare the actual voters with that optimum.
+        let voter_hosts = status.voters.iter().filter_map(|id| member_hosts.get(id).copied());
+        let voter_hosts: Vec<u8> = voter_hosts.collect();
+        let non_voters = member_hosts.keys().filter(|id| !status.voters.contains(id));
+        status.voters.len() == voter_count
+            && voter_hosts.len() == voter_count
+            && self.count_domains(&voter_hosts) == domain_count
+            && status.learners.iter().eq(non_voters)
+    }
+}
+
+impl MembershipMonitor {
+    /// Records the host of each member, which follows from its name: `n1` runs on host 1.
+    fn record_member_hosts(&mut self, status: &MemberStatus) {
+        for (id, member) in &status.members {
+            let digits = member.name.trim_start_matches('n');
+            let host = digits.parse().expect("a member's name contains the index of its host");
+            self.member_hosts.insert(*id, host);
+        }
+    }
+
+    /// Returns the members from the last check that `status` no longer lists.
+    fn removed_since_last_check(&self, status: &MemberStatus) -> Vec<RaftId> {
+        let previous_members = self.voters.union(&self.learners).copied();
+        previous_members.filter(|id| !status.members.contains_key(id)).collect()
+    }
+
+    /// Returns the time for which the host of a member has been down or paused, in microseconds. It
+    /// is close to 0 for a running host, and None if the host has never been running.
+    fn down_us(&self, id: RaftId) -> Option<u64> {
+        let last_running_us = self.last_running_us.get(&self.member_hosts[&id])?;
+        Some(now_us() - last_running_us)
+    }
+
+    /// Returns the hosts of the given members.
+    fn hosts_for(&self, members: &BTreeSet<RaftId>) -> Vec<u8> {
+        members.iter().map(|id| self.member_hosts[id]).collect()
+    }
+}
+
+impl Run {
+    /// Returns true if the right members are voters, and no change of voters is in progress.
+    pub(super) fn has_expected_voters(
+        &self,
+        status: &Status,
+        member_hosts: &BTreeMap<RaftId, u8>,
+    ) -> bool {
+        if is_in_joint_consensus(status) {
+            return false;
+        }
+        match self.shared.lock().membership_rules {
+            Some(rules) => rules.is_best_membership(status, member_hosts),
+            // Without automatic membership changes, every member votes.
+            None => status.voters.iter().eq(member_hosts.keys()) && status.learners.is_empty(),
+        }
+    }
+
+    /// Crashes a host for so long that the leader may demote it to learner.
+    pub(super) fn begin_long_outage(&mut self, host_index: u8) {
+        let Some(rules) = self.shared.lock().membership_rules else { return };
+
+        // With a second host down, the leader might lack the majority for a membership change.
+        let are_all_up = self.expected_members().iter().all(|member| self.is_up(*member));
+        if !are_all_up {
+            return;
+        }
+
+        let data_loss = self.draw_data_loss();
+        let extra_ms = self.rng.between(EXTRA_OUTAGE_MS_MIN, EXTRA_OUTAGE_MS_MAX);
+        let down_ms = rules.failure_timeout_ms + extra_ms;
+        let details = format_args!("for {down_ms} ms");
+        self.shared.lock().record_fault(FaultKind::LongOutage, Some(host_index), details);
+        self.shared.crash_host(host_index, data_loss);
+        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+
+        // Most other faults are skipped until the host restarts.
+        self.membership.long_outage_until_us = now_us() + down_ms * 1_000;
+    }
+
+    /// Returns true for most new faults while a host is in a long outage.
+    ///
+    /// The outage tests that the leader demotes the host. Further faults would often depose the
+    /// leader before it does so.
+    pub(super) fn should_skip_fault(&mut self) -> bool {
+        let has_long_outage = now_us() < self.membership.long_outage_until_us;
+        has_long_outage && !self.rng.chance(FAULT_DURING_OUTAGE_CHANCE)
+    }
+
+    /// Checks that the leader leaves the voters unchanged while the cluster is healthy.
+    pub(super) async fn expect_stable_voters(&mut self) -> Result<(), Violation> {
+        let Some(rules) = self.shared.lock().membership_rules else { return Ok(()) };
+        let voters_before = self.membership.voters.clone();
+
+        // Wait long enough for the leader to contact every host, and for a failure timeout to pass.
+        let end_us = now_us() + rules.failure_timeout_ms * 1_000 + TIME_TO_REACH_HOST_US;
+        while now_us() < end_us {
+            self.advance_time_slot().await?;
+        }
+        if self.membership.voters == voters_before {
+            return Ok(());
+        }
+        Err(MEMBERSHIP_RULES.broken(format!(
+            "the voters were as configured and reachable, but the leader changed them from {} to {}",
+            member_list_text(&voters_before),
+            member_list_text(&self.membership.voters)
+        )))
+    }
+
+    /// Records which hosts are running, and whether the network has a fault.
+    ///
+    /// The checks derive from these records which voters the leader was able to reach.
+    pub(super) fn observe_hosts(&mut self) {
+        if self.has_network_fault() {
+            self.membership.last_network_fault_us = now_us();
+        }
+        for host in &self.shared.lock().hosts {
+            if host.is_running() {
+                self.membership.running_since_us.entry(host.index).or_insert_with(now_us);
+                self.membership.last_running_us.insert(host.index, now_us());
+            } else {
+                self.membership.running_since_us.remove(&host.index);
+            }
+        }
+    }
+
+    /// Records which node runs on a host.
+    pub(super) fn observe_node(&mut self, host_index: u8, id: RaftId) {
+        let incarnation = self.shared.lock().host(host_index).incarnation();
+        self.membership.nodes.insert(incarnation, id);
+    }
+
+    /// Checks the membership that a leader reports, and compares it with the last observed one.
+    pub(super) fn check_membership(&mut self, status: &MemberStatus) -> Result<(), Violation> {
+        let Some(rules) = self.shared.lock().membership_rules else { return Ok(()) };
+
+        // Skip a leader that is behind the last check, or in the middle of a change.
+        let raft = &status.raft;
+        if raft.applied < self.membership.last_checked_log_index || is_in_joint_consensus(raft) {
+            return Ok(());
+        }
+        self.membership.last_checked_log_index = raft.applied;
+        self.membership.record_member_hosts(status);
+
+        self.check_members(&rules, status)?;
+        let removed = self.membership.removed_since_last_check(status);
+        self.check_removals(&removed, status)?;
+        if raft.voters != self.membership.voters {
+            let before = member_list_text(&self.membership.voters);
+            let after = member_list_text(&raft.voters);
+            let text = format_args!("the voters change from {before} to {after}");
+            self.shared.lock().event_log.add(None, EventKind::Major, text);
+            self.check_voter_change(&rules, raft)?;
+        }
+
+        self.membership.removed.extend(removed);
+        self.membership.voters = raft.voters.clone();
+        self.membership.learners = raft.learners.clone();
+        Ok(())
+    }
+
+    /// Checks that no removed member has returned, and that the voters match the settings.
+    fn check_members(
+        &self,
+        rules: &MembershipRules,
+        status: &MemberStatus,
+    ) -> Result<(), Violation> {
+        let MembershipMonitor { removed, member_hosts, .. } = &self.membership;
+        if let Some(id) = status.members.keys().find(|id| removed.contains(id)) {
+            let details = format!("{id} was removed, but is a member again");
+            return Err(MEMBERSHIP_RULES.broken(details));
+        }
+        let voters = &status.raft.voters;
+        if voters.len() > rules.voters_max {
+            let names = member_list_text(voters);
+            let details = format!("the cluster has more than {} voters: {names}", rules.voters_max);
+            return Err(MEMBERSHIP_RULES.broken(details));
+        }
+        if let Some(id) = voters.iter().find(|id| !rules.is_eligible(member_hosts[*id])) {
+            let details = format!("{id} is a voter, but is not eligible");
+            return Err(MEMBERSHIP_RULES.broken(details));
+        }
+        Ok(())
+    }
+
+    /// Checks that each removed member was removed by the operator, or replaced by a new node on
+    /// the same host.
+    fn check_removals(&self, removed: &[RaftId], status: &MemberStatus) -> Result<(), Violation> {
+        let member_hosts = &self.membership.member_hosts;
+        let expected_hosts = self.expected_members();
+        let current_hosts: BTreeSet<u8> =
+            status.members.keys().map(|id| member_hosts[id]).collect();
+        for id in removed {
+            let host = member_hosts[id];
+            let was_removed_by_operator = !expected_hosts.contains(&host);
+            let was_replaced_by_new_node = current_hosts.contains(&host);
+            if !was_removed_by_operator && !was_replaced_by_new_node {
+                let details = format!("the leader removed the member {id} by itself");
+                return Err(MEMBERSHIP_RULES.broken(details));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a change of voters keeps a reachable majority, demotes voters only for a reason,
+    /// and replaces demoted voters if possible.
+    fn check_voter_change(&self, rules: &MembershipRules, raft: &Status) -> Result<(), Violation> {
+        let monitor = &self.membership;
+        let before = &monitor.voters;
+        let after = &raft.voters;
+
+        // A majority of the new voters must be reachable, or the cluster would stop.
+        let was_reachable = |id: &&RaftId| {
+            monitor.down_us(**id).is_some_and(|down_us| down_us <= FAILURE_DETECTION_MAX_US)
+        };
+        if after.iter().filter(was_reachable).count() * 2 <= after.len() {
+            let names = member_list_text(after);
+            let details = format!("no majority of the new voters was reachable: {names}");
+            return Err(MEMBERSHIP_RULES.broken(details));
+        }
+
+        // A reachable voter may be demoted only in a swap that covers more failure domains.
+        let demoted: Vec<RaftId> = before.intersection(&raft.learners).copied().collect();
+        let lacks_replacement = !demoted.is_empty() && after.len() < before.len();
+        let domains_before = rules.count_domains(&monitor.hosts_for(before));
+        let domains_after = rules.count_domains(&monitor.hosts_for(after));
+        let is_better_spread = !lacks_replacement && domains_after > domains_before;
+        let demoted_reachable = demoted.iter().find(|id| self.is_reachable(**id));
+        if !is_better_spread && let Some(id) = demoted_reachable {
+            let details = format!("the leader took the vote of {id}, which was reachable");
+            return Err(MEMBERSHIP_RULES.broken(details));
+        }
+
+        // Count the demotions of failed voters, to show that the runs test these rules.
+        let timeout_us = rules.failure_timeout_ms * 1_000;
+        let has_failed =
+            |id: &&RaftId| monitor.down_us(**id).is_some_and(|down_us| down_us >= timeout_us);
+        let failed_count = demoted.iter().filter(has_failed).count() as u64;
+        self.shared.lock().demoted_voters += failed_count;
+
+        // A demoted voter must be replaced at once if an eligible learner is reachable.
+        let is_ready_standby =
+            |id: &&RaftId| rules.is_eligible(monitor.member_hosts[*id]) && self.is_reachable(**id);
+        if lacks_replacement && let Some(standby) = monitor.learners.iter().find(is_ready_standby) {
+            return Err(MEMBERSHIP_RULES.broken(format!(
+                "the voters changed from {} to {}, although the standby {standby} was reachable",
+                member_list_text(before),
+                member_list_text(after)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns true if a node and the network have worked for so long that the leader has certainly
+    /// reached the node.
+    fn is_reachable(&self, id: RaftId) -> bool {
+        // The host may run another node by now, because its disks were replaced.
+        let monitor = &self.membership;
+        let host = monitor.member_hosts[&id];
+        let incarnation = self.shared.lock().host(host).incarnation();
+        let is_current_node = monitor.nodes.get(&incarnation) == Some(&id);
+
+        let Some(running_since_us) = monitor.running_since_us.get(&host) else { return false };
+        let undisturbed_since_us = monitor.last_network_fault_us.max(*running_since_us);
+        is_current_node && undisturbed_since_us + TIME_TO_REACH_HOST_US < now_us()
+    }
+}
+
+/// Returns true during a change of voters, in which the outgoing voters still vote too.
+fn is_in_joint_consensus(status: &Status) -> bool {
+    !status.outgoing.is_empty()
+}
+
+/// Returns the names of members.
+fn member_list_text(members: &BTreeSet<RaftId>) -> String {
+    member_names(members.iter().map(|id| id.0))
+}

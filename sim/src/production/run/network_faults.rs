@@ -1,0 +1,146 @@
+//! Injects the faults of the network: partitions, blocked hosts and broken connections.
+//!
+//! The proxy blocks and closes the connections between two endpoints. The simulated network itself
+//! blocks the traffic of a whole process.
+
+use std::collections::BTreeSet;
+
+use madsim::net::NetSim;
+use madsim::task::NodeId as ProcessId;
+
+use super::{FaultKind, Run, ScheduledEvent};
+use crate::production::proxy::{Endpoint, Link, endpoint_name};
+
+/// Shortest and longest duration of a network partition, in milliseconds.
+const PARTITION_MS: (u64, u64) = (200, 6_000);
+/// Probability, per million, that a partition closes connections instead of delaying their data.
+const CLOSING_PARTITION_CHANCE: u32 = 500_000;
+/// Shortest and longest time for which the traffic of a host or client is blocked, in milliseconds.
+const BLOCKED_TRAFFIC_MS: (u64, u64) = (200, 3_000);
+/// A connection that breaks mid-stream first forwards a random number of bytes below this limit.
+const TRUNCATE_AFTER_BYTES_MAX: u64 = 600;
+/// Probability of one half, per million.
+const EVEN_CHANCE: u32 = 500_000;
+
+impl Run {
+    /// Disconnects two groups of hosts and clients for a while, in both directions or in one.
+    pub(super) fn begin_partition(&mut self, kind: FaultKind) {
+        // Split the hosts and clients into two groups, with one random bit for each.
+        let group_bits = self.rng.next();
+        let endpoints = self.endpoints().into_iter().map(|(endpoint, _)| endpoint);
+        let (group, others): (Vec<_>, Vec<_>) =
+            endpoints.partition(|endpoint| group_bits & (1 << endpoint) != 0);
+
+        let is_one_way = kind == FaultKind::OneWayPartition;
+        let mut links = links_between(&group, &others);
+        if !is_one_way {
+            links.extend(links_between(&others, &group));
+        }
+        if links.is_empty() {
+            return;
+        }
+
+        let duration_ms = self.draw_ms(PARTITION_MS);
+        let closes_connections = self.rng.chance(CLOSING_PARTITION_CHANCE);
+        let names = group.into_iter().map(endpoint_name).collect::<Vec<_>>().join(", ");
+        let direction = if is_one_way { "to the others" } else { "from the others" };
+        let effect = if closes_connections { "connections close" } else { "connections stay open" };
+        let details = format_args!("of {names} {direction} for {duration_ms} ms; {effect}");
+        self.shared.lock().record_fault(kind, None, details);
+        if closes_connections {
+            self.proxy.cut(links.clone());
+        }
+
+        // Partitions can overlap, so each needs an id by which it is ended.
+        let partition_id = self.scheduled_count;
+        self.blocked_links.insert(partition_id, links);
+        self.update_blocked_links();
+        self.schedule(duration_ms, ScheduledEvent::EndPartition(partition_id));
+    }
+
+    pub(super) fn end_partition(&mut self, partition_id: u64) {
+        self.blocked_links.remove(&partition_id);
+        self.update_blocked_links();
+    }
+
+    /// Makes the proxy block exactly the links that the current partitions disconnect.
+    fn update_blocked_links(&self) {
+        self.proxy.set_blocked_links(self.blocked_links.values().flatten().copied().collect());
+    }
+
+    /// Blocks the incoming, the outgoing or all traffic of a random host or client for a while.
+    pub(super) fn block_traffic(&mut self) {
+        let direction = self.rng.pick(&["incoming", "outgoing", "all"]);
+        let duration_ms = self.draw_ms(BLOCKED_TRAFFIC_MS);
+        let (endpoint, process) = self.draw_endpoint();
+
+        let name = endpoint_name(endpoint);
+        let details = format_args!("{direction} traffic of {name} for {duration_ms} ms");
+        self.shared.lock().record_fault(FaultKind::BlockTraffic, Some(endpoint), details);
+        match direction {
+            "incoming" => NetSim::current().clog_node_in(process),
+            "outgoing" => NetSim::current().clog_node_out(process),
+            _ => NetSim::current().clog_node(process),
+        }
+        self.schedule(duration_ms, ScheduledEvent::UnblockTraffic(process));
+    }
+
+    /// Breaks connections between a host and a random peer: either all of them at once, or one in
+    /// the middle of its stream.
+    pub(super) fn break_connections(&mut self, kind: FaultKind, host: Endpoint) {
+        let (peer, _) = self.draw_endpoint();
+        if peer == host {
+            return;
+        }
+
+        // Choose after how many bytes, and in which direction, a stream would be truncated.
+        let bytes = self.rng.below(TRUNCATE_AFTER_BYTES_MAX);
+        let outgoing = Link { from: host, to: peer };
+        let link = if self.rng.chance(EVEN_CHANCE) { outgoing } else { outgoing.reversed() };
+
+        let from = endpoint_name(link.from);
+        let to = endpoint_name(link.to);
+        if kind == FaultKind::CutConnections {
+            let details = format_args!("the connections between {from} and {to}");
+            self.shared.lock().record_fault(kind, Some(host), details);
+            self.proxy.cut([link, link.reversed()].into());
+        } else {
+            let details = format_args!("a connection from {from} to {to} after {bytes} bytes");
+            self.shared.lock().record_fault(kind, Some(host), details);
+            self.proxy.truncate_after(link, usize::try_from(bytes).expect("the limit is small"));
+        }
+    }
+
+    /// Returns true while a partition lasts, or the traffic of a host or client is blocked.
+    pub(super) fn has_network_fault(&self) -> bool {
+        let has_partition = !self.blocked_links.is_empty();
+
+        // Traffic stays blocked until the scheduled event that unblocks it.
+        let mut events = self.scheduled_events.values();
+        let has_blocked_traffic =
+            events.any(|event| matches!(event, ScheduledEvent::UnblockTraffic(_)));
+        has_partition || has_blocked_traffic
+    }
+
+    /// Returns the network id and the process of every host and remote client.
+    fn endpoints(&self) -> Vec<(Endpoint, ProcessId)> {
+        let state = self.shared.lock();
+        let hosts = state.hosts.iter().map(|host| (host.index, host.process));
+        hosts.chain(state.remote_clients.iter().copied()).collect()
+    }
+
+    /// Returns the network id and the process of a random host or remote client.
+    fn draw_endpoint(&mut self) -> (Endpoint, ProcessId) {
+        let endpoints = self.endpoints();
+        self.rng.pick(&endpoints)
+    }
+}
+
+/// Returns the links from each of the senders to each of the receivers.
+fn links_between(senders: &[Endpoint], receivers: &[Endpoint]) -> BTreeSet<Link> {
+    let mut links = BTreeSet::new();
+    for &from in senders {
+        links.extend(receivers.iter().map(|&to| Link { from, to }));
+    }
+    links
+}

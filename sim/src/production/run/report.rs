@@ -1,0 +1,271 @@
+//! Runs one seed and reports its result, also if a simulated process panics.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use madsim::Config;
+use madsim::runtime::Runtime;
+
+use super::setup::draw_settings;
+use super::{FaultKind, Run};
+use crate::invariants::Violation;
+use crate::names::NodeName;
+use crate::panics;
+use crate::production::hosts::{Host, Incarnation, ProcessState};
+use crate::production::replica_checker::ReplicaCounts;
+use crate::production::state::{RunState, SharedState, now};
+use crate::report::Failure;
+use crate::report::text::Replacements;
+use crate::scenario::Plan;
+use crate::trace::Filter;
+use crate::world::{Summary, status_text};
+
+/// Result of a run, with its statistics.
+#[derive(Debug)]
+pub(in crate::production) struct Report {
+    pub result: Result<Summary, Violation>,
+    /// Events and nodes that explain the violation; None if the run succeeded.
+    pub failure: Option<Failure>,
+    /// Hash of all recorded events. Two runs of a seed must have the same hash.
+    pub hash: u64,
+    /// Simulated time.
+    pub simulated: Duration,
+    /// Real time that the run took.
+    pub real_time: Duration,
+    /// Number of injected faults of each kind.
+    pub faults: BTreeMap<FaultKind, u64>,
+    pub replicas: ReplicaCounts,
+    /// Number of times that a leader demoted a voter to learner.
+    pub demoted_voters: u64,
+}
+
+/// Simulates one seed. Call it from a new thread, so that no thread-local state of an earlier run
+/// affects the result.
+pub(in crate::production) fn run(seed: u64, trace_filter: Option<Filter>) -> Report {
+    run_prepared(seed, trace_filter, |_| {})
+}
+
+/// Simulates one seed, and calls `prepare` before the cluster starts. Tests use `prepare` to inject
+/// faults of their own.
+fn run_prepared(
+    seed: u64,
+    trace_filter: Option<Filter>,
+    prepare: impl FnOnce(&SharedState),
+) -> Report {
+    let start = Instant::now();
+    let (plan, membership_rules) = draw_settings(seed);
+
+    // Create the runtime first: it seeds the iteration order of this thread's hash maps.
+    let runtime = Runtime::with_seed_and_config(seed, runtime_config(&plan));
+
+    // Keep a handle to the state outside of the simulation, to report a panic.
+    let state_for_panic = Arc::new(OnceLock::new());
+    let simulation = {
+        let state_for_panic = Arc::clone(&state_for_panic);
+        async move {
+            let run = Run::new(plan, membership_rules, seed, trace_filter);
+            state_for_panic.get_or_init(|| run.shared.clone());
+            prepare(&run.shared);
+            run.simulate_and_report().await
+        }
+    };
+
+    let simulate = || with_deterministic_channels(seed, move || runtime.block_on(simulation));
+    let report = match catch_unwind(AssertUnwindSafe(simulate)) {
+        Ok(report) => report,
+        Err(panic) => match state_for_panic.get() {
+            Some(shared) => report_panic(&*panic, shared),
+            None => report_panic_during_setup(&*panic),
+        },
+    };
+    Report { real_time: start.elapsed(), ..report }
+}
+
+/// Returns the configuration of the simulated runtime, with the network latency of the plan.
+fn runtime_config(plan: &Plan) -> Config {
+    // This is the latency of one hop. Each message takes two, because it passes through the proxy.
+    let latency_min = Duration::from_micros(plan.link_us_min);
+    let latency_max = Duration::from_micros(plan.link_us_max);
+    let mut config = Config::default();
+    config.net.send_latency = latency_min..latency_max;
+    config
+}
+
+/// Calls `simulate` with a fixed seed for the order in which tokio's channels wake their tasks.
+///
+/// The channels are not simulated, and a `watch` channel wakes its tasks in random order. Only a
+/// real tokio runtime can seed this order, so the simulation runs inside one.
+fn with_deterministic_channels<T>(seed: u64, simulate: impl FnOnce() -> T) -> T {
+    // `channels` is the real tokio crate.
+    let rng_seed = channels::runtime::RngSeed::from_bytes(&seed.to_le_bytes());
+    let runtime = channels::runtime::Builder::new_current_thread().rng_seed(rng_seed).build();
+    let runtime = runtime.expect("creating a runtime without IO cannot fail");
+    runtime.block_on(channels::task::unconstrained(async move { simulate() }))
+}
+
+/// Returns the report of a run that has panicked before its cluster was created.
+fn report_panic_during_setup(panic: &(dyn Any + Send)) -> Report {
+    Report {
+        result: Err(panics::violation(panic, None)),
+        failure: Some(Failure::default()),
+        hash: 0,
+        simulated: Duration::ZERO,
+        real_time: Duration::ZERO,
+        faults: BTreeMap::new(),
+        replicas: ReplicaCounts::default(),
+        demoted_voters: 0,
+    }
+}
+
+/// Returns the report of a run that a panic has ended.
+fn report_panic(panic: &(dyn Any + Send), shared: &SharedState) -> Report {
+    // Name the host in whose process the panic happened.
+    let mut state = shared.lock_after_panic();
+    let panicked_process = panics::process();
+    let host = state.hosts.iter().find(|host| Some(host.process) == panicked_process);
+    let violation = panics::violation(panic, host.map(|host| host.index));
+
+    // The simulated clock is gone, so take the time of the last event as the time of the panic.
+    let end = Duration::from_micros(state.event_log.last_time().at_us);
+    let report = state.report(Err(violation), end);
+    state.free_memory();
+    report
+}
+
+impl Run {
+    async fn simulate_and_report(mut self) -> Report {
+        let result = self.simulate().await;
+
+        // Asking for a node's status also saves the status for the report.
+        for host_index in self.host_indexes() {
+            let _ = self.status(host_index).await;
+        }
+
+        let mut state = self.shared.lock();
+        let report = state.report(result, now());
+        state.free_memory();
+        report
+    }
+}
+
+impl RunState {
+    /// Returns the report of the run, which has ended at this simulated time.
+    fn report(&self, result: Result<Summary, Violation>, end: Duration) -> Report {
+        // Replace the long node ids by names such as `n1` in all texts.
+        let replacements = self.replacements();
+        let result = result.map_err(|violation| Violation {
+            details: replacements.apply(&violation.details),
+            ..violation
+        });
+
+        // After a violation, add the events that explain it and the last state of each host.
+        let failure = result.as_ref().err().map(|violation| {
+            let host_texts = self.hosts.iter().map(|host| describe_host(host, end));
+            let nodes = host_texts.map(|text| replacements.apply(&text)).collect();
+            let end_us =
+                u64::try_from(end.as_micros()).expect("the simulated time fits into 64 bits");
+            self.event_log.failure_report(
+                violation,
+                end_us,
+                &replacements,
+                nodes,
+                self.is_checking_history,
+            )
+        });
+        Report {
+            result,
+            failure,
+            hash: self.event_log.hash(),
+            simulated: end,
+            // The caller measures the real time.
+            real_time: Duration::ZERO,
+            faults: self.fault_counts.clone(),
+            replicas: self.replica_checker.counts,
+            demoted_voters: self.demoted_voters,
+        }
+    }
+
+    /// Returns the replacements that make a report readable, such as host names for node ids.
+    fn replacements(&self) -> Replacements {
+        let mut names = BTreeMap::new();
+        for (id, &Incarnation { host_index, replaced_disks }) in &self.members {
+            // A host that has lost its disks runs a new node with another id: `n1 (disk 2)`.
+            let name = match replaced_disks {
+                0 => NodeName(host_index).to_string(),
+                _ => format!("{} (disk {})", NodeName(host_index), replaced_disks + 1),
+            };
+
+            // An id can appear in hexadecimal, in its display form, or in decimal.
+            for id_text in [format!("{:x}", id.0), id.to_string(), id.0.to_string()] {
+                names.insert(id_text, name.clone());
+            }
+        }
+        Replacements { clock_start_ms: self.clock_start.0, names }
+    }
+}
+
+/// Describes the last known state of a host. `end` is the simulated time at the end of the run.
+fn describe_host(host: &Host, end: Duration) -> String {
+    let name = NodeName(host.index);
+    let state = match host.process_state {
+        ProcessState::Down => "down",
+        ProcessState::NodeStopped => "stopped",
+        ProcessState::NodeClosed => "closed",
+        ProcessState::Up if host.is_paused => "paused",
+        ProcessState::Up => "running",
+    };
+    match &host.status {
+        Some((reported_at, status)) if host.process_state == ProcessState::Up => {
+            // A paused node cannot report its status, so the last status may be old.
+            let age = end.saturating_sub(*reported_at);
+            let is_recent = age < Duration::from_millis(1);
+            let age = if is_recent { String::new() } else { format!(" {age:.1?} before the end") };
+            format!("{name}: {state}{age}, {}", status_text(&status.raft))
+        }
+        _ => format!("{name}: {state}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use madsim::time::sleep;
+
+    use super::*;
+    use crate::production::state::spawn_in;
+
+    /// Makes the process of n1 panic after five simulated seconds.
+    fn panic_later(shared: &SharedState) {
+        let (client_process, process) = {
+            let state = shared.lock();
+            (state.client_process, state.hosts[1].process)
+        };
+        spawn_in(client_process, async move {
+            sleep(Duration::from_secs(5)).await;
+            spawn_in(process, async { panic!("index 7 is missing") });
+        });
+    }
+
+    #[test]
+    fn report_of_a_panic_shows_its_node_with_events_and_states() {
+        // Silence the expected panic, and restore the hook so that failed assertions are printed.
+        panics::quiet_panics();
+        let seed = 3;
+        let trace_filter = None;
+        let report = run_prepared(seed, trace_filter, panic_later);
+        drop(std::panic::take_hook());
+
+        let violation = report.result.expect_err("the process panics");
+        assert_eq!(violation.name, "no panic");
+        assert!(violation.details.starts_with("n1 panicked at sim/src/production/run/report.rs"));
+        assert!(violation.details.contains("index 7 is missing"), "{}", violation.details);
+
+        // The report has the time of the panic (five seconds), earlier events and the node states.
+        let failure = report.failure.expect("the run has failed");
+        assert!((4_900_000..5_100_000).contains(&failure.time.at_us), "{}", failure.time);
+        assert!(failure.events.len() > 10, "{:?}", failure.events);
+        assert!(failure.nodes[1].starts_with("n1: running"), "{:?}", failure.nodes);
+    }
+}

@@ -1,0 +1,150 @@
+//! Last check of a run: a healthy cluster tolerates small faults.
+//!
+//! The run cuts the connections of a client while the client waits for a response, and pauses hosts
+//! for a moment. All calls must succeed, and no node may start an election. The library's client
+//! must hide a broken connection: it reconnects, and repeats the request if this is safe.
+
+use std::time::Duration;
+
+use madsim::time::sleep;
+use plimsoll::client::Client;
+use plimsoll::entry::Key;
+use plimsoll::keyspace::Keyspace;
+use plimsoll::kv::{Action, Command, QualifiedKey};
+use tokio::sync::oneshot;
+
+use super::Run;
+use crate::invariants::{ELECTIONS_HAVE_A_CAUSE, Promise, Violation};
+use crate::names::NodeName;
+use crate::production::event_log::EventKind;
+use crate::production::proxy::{Link, OPERATOR};
+use crate::production::remote_clients::client_options;
+use crate::production::state::spawn_in;
+
+/// Number of calls that the final check interrupts by breaking the client's connections.
+const INTERRUPTED_CALL_COUNT: u32 = 4;
+/// Longest delay from the start of a call until its connection breaks, in microseconds.
+const CUT_WITHIN_US: u64 = 30_000;
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time for which the final check pauses the leader. It is below the shortest election timeout.
+///
+/// It is also below the tolerated clock skew, because the leader would mistake the age of the
+/// queued messages for skew.
+const LEADER_PAUSE: Duration = Duration::from_millis(200);
+/// Time for which the final check pauses a follower.
+///
+/// The follower's election timeout expires meanwhile, but the leader does not demote the follower
+/// yet.
+const FOLLOWER_PAUSE: Duration = Duration::from_millis(2_200);
+const SLOTS_AFTER_PAUSE: u32 = 8;
+
+const SERVES_OVER_CUTS: Promise = Promise {
+    name: "calls survive broken connections",
+    sentence: "while all hosts work, a call succeeds even if its connection breaks",
+};
+
+impl Run {
+    /// Checks that broken connections fail no call, and that neither they nor short pauses of nodes
+    /// cause an election.
+    pub(super) async fn expect_tolerance_of_small_faults(&mut self) -> Result<(), Violation> {
+        let elections_before = self.count_elections();
+        self.check_calls_over_cut_connections().await?;
+        self.check_short_pauses(elections_before).await?;
+
+        // If the cluster was too small for pauses, only the broken connections can be the cause.
+        self.check_elections(elections_before, "some connections of a client broke")
+    }
+
+    /// Pauses the leader and then a follower, and checks that no node starts an election.
+    async fn check_short_pauses(&mut self, elections_before: u64) -> Result<(), Violation> {
+        // A cluster of one or two members has no majority while a member pauses.
+        let members = self.expected_members();
+        if members.len() <= 2 {
+            return Ok(());
+        }
+        let Some(leader) = self.shared.lock().leader else { return Ok(()) };
+        let Some(follower) = members.into_iter().find(|member| *member != leader) else {
+            return Ok(());
+        };
+
+        for (host_index, pause) in [(leader, LEADER_PAUSE), (follower, FOLLOWER_PAUSE)] {
+            self.pause_for(host_index, pause).await?;
+            let cause = format!("{} paused for {pause:?}", NodeName(host_index));
+            self.check_elections(elections_before, &cause)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the number of elections is still `count_before`. `cause` describes the latest
+    /// fault, for the failure report.
+    fn check_elections(&self, count_before: u64, cause: &str) -> Result<(), Violation> {
+        if self.count_elections() == count_before {
+            return Ok(());
+        }
+        Err(ELECTIONS_HAVE_A_CAUSE.broken(format!("a node started an election after {cause}")))
+    }
+
+    /// Returns the number of elections that the running nodes have started.
+    fn count_elections(&self) -> u64 {
+        let state = self.shared.lock();
+        let handles = state.hosts.iter().filter_map(|host| host.handle.as_ref());
+        handles.map(|handle| handle.metrics().elections_started.value()).sum()
+    }
+
+    /// Pauses a host, resumes it, and then runs the cluster long enough for an election to show.
+    async fn pause_for(&mut self, host_index: u8, pause: Duration) -> Result<(), Violation> {
+        {
+            let mut state = self.shared.lock();
+            state.pause(host_index);
+            let text = format_args!("pauses for {pause:?}");
+            state.event_log.add(Some(host_index), EventKind::Major, text);
+        }
+        sleep(pause).await;
+        self.shared.lock().resume(host_index);
+
+        // Give the nodes time to react to the pause.
+        for _ in 0..SLOTS_AFTER_PAUSE {
+            self.advance_time_slot().await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that calls of a client succeed although their connections break.
+    async fn check_calls_over_cut_connections(&mut self) -> Result<(), Violation> {
+        let host_count = self.host_count();
+        let client = Client::new(client_options(OPERATOR, host_count));
+        for call_number in 0..INTERRUPTED_CALL_COUNT {
+            let (result_sender, result_receiver) = oneshot::channel();
+            let client = client.clone();
+            spawn_in(self.operator_process, async move {
+                // The receiver waits without a timeout, so sending cannot fail.
+                let _ = result_sender.send(perform_call(&client, call_number).await);
+            });
+
+            // Cut the client's connections, usually before the response has arrived.
+            sleep(Duration::from_micros(self.rng.below(CUT_WITHIN_US))).await;
+            let links = (0..host_count).map(|host| Link { from: OPERATOR, to: host });
+            self.proxy.cut(links.collect());
+            match result_receiver.await {
+                Ok(Ok(())) => {}
+                Ok(Err(details)) => return Err(SERVES_OVER_CUTS.broken(details)),
+                Err(_) => return Err(SERVES_OVER_CUTS.broken("a call has panicked")),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Makes a write for an even `call_number`, and a read for an odd one. Neither touches the keys of
+/// the other simulated clients.
+async fn perform_call(client: &Client, call_number: u32) -> Result<(), String> {
+    if call_number.is_multiple_of(2) {
+        // Opening a client session is a write that changes no key.
+        let response = client.write(Command::new(Action::OpenSession), CALL_TIMEOUT).await;
+        return response.answer.map(drop).map_err(|error| format!("opening a session: {error}"));
+    }
+    let keyspace = Keyspace::new("steady").expect("the name is valid");
+    let key = QualifiedKey::new(&keyspace, &Key::new("key").expect("the key is valid"));
+    let result = client.has(key, CALL_TIMEOUT).await;
+    result.map(drop).map_err(|error| format!("reading a key: {error}"))
+}
