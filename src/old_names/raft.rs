@@ -1,10 +1,15 @@
 //! Former names in `raft`.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::clock::UnixMillis;
-use crate::kv::SessionStamp;
-use crate::raft::{ClientSession, ClusterId, Member, first_snapshot};
+use crate::kv::{SessionId, SessionStamp};
+use crate::raft::{
+    Bootstrap, ClientSession, ClusterId, DiskWrite, Identity, Member, MemberActivity, Node, Now,
+    RaftId, SnapshotJob, StateChange, first_snapshot,
+};
 use crate::storage::SnapshotMeta;
 
 pub use crate::raft::BootstrapStatus as FoundingStatus;
@@ -64,5 +69,77 @@ impl ClientSession {
     #[deprecated(note = "renamed to `keep_for_retry`")]
     pub fn hold(&mut self, stamp: SessionStamp) {
         self.keep_for_retry(stamp);
+    }
+
+    /// Former name of [`Self::mark_opened`].
+    #[deprecated(note = "renamed to `mark_opened`")]
+    pub fn opened(&mut self, id: SessionId) {
+        self.mark_opened(id);
+    }
+
+    /// Former name of [`Self::mark_expired`].
+    #[deprecated(note = "renamed to `mark_expired`")]
+    pub fn expired(&mut self) {
+        self.mark_expired();
+    }
+}
+
+impl Bootstrap {
+    /// Former name of [`Self::initial_state`].
+    #[must_use]
+    #[deprecated(note = "renamed to `initial_state`")]
+    pub fn founded(&self) -> Option<(Identity, SnapshotMeta, Bytes)> {
+        self.initial_state()
+    }
+}
+
+impl Node {
+    /// Former name of [`Self::poll_disk_write`].
+    #[deprecated(note = "renamed to `poll_disk_write`")]
+    pub fn poll_persist(&mut self) -> Option<DiskWrite> {
+        self.poll_disk_write()
+    }
+
+    /// Former name of [`Self::poll_state_change`].
+    #[deprecated(note = "renamed to `poll_state_change`")]
+    pub fn poll_progress(&mut self) -> Option<StateChange> {
+        self.poll_state_change()
+    }
+
+    /// Former name of [`Self::members_changed_at`].
+    #[must_use]
+    #[deprecated(note = "renamed to `members_changed_at`")]
+    pub const fn listed_at(&self) -> u64 {
+        self.members_changed_at()
+    }
+
+    /// Former name of [`Self::member_activity`].
+    #[must_use]
+    #[deprecated(note = "renamed to `member_activity`")]
+    pub fn reached(&self) -> BTreeMap<RaftId, MemberActivity> {
+        self.member_activity()
+    }
+
+    /// Former name of [`Self::is_clock_wrong`].
+    #[must_use]
+    #[deprecated(note = "renamed to `is_clock_wrong`")]
+    pub fn is_clock_refused(&self, now: Now) -> bool {
+        self.is_clock_wrong(now)
+    }
+}
+
+impl SnapshotJob {
+    /// Former name of [`Self::encoded_len`].
+    #[must_use]
+    #[deprecated(note = "renamed to `encoded_len`")]
+    pub fn measure(&self) -> u64 {
+        self.encoded_len()
+    }
+
+    /// Former name of [`Self::needs_bytes`].
+    #[must_use]
+    #[deprecated(note = "renamed to `needs_bytes`")]
+    pub const fn is_wanted(&self, length: u64) -> bool {
+        self.needs_bytes(length)
     }
 }

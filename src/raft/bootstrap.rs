@@ -1,33 +1,33 @@
-//! Bootstrap: the expected nodes agree once, durably, on the members of a new cluster.
+//! Bootstrap: the expected nodes, the *founders*, agree once and durably on a new cluster.
 //!
-//! Each node with an empty data directory regularly sends a *hello* to the others, with its cluster
-//! (none yet) and its pledge. A *pledge* is the agreement to start one cluster with a fixed id,
-//! epoch and list of founding members. When a node sees exactly the expected number of nodes, none
-//! of them in a cluster, and has the lowest id, it creates a pledge. Every node without a pledge
-//! adopts the one it receives. A node makes its pledge durable before it sends it, and never
-//! changes it. When a node has received the same pledge from all founding members, it starts from
-//! the first snapshot of the cluster, which is the same for all.
+//! Each node with an empty data directory regularly sends a [`Hello`] to the others. When a node
+//! sees exactly the expected number of founders, none of them in a cluster, and has the lowest id,
+//! it proposes a [`BootstrapAgreement`]: the id, epoch and founders of the new cluster. Every node
+//! without an agreement adopts the one it receives. A node makes its agreement durable before it
+//! sends it, and never changes it. When a node has received the same agreement from all founders,
+//! it starts from the first snapshot of the cluster, which is the same for all.
 //!
-//! Log time starts at the median of the founding members' clocks at the time of the pledge. It is
-//! correct while fewer than half of these clocks are wrong, even if the first leader cannot
-//! determine the time.
+//! Log time starts at the median of the founders' clocks at the time of the proposal. It is correct
+//! while fewer than half of these clocks are wrong, even if the first leader cannot determine the
+//! time.
 //!
 //! Invariants:
-//! 1. Two clusters never share a founding member: each node makes one pledge, and a cluster needs
-//!    the pledges of all its founding members.
-//! 2. A node makes no pledge while it can reach a member of an existing cluster. It joins that
+//! 1. Two clusters never share a founder: each node accepts one agreement, and a cluster needs the
+//!    agreement of all its founders.
+//! 2. A node accepts no agreement while it can reach a member of an existing cluster. It joins that
 //!    cluster instead.
 //!
-//! If nodes see different sets of nodes, they may make different pledges. They then wait forever
-//! and report this in [`Bootstrap::status`]. To resolve it, empty their data directories.
+//! If nodes see different sets of nodes, they may accept different agreements. They then wait
+//! forever and report this in [`Bootstrap::status`]. To resolve it, empty their data directories.
 //!
 //! # Duties of the driver
 //! 1. Pass the nodes that may be reachable to [`Bootstrap::handle_peer`], and call `handle_tick`
 //!    regularly.
-//! 2. Make the identity from [`Bootstrap::poll_save`] durable, then call [`Bootstrap::handle_saved`].
-//! 3. When [`Bootstrap::founded`] returns a snapshot, save the snapshot first and then the identity.
-//!    Then create the node with [`Node::new`](super::Node::new). If the node must join an existing
-//!    cluster instead, [`Bootstrap::status`] returns `Join`.
+//! 2. Make the identity from [`Bootstrap::poll_save`] durable, then call
+//!    [`Bootstrap::handle_saved`].
+//! 3. When [`Bootstrap::initial_state`] returns a snapshot, save the snapshot first and then the
+//!    identity. Then create the node with [`Node::new`](super::Node::new). If the node must join an
+//!    existing cluster instead, [`Bootstrap::status`] returns `Join`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -40,26 +40,27 @@ use crate::clock::UnixMillis;
 use crate::limits::RAFT_FOUNDERS_MAX;
 use crate::storage::SnapshotMeta;
 
-/// Node that belongs to no cluster yet, and starts or joins one.
+/// Startup protocol of a node without a cluster: it forms a new cluster with its peers, or finds an
+/// existing cluster to join.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
-    own: Member,
+    own_member: Member,
     identity: Identity,
     /// Number of nodes that start the cluster, or 0 if this node only joins an existing one.
     founder_count: usize,
-    /// Random id for a new cluster that this node may propose.
-    new_cluster: ClusterId,
-    /// Random epoch for the state machine of a new cluster that this node may propose.
-    new_epoch: u64,
-    /// Time after which a silent node no longer counts as present, in milliseconds.
+    /// Random cluster id to use if this node is the one that proposes the new cluster.
+    proposed_cluster: ClusterId,
+    /// Random epoch (part of every key's version) to use if this node proposes the new cluster.
+    proposed_epoch: u64,
+    /// Time after which a silent peer counts as unreachable, in milliseconds.
     peer_timeout_ms: u64,
     peers: BTreeMap<RaftId, Peer>,
-    /// Agreement of this node to start a certain cluster, while it is not durable yet. Until then,
-    /// the node must not send it.
-    unsaved_pledge: Option<BootstrapAgreement>,
-    /// Identity that the driver must make durable next, or None.
-    unsaved_identity: Option<Identity>,
-    /// Messages that the driver must send next, each with its receiver.
+    /// Agreement that this node has accepted but not saved yet. Peers must not see it before it is
+    /// durable.
+    unsaved_agreement: Option<BootstrapAgreement>,
+    /// New content of the node's identity file, which [`Bootstrap::poll_save`] returns next.
+    identity_to_save: Option<Identity>,
+    /// Messages that [`Bootstrap::poll_transmit`] returns next, each with its receiver.
     unsent_hellos: VecDeque<(Member, Hello)>,
 }
 
@@ -86,13 +87,32 @@ pub struct Hello {
     pub member: Member,
     /// Cluster of the sender, or None.
     pub cluster: Option<ClusterId>,
-    /// Cluster that the sender has agreed to start together with others, or None. The agreement is
-    /// durable and final.
+    /// Bootstrap agreement (id and founders of a new cluster) that the sender has saved, or None.
     pub pledge: Option<BootstrapAgreement>,
     /// Sender's wall clock at the time of sending.
     pub wall: UnixMillis,
-    /// True if the sender takes part in starting a cluster. False if it only joins an existing one.
+    /// True if the sender is a founder, which helps to form a new cluster. False if it only joins
+    /// an existing cluster.
     pub founds: bool,
+}
+
+impl Hello {
+    /// Returns the bootstrap agreement that the sender has saved, or None.
+    pub(super) const fn agreement(&self) -> Option<&BootstrapAgreement> {
+        self.pledge.as_ref()
+    }
+
+    /// Returns true if the sender helps to form a new cluster, and does not only want to join one.
+    pub(super) const fn is_from_founder(&self) -> bool {
+        self.founds
+    }
+
+    /// Returns the first message of a founder, which has neither a cluster nor an agreement yet.
+    #[cfg(test)]
+    pub(super) const fn from_founder(member: Member, wall: UnixMillis) -> Self {
+        let is_founder = true;
+        Self { member, cluster: None, pledge: None, wall, founds: is_founder }
+    }
 }
 
 /// Progress of the bootstrap.
@@ -109,51 +129,50 @@ pub enum BootstrapStatus {
         /// Number of founding members that have agreed, including this node.
         agreed: usize,
     },
-    /// Nodes have agreed to start different clusters. This is final, so the bootstrap has failed.
+    /// The bootstrap has failed for good, because two nodes have accepted conflicting member lists
+    /// or cluster ids.
     Split,
     /// A cluster exists already, and this node must join it.
     Join {
         /// Id of the existing cluster.
         cluster: ClusterId,
-        /// Member that reported the cluster.
+        /// Member of the existing cluster that this node has heard from.
         via: Member,
     },
 }
 
 impl Bootstrap {
-    /// Creates a node that starts a cluster of `founder_count` nodes, including itself.
+    /// Starts the bootstrap of a new cluster with `founder_count` nodes, including this node.
     ///
-    /// `new_cluster_and_epoch` are random numbers. Nodes that were silent for `peer_timeout_ms` do
-    /// not count as present.
+    /// `new_cluster_and_epoch` must be random. They become the cluster's id and epoch if this node
+    /// proposes the cluster. A peer that is silent for `peer_timeout_ms` counts as unreachable.
     ///
     /// # Panics
     /// If `founder_count` is 0 or more than [`RAFT_FOUNDERS_MAX`], or if the node already belongs
     /// to a cluster.
     #[must_use]
     pub fn new(
-        own: Member,
+        own_member: Member,
         identity: Identity,
         founder_count: usize,
         new_cluster_and_epoch: (ClusterId, u64),
         peer_timeout_ms: u64,
     ) -> Self {
-        assert!((1..=RAFT_FOUNDERS_MAX).contains(&founder_count), "a cluster has founders");
-        assert!(identity.cluster.is_none() && identity.id == own.id, "it belongs to no cluster");
+        assert!((1..=RAFT_FOUNDERS_MAX).contains(&founder_count), "founder count is out of range");
+        assert!(identity.cluster.is_none(), "the node must not belong to a cluster yet");
+        assert_eq!(identity.id, own_member.id, "identity and member must describe the same node");
 
-        // The nodes introduce themselves to each other with hellos. When `founder_count` nodes see
-        // each other, one of them proposes a new cluster, with the random id and epoch that it
-        // received here. Each node then makes a pledge: its durable agreement to start it.
-        let (new_cluster, new_epoch) = new_cluster_and_epoch;
+        let (proposed_cluster, proposed_epoch) = new_cluster_and_epoch;
         Self {
-            own,
+            own_member,
             identity,
             founder_count,
-            new_cluster,
-            new_epoch,
+            proposed_cluster,
+            proposed_epoch,
             peer_timeout_ms,
             peers: BTreeMap::new(),
-            unsaved_pledge: None,
-            unsaved_identity: None,
+            unsaved_agreement: None,
+            identity_to_save: None,
             unsent_hellos: VecDeque::new(),
         }
     }
@@ -163,46 +182,55 @@ impl Bootstrap {
     /// # Panics
     /// If the node already belongs to a cluster.
     #[must_use]
-    pub fn joining(own: Member, identity: Identity, peer_timeout_ms: u64) -> Self {
-        let unused = (ClusterId(0), 0);
-        Self { founder_count: 0, ..Self::new(own, identity, 1, unused, peer_timeout_ms) }
+    pub fn joining(own_member: Member, identity: Identity, peer_timeout_ms: u64) -> Self {
+        // A joining node never proposes a cluster, so it needs no founders and no random ids.
+        let unused_cluster_and_epoch = (ClusterId(0), 0);
+        let placeholder_count = 1;
+        let bootstrap = Self::new(
+            own_member,
+            identity,
+            placeholder_count,
+            unused_cluster_and_epoch,
+            peer_timeout_ms,
+        );
+        Self { founder_count: 0, ..bootstrap }
     }
 
-    /// Adds another node's address. This node regularly introduces itself there.
+    /// Adds or updates a peer. This node sends a [`Hello`] to each peer at every tick.
     pub fn handle_peer(&mut self, member: Member) {
-        if member.id != self.own.id {
+        if member.id != self.own_member.id {
             let last_hello = self.peers.remove(&member.id).and_then(|peer| peer.last_hello);
             self.peers.insert(member.id, Peer { member, last_hello });
         }
     }
 
-    /// Processes the introduction of another node.
+    /// Processes a [`Hello`] message from another node.
     pub fn handle_hello(&mut self, hello: Hello, now: Now) {
-        if hello.member.id == self.own.id {
+        if hello.member.id == self.own_member.id {
             return;
         }
         let member = hello.member.clone();
         let last_hello = Some(ReceivedHello { hello, received_ms: now.monotonic_ms });
         self.peers.insert(member.id, Peer { member, last_hello });
-        self.pledge_if_possible(now);
+        self.agree_if_possible(now);
     }
 
-    /// Introduces this node to all known nodes. If it has seen all expected nodes, it first agrees
-    /// to start a new cluster with them.
+    /// Advances the bootstrap if possible, and sends a [`Hello`] message to each known peer.
     pub fn handle_tick(&mut self, now: Now) {
-        self.pledge_if_possible(now);
+        self.agree_if_possible(now);
         let hello = self.hello(now);
         for peer in self.peers.values() {
             self.unsent_hellos.push_back((peer.member.clone(), hello.clone()));
         }
     }
 
-    /// Reports that the identity from [`Bootstrap::poll_save`] is durable.
+    /// Reports that the data from [`Bootstrap::poll_save`] is durable, so that the node may send
+    /// its bootstrap agreement to its peers.
     pub fn handle_saved(&mut self, now: Now) {
-        if let Some(pledge) = self.unsaved_pledge.take() {
-            self.identity.pledge = Some(pledge);
+        if let Some(agreement) = self.unsaved_agreement.take() {
+            self.identity = self.identity.with_bootstrap_agreement(agreement);
         }
-        self.pledge_if_possible(now);
+        self.agree_if_possible(now);
     }
 
     /// Returns the message with which this node introduces itself to others (its *hello*).
@@ -211,12 +239,17 @@ impl Bootstrap {
     /// come from [`Bootstrap::poll_transmit`].
     #[must_use]
     pub fn hello(&self, now: Now) -> Hello {
-        let (member, pledge) = (self.own.clone(), self.identity.pledge.clone());
-        Hello { member, cluster: None, pledge, wall: now.wall, founds: self.starts_cluster() }
+        Hello {
+            member: self.own_member.clone(),
+            cluster: None,
+            pledge: self.identity.bootstrap_agreement().cloned(),
+            wall: now.wall,
+            founds: self.is_founder(),
+        }
     }
 
     /// Returns true if this node starts a cluster with others. Otherwise, it joins an existing one.
-    const fn starts_cluster(&self) -> bool {
+    const fn is_founder(&self) -> bool {
         self.founder_count > 0
     }
 
@@ -225,137 +258,131 @@ impl Bootstrap {
         self.unsent_hellos.pop_front()
     }
 
-    /// Returns the next identity to make durable, or None.
+    /// Returns the node's updated [`Identity`] if the caller must save it to disk, or None.
+    ///
+    /// The identity changes when the node accepts a bootstrap agreement.
     pub fn poll_save(&mut self) -> Option<Identity> {
-        self.unsaved_identity.take()
+        self.identity_to_save.take()
     }
 
-    /// Returns what this node needs for its start in the new cluster: an identity and a snapshot.
+    /// Returns the identity and the first snapshot (metadata and bytes) with which this node starts
+    /// as a member of the new cluster.
     ///
-    /// Returns None until all founding members have agreed to start this cluster.
+    /// Returns None until all founders have agreed on that cluster.
     #[must_use]
-    pub fn founded(&self) -> Option<(Identity, SnapshotMeta, Bytes)> {
-        // A *pledge* is a node's durable agreement to start a certain cluster with certain members.
-        // The cluster starts once all of them have made the same pledge.
-        let pledge = self.identity.pledge.as_ref()?;
-        let have_all_pledged = self.pledge_count(pledge) == pledge.founders.len();
+    pub fn initial_state(&self) -> Option<(Identity, SnapshotMeta, Bytes)> {
+        let agreement = self.identity.bootstrap_agreement()?;
+        let BootstrapAgreement { cluster, epoch, at: start_time, founders } = agreement;
 
-        // A member that has started no longer sends its pledge. Its start shows that all founding
-        // members have made this pledge.
-        let may_start = have_all_pledged || self.has_member_started(pledge);
-        if !may_start {
+        // The cluster starts once all founders have agreed. A founder that already runs in the
+        // cluster must have seen all agreements, so that is proof too.
+        let have_all_agreed = self.agreed_founder_count(agreement) == founders.len();
+        if !have_all_agreed && !self.has_any_founder_started(agreement) {
             return None;
         }
 
-        // The pledge determines the snapshot, so all founding members start from the same one.
-        let (meta, bytes) =
-            first_snapshot(pledge.cluster, pledge.epoch, pledge.at, &pledge.founders);
-        let identity =
-            Identity { cluster: Some(pledge.cluster), pledge: None, ..self.identity.clone() };
-        Some((identity, meta, bytes))
+        let (meta, snapshot) = first_snapshot(*cluster, *epoch, *start_time, founders);
+        Some((self.identity.as_member_of(*cluster), meta, snapshot))
     }
 
     /// Returns the progress of the bootstrap.
     #[must_use]
     pub fn status(&self, now: Now) -> BootstrapStatus {
-        // Several nodes start a cluster together. Each of them first makes a *pledge*: the durable
-        // agreement to start one particular cluster with certain members, the founders. Without a
-        // pledge, the node waits for the others or joins an existing cluster.
-        let Some(pledge) = &self.identity.pledge else {
+        // Until this node has agreed on a new cluster, it may still join an existing one.
+        let Some(own_agreement) = self.identity.bootstrap_agreement() else {
             return match self.existing_cluster(now) {
                 Some((cluster, member)) => BootstrapStatus::Join { cluster, via: member },
-                None => BootstrapStatus::Waiting { seen: self.present_founders(now).len() },
+                None => BootstrapStatus::Waiting { seen: self.reachable_founders(now).len() },
             };
         };
 
-        // The founders send each other hellos with their pledges. The cluster starts only if all of
-        // these are equal. Nodes never change them, so the start has failed if two differ.
-        let mut pledges = self.peers.keys().filter_map(|id| self.last_hello(*id)?.pledge.as_ref());
-        if pledges.any(|other| other != pledge) {
+        // An agreement is final, so a peer with a different agreement makes the bootstrap fail.
+        let mut peer_agreements = self.peers.keys().filter_map(|id| self.peer_agreement(*id));
+        if peer_agreements.any(|agreement| agreement != own_agreement) {
             return BootstrapStatus::Split;
         }
-        BootstrapStatus::Pledged { agreed: self.pledge_count(pledge) }
+        BootstrapStatus::Pledged { agreed: self.agreed_founder_count(own_agreement) }
     }
 
-    /// Makes a pledge: the durable agreement of this node to start one particular cluster.
-    ///
-    /// A node makes only one pledge, and none if it can join an existing cluster.
-    fn pledge_if_possible(&mut self, now: Now) {
-        // A *pledge* is a node's durable agreement to start one particular cluster with others.
-        // Each node makes only one.
-        let has_pledged = self.identity.pledge.is_some() || self.unsaved_pledge.is_some();
-        let may_start_cluster = self.starts_cluster() && self.existing_cluster(now).is_none();
-        if has_pledged || !may_start_cluster {
+    /// Accepts a peer's proposal for the new cluster, or makes a proposal, and starts to save it.
+    fn agree_if_possible(&mut self, now: Now) {
+        // A node agrees to only one new cluster, and prefers to join an existing cluster.
+        let has_agreed =
+            self.identity.bootstrap_agreement().is_some() || self.unsaved_agreement.is_some();
+        if has_agreed || !self.is_founder() || self.existing_cluster(now).is_some() {
             return;
         }
 
-        // All nodes must agree on the same cluster. If another node has made a pledge, this node
-        // makes the same one. Otherwise, it may propose a new cluster.
-        let Some(pledge) = self.received_pledge(now).or_else(|| self.create_pledge(now)) else {
-            return;
-        };
-        // The driver takes the unsaved identity and makes it durable. Then `handle_saved` moves the
-        // unsaved pledge into `identity`, and the node may send it.
-        let identity = Identity { pledge: Some(pledge.clone()), ..self.identity.clone() };
-        self.unsaved_identity = Some(identity);
-        self.unsaved_pledge = Some(pledge);
+        let proposal = self.agreement_from_peers(now).or_else(|| self.propose_agreement(now));
+        let Some(agreement) = proposal else { return };
+
+        // Save the agreement to disk first. Peers learn of it only once it is durable.
+        self.identity_to_save = Some(self.identity.with_bootstrap_agreement(agreement.clone()));
+        self.unsaved_agreement = Some(agreement);
     }
 
-    /// Returns the new cluster that another node has agreed to start with this node, or None.
-    fn received_pledge(&self, now: Now) -> Option<BootstrapAgreement> {
-        let mut pledges =
-            self.recent_hellos(now).filter_map(|received| received.hello.pledge.as_ref());
-        pledges.find(|pledge| pledge.founders.contains(&self.own)).cloned()
+    /// Returns an agreement from a reachable peer that lists this node as a founder, or None.
+    fn agreement_from_peers(&self, now: Now) -> Option<BootstrapAgreement> {
+        self.recent_hellos(now)
+            .filter_map(|received| received.hello.agreement())
+            .find(|agreement| agreement.founders.contains(&self.own_member))
+            .cloned()
     }
 
-    /// Proposes a new cluster if this node sees exactly the expected nodes and has the lowest id.
-    fn create_pledge(&self, now: Now) -> Option<BootstrapAgreement> {
-        let mut founders = self.present_founders(now);
+    /// Creates the agreement for a new cluster, if exactly the configured number of founders is
+    /// reachable and this node has the lowest id among them.
+    fn propose_agreement(&self, now: Now) -> Option<BootstrapAgreement> {
+        let mut founders = self.reachable_founders(now);
         founders.sort_unstable();
-        if founders.len() != self.founder_count || founders.first() != Some(&self.own) {
+
+        // Only the founder with the lowest id proposes, so that proposals do not compete.
+        let has_lowest_id = founders.first() == Some(&self.own_member);
+        if founders.len() != self.founder_count || !has_lowest_id {
             return None;
         }
-        let at = self.median_clock(now);
-        Some(BootstrapAgreement { cluster: self.new_cluster, epoch: self.new_epoch, at, founders })
+        let start_time = self.median_founder_clock(now);
+        Some(BootstrapAgreement {
+            cluster: self.proposed_cluster,
+            epoch: self.proposed_epoch,
+            at: start_time,
+            founders,
+        })
     }
 
-    /// Returns the median clock of the nodes that are present. Of two middle values, the lower one
-    /// counts.
-    fn median_clock(&self, now: Now) -> UnixMillis {
-        // Nodes that start a cluster together send each other a hello with their clock. Other nodes
-        // only want to join a cluster, so their clocks do not count.
+    /// Returns the median wall clock of this node and the other reachable founders.
+    fn median_founder_clock(&self, now: Now) -> UnixMillis {
         let mut clocks = vec![now.wall];
         for ReceivedHello { hello, received_ms } in self.recent_hellos(now) {
-            let starts_cluster = hello.founds;
-            if starts_cluster {
-                // The other clock has advanced since the hello arrived.
+            if hello.is_from_founder() {
+                // Add the time that has passed since the peer's clock reading arrived.
                 let age_ms = now.monotonic_ms.saturating_sub(*received_ms);
                 clocks.push(hello.wall.after(age_ms));
             }
         }
+
+        // With an even number of clocks, take the lower of the two middle ones.
         clocks.sort_unstable();
         clocks[(clocks.len() - 1) / 2]
     }
 
-    /// Returns the last hellos of the nodes that are present.
+    /// Returns the latest [`Hello`] message of each peer that has sent one within the peer timeout.
     fn recent_hellos(&self, now: Now) -> impl Iterator<Item = &ReceivedHello> {
         let oldest_ms = now.monotonic_ms.saturating_sub(self.peer_timeout_ms);
         let hellos = self.peers.values().filter_map(|peer| peer.last_hello.as_ref());
         hellos.filter(move |received| received.received_ms >= oldest_ms)
     }
 
-    /// Returns the nodes that are present and take part in starting a cluster, including this node.
-    fn present_founders(&self, now: Now) -> Vec<Member> {
-        // Some nodes only join an existing cluster. They do not count as founders of a new one.
+    /// Returns the founders (nodes that want to form a new cluster) among this node and the peers
+    /// that it has recently heard from.
+    fn reachable_founders(&self, now: Now) -> Vec<Member> {
         let mut founders = Vec::new();
         for ReceivedHello { hello, .. } in self.recent_hellos(now) {
-            let starts_cluster = hello.founds;
-            if starts_cluster {
+            if hello.is_from_founder() {
                 founders.push(hello.member.clone());
             }
         }
-        if self.starts_cluster() {
-            founders.push(self.own.clone());
+        if self.is_founder() {
+            founders.push(self.own_member.clone());
         }
         founders
     }
@@ -374,25 +401,34 @@ impl Bootstrap {
         Some(&received.hello)
     }
 
-    /// Returns how many founding members have agreed to start this cluster, as far as known here.
-    fn pledge_count(&self, pledge: &BootstrapAgreement) -> usize {
-        // Old messages count too, because a node never changes its pledge.
-        let has_pledged = |founder: &&Member| {
-            let sent_pledge = self.last_hello(founder.id).and_then(|hello| hello.pledge.as_ref());
-            **founder == self.own || sent_pledge == Some(pledge)
-        };
-        pledge.founders.iter().filter(has_pledged).count()
+    /// Returns the bootstrap agreement that a peer has sent, or None.
+    fn peer_agreement(&self, id: RaftId) -> Option<&BootstrapAgreement> {
+        // An old message counts too, because a node never changes its agreement.
+        self.last_hello(id)?.agreement()
     }
 
-    /// Returns true if another founding member has already started in the new cluster.
-    fn has_member_started(&self, pledge: &BootstrapAgreement) -> bool {
-        let mut hellos = pledge.founders.iter().filter_map(|founder| self.last_hello(founder.id));
-        hellos.any(|hello| hello.cluster == Some(pledge.cluster))
+    /// Returns how many founders, including this node, are known to have accepted an agreement.
+    fn agreed_founder_count(&self, agreement: &BootstrapAgreement) -> usize {
+        let has_agreed = |founder: &Member| {
+            *founder == self.own_member || self.peer_agreement(founder.id) == Some(agreement)
+        };
+        agreement.founders.iter().filter(|founder| has_agreed(founder)).count()
+    }
+
+    /// Returns true if another founder reports that it already runs as a member of the new cluster.
+    fn has_any_founder_started(&self, agreement: &BootstrapAgreement) -> bool {
+        agreement
+            .founders
+            .iter()
+            .filter_map(|founder| self.last_hello(founder.id))
+            .any(|hello| hello.cluster == Some(agreement.cluster))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     const PEER_TIMEOUT_MS: u64 = 1_000;
@@ -408,43 +444,49 @@ mod tests {
     }
 
     /// Simulated nodes during bootstrap. They restart at random, and messages are lost.
-    struct Founders {
+    struct Simulation {
         nodes: BTreeMap<RaftId, Bootstrap>,
-        /// Identity of each node on its disk.
+        /// Identity that each node has saved to its simulated disk.
         saved_identities: BTreeMap<RaftId, Identity>,
         /// Cluster of each node that has completed the bootstrap.
         cluster_by_node: BTreeMap<RaftId, ClusterId>,
         /// Number of nodes that start a cluster together.
-        expected: usize,
+        founder_count: usize,
         /// State of the random number generator.
-        random: u64,
+        random_state: u64,
     }
 
-    impl Founders {
-        /// Starts the nodes 1 to `count`. Each waits until it sees `expected` nodes.
-        fn new(count: u64, expected: usize, seed: u64) -> Self {
+    impl Simulation {
+        /// Starts the nodes 1 to `count`. Each waits until it sees `founder_count` nodes.
+        fn new(count: u64, founder_count: usize, seed: u64) -> Self {
             let ids = (1..=count).map(RaftId);
-            let mut founders = Self {
+            let mut simulation = Self {
                 nodes: BTreeMap::new(),
                 saved_identities: ids.map(|id| (id, Identity::new(id))).collect(),
                 cluster_by_node: BTreeMap::new(),
-                expected,
-                random: seed,
+                founder_count,
+                random_state: seed,
             };
             for number in 1..=count {
-                founders.start(number);
+                simulation.start(number);
             }
-            founders
+            simulation
         }
 
         /// Starts or restarts a node from its disk.
         fn start(&mut self, number: u64) {
             let id = RaftId(number);
             let count = self.saved_identities.len() as u64;
-            let random = (ClusterId(self.draw(u64::MAX)), self.draw(u64::MAX));
+            let cluster_and_epoch =
+                (ClusterId(self.random_below(u64::MAX)), self.random_below(u64::MAX));
             let identity = self.saved_identities[&id].clone();
-            let mut node =
-                Bootstrap::new(member(number), identity, self.expected, random, PEER_TIMEOUT_MS);
+            let mut node = Bootstrap::new(
+                member(number),
+                identity,
+                self.founder_count,
+                cluster_and_epoch,
+                PEER_TIMEOUT_MS,
+            );
             for peer in 1..=count {
                 node.handle_peer(member(peer));
             }
@@ -452,11 +494,12 @@ mod tests {
         }
 
         /// Returns a random number below a limit.
-        fn draw(&mut self, below: u64) -> u64 {
-            self.random ^= self.random << 13;
-            self.random ^= self.random >> 7;
-            self.random ^= self.random << 17;
-            self.random % below
+        fn random_below(&mut self, limit: u64) -> u64 {
+            // Xorshift generator.
+            self.random_state ^= self.random_state << 13;
+            self.random_state ^= self.random_state >> 7;
+            self.random_state ^= self.random_state << 17;
+            self.random_state % limit
         }
 
         /// Advances every node by one tick. Each message is lost with a probability of
@@ -464,28 +507,28 @@ mod tests {
         fn tick(&mut self, ms: u64, loss_percent: u64) {
             let ids: Vec<_> = self.nodes.keys().copied().collect();
             for id in ids {
-                let restarts = self.draw(8) == 0;
+                let crashes_before_saving = self.random_below(8) == 0;
                 let node = self.nodes.get_mut(&id).unwrap();
                 node.handle_tick(now(ms));
                 let hellos: Vec<_> = std::iter::from_fn(|| node.poll_transmit()).collect();
 
-                // Some nodes restart before their pledge is durable, and so forget it.
+                // Some nodes restart before their agreement is durable, and so forget it.
                 match node.poll_save() {
-                    Some(_) if restarts => self.start(id.0),
+                    Some(_) if crashes_before_saving => self.start(id.0),
                     Some(identity) => {
                         self.saved_identities.insert(id, identity);
                         node.handle_saved(now(ms));
                     }
                     None => {}
                 }
-                if let Some((identity, ..)) = self.nodes[&id].founded() {
+                if let Some((identity, ..)) = self.nodes[&id].initial_state() {
                     self.cluster_by_node.insert(id, identity.cluster.unwrap());
                 }
 
                 // Nodes that are in the new cluster report it to the others.
                 for (to, mut hello) in hellos {
                     hello.cluster = self.cluster_by_node.get(&id).copied();
-                    let is_lost = self.draw(100) < loss_percent;
+                    let is_lost = self.random_below(100) < loss_percent;
                     if !is_lost && let Some(receiver) = self.nodes.get_mut(&to.id) {
                         receiver.handle_hello(hello, now(ms));
                     }
@@ -496,21 +539,23 @@ mod tests {
 
     /// Simulates three nodes that start a cluster. Returns true if they end in the same cluster.
     fn three_nodes_start_one_cluster(seed: u64) -> bool {
-        // The network loses 40 % of the messages, and a node restarts in one of 20 ticks.
-        let (node_count, expected, loss_percent) = (3, 3, 40);
-        let mut founders = Founders::new(node_count, expected, seed);
+        let node_count = 3;
+        let founder_count = 3;
+        let loss_percent = 40;
+        let mut simulation = Simulation::new(node_count, founder_count, seed);
         for tick in 0..200 {
-            founders.tick(tick * TICK_MS, loss_percent);
-            let must_restart = founders.draw(20) == 0;
-            if must_restart {
-                let node = founders.draw(node_count) + 1;
-                founders.start(node);
+            simulation.tick(tick * TICK_MS, loss_percent);
+
+            // Restart a random node in one of 20 ticks.
+            if simulation.random_below(20) == 0 {
+                let node = simulation.random_below(node_count) + 1;
+                simulation.start(node);
             }
         }
 
-        let mut clusters = founders.cluster_by_node.values();
-        let first_cluster = clusters.next();
-        founders.cluster_by_node.len() == 3 && clusters.all(|other| Some(other) == first_cluster)
+        let have_all_finished = simulation.cluster_by_node.len() == founder_count;
+        let distinct_clusters: BTreeSet<_> = simulation.cluster_by_node.values().collect();
+        have_all_finished && distinct_clusters.len() == 1
     }
 
     #[test]
@@ -533,23 +578,25 @@ mod tests {
 
     #[test]
     fn clusters_never_share_a_founding_node() {
-        // There are five nodes, but each expects a cluster of three. Most messages are lost, so the
-        // nodes see different sets of three, and could start several clusters.
-        let (node_count, expected, loss_percent) = (5, 3, 70);
+        // Five nodes each expect a cluster of three. Most messages are lost, so the nodes see
+        // different sets of three, and could start several clusters.
+        let node_count = 5;
+        let founder_count = 3;
+        let loss_percent = 70;
         for seed in 1..200 {
-            let mut founders = Founders::new(node_count, expected, seed);
+            let mut simulation = Simulation::new(node_count, founder_count, seed);
             for tick in 0..100 {
-                founders.tick(tick * TICK_MS, loss_percent);
+                simulation.tick(tick * TICK_MS, loss_percent);
             }
 
-            // A pledge is a node's durable agreement to start a certain cluster with certain
-            // members. If a cluster has started, all its members must have made the same pledge.
-            for (id, cluster) in &founders.cluster_by_node {
-                let pledge = founders.saved_identities[id].pledge.as_ref().unwrap();
-                assert_eq!(pledge.cluster, *cluster);
-                for founder in &pledge.founders {
-                    let other_pledge = founders.saved_identities[&founder.id].pledge.as_ref();
-                    assert_eq!(other_pledge, Some(pledge), "seed {seed}");
+            // If a cluster has started, all its founders must have saved the same agreement.
+            let saved_agreement =
+                |id: RaftId| simulation.saved_identities[&id].bootstrap_agreement();
+            for (id, cluster) in &simulation.cluster_by_node {
+                let agreement = saved_agreement(*id).unwrap();
+                assert_eq!(agreement.cluster, *cluster);
+                for founder in &agreement.founders {
+                    assert_eq!(saved_agreement(founder.id), Some(agreement), "seed {seed}");
                 }
             }
         }
@@ -557,83 +604,93 @@ mod tests {
 
     #[test]
     fn join_only_node_neither_counts_nor_creates_a_cluster() {
-        // In this simulation, the nodes 2, 3 and 4 start a cluster of three. Node 1 only joins an
-        // existing one. It has the lowest id, so it would otherwise propose the new cluster.
-        let (node_count, expected, seed) = (4, 3, 7);
-        let mut founders = Founders::new(node_count, expected, seed);
-        let identity = founders.saved_identities[&RaftId(1)].clone();
-        let mut joining = Bootstrap::joining(member(1), identity, PEER_TIMEOUT_MS);
+        let node_count = 4;
+        let founder_count = 3;
+        let seed = 7;
+        let mut simulation = Simulation::new(node_count, founder_count, seed);
+
+        // Make node 1 join-only. With the lowest id, it would otherwise propose the new cluster.
+        let identity = simulation.saved_identities[&RaftId(1)].clone();
+        let mut join_only_node = Bootstrap::joining(member(1), identity, PEER_TIMEOUT_MS);
         for peer in 2..=4 {
-            joining.handle_peer(member(peer));
+            join_only_node.handle_peer(member(peer));
         }
-        founders.nodes.insert(RaftId(1), joining);
+        simulation.nodes.insert(RaftId(1), join_only_node);
 
         let loss_percent = 0;
         for tick in 0..20 {
-            founders.tick(tick * TICK_MS, loss_percent);
+            simulation.tick(tick * TICK_MS, loss_percent);
         }
 
-        // The cluster has exactly three members, and node 1 has found it.
-        let ids: Vec<_> = founders.cluster_by_node.keys().map(|id| id.0).collect();
-        assert_eq!(ids, [2, 3, 4]);
-        let status = founders.nodes[&RaftId(1)].status(now(20 * TICK_MS));
+        // The other three nodes have formed the cluster, and node 1 wants to join it.
+        let nodes_in_cluster: Vec<_> = simulation.cluster_by_node.keys().copied().collect();
+        assert_eq!(nodes_in_cluster, [RaftId(2), RaftId(3), RaftId(4)]);
+        let status = simulation.nodes[&RaftId(1)].status(now(20 * TICK_MS));
         assert!(matches!(status, BootstrapStatus::Join { .. }), "{status:?}");
     }
 
-    /// Returns the hello of a node without a cluster that takes part in starting one.
-    fn hello_of(number: u64, wall_ms: u64) -> Hello {
-        Hello {
-            member: member(number),
-            cluster: None,
-            pledge: None,
-            wall: UnixMillis(wall_ms),
-            founds: true,
-        }
+    /// Starts the bootstrap of a cluster of `founder_count` nodes on the node with the lowest id.
+    fn bootstrap_lowest_node(founder_count: usize) -> Bootstrap {
+        let identity = Identity::new(RaftId(1));
+        let cluster_and_epoch = (ClusterId(7), 8);
+        Bootstrap::new(member(1), identity, founder_count, cluster_and_epoch, PEER_TIMEOUT_MS)
     }
 
-    /// Returns node 1, which starts a cluster of `expected` nodes.
-    fn first_node(expected: usize) -> Bootstrap {
-        let identity = Identity::new(RaftId(1));
-        Bootstrap::new(member(1), identity, expected, (ClusterId(7), 8), PEER_TIMEOUT_MS)
+    fn take_agreement_to_save(node: &mut Bootstrap) -> BootstrapAgreement {
+        node.poll_save().unwrap().bootstrap_agreement().unwrap().clone()
     }
 
     #[test]
     fn log_time_starts_at_the_median_of_the_first_clocks() {
-        let mut node = first_node(4);
+        let founder_count = 4;
+        let mut node = bootstrap_lowest_node(founder_count);
         let now = Now { monotonic_ms: 500, wall: UnixMillis(4_400) };
-        for (number, wall_ms) in [(2, 4_000), (3, 1_000_000), (4, 0)] {
-            node.handle_hello(hello_of(number, wall_ms), now);
-        }
-        // The clocks are 0, 4,000, 4,400 and 1,000,000. Of two middle values, the lower one counts.
-        let pledge = node.poll_save().unwrap().pledge.unwrap();
-        assert_eq!((pledge.at, pledge.founders.len()), (UnixMillis(4_000), 4));
+        node.handle_hello(Hello::from_founder(member(2), UnixMillis(4_000)), now);
+        node.handle_hello(Hello::from_founder(member(3), UnixMillis(1_000_000)), now);
+        node.handle_hello(Hello::from_founder(member(4), UnixMillis(0)), now);
+
+        // The clocks are 0, 4,000, 4,400 and 1,000,000. The median is the lower middle value.
+        let BootstrapAgreement { at: start_time, founders, .. } = take_agreement_to_save(&mut node);
+        assert_eq!(start_time, UnixMillis(4_000));
+        assert_eq!(founders.len(), founder_count);
     }
 
     #[test]
     fn clock_in_an_old_hello_has_advanced() {
-        let mut node = first_node(2);
-        let last_hello = Some(ReceivedHello { hello: hello_of(2, 4_000), received_ms: 0 });
+        // At monotonic time 0, the peer's clock showed 4,000.
+        let founder_count = 2;
+        let mut node = bootstrap_lowest_node(founder_count);
+        let hello = Hello::from_founder(member(2), UnixMillis(4_000));
+        let last_hello = Some(ReceivedHello { hello, received_ms: 0 });
         node.peers.insert(RaftId(2), Peer { member: member(2), last_hello });
+
+        // 500 ms later, the cluster starts at the lower of the two clocks, which is the peer's.
         node.handle_tick(Now { monotonic_ms: 500, wall: UnixMillis(9_000) });
-        assert_eq!(node.poll_save().unwrap().pledge.unwrap().at, UnixMillis(4_500));
+        let BootstrapAgreement { at: start_time, .. } = take_agreement_to_save(&mut node);
+        assert_eq!(start_time, UnixMillis(4_500));
     }
 
     #[test]
     fn node_that_finds_a_cluster_joins_it() {
-        // Node 1 would start a cluster on its own. Node 2 reports that it is a member of a cluster.
-        let mut node = first_node(1);
+        // The node could form a cluster alone, but hears from a member of an existing cluster.
+        let founder_count = 1;
+        let mut node = bootstrap_lowest_node(founder_count);
         let cluster = ClusterId(5);
-        let hello = Hello { cluster: Some(cluster), founds: false, ..hello_of(2, 0) };
-        node.handle_hello(hello, now(0));
-        node.handle_tick(now(100));
+        let is_founder = false;
+        let member_hello = Hello {
+            cluster: Some(cluster),
+            founds: is_founder,
+            ..Hello::from_founder(member(2), UnixMillis(0))
+        };
+        node.handle_hello(member_hello, now(0));
+        node.handle_tick(now(TICK_MS));
 
-        // Before a node starts a cluster, it saves its decision. This node has decided nothing.
+        // The node saves no agreement for a new cluster, and wants to join the existing one.
         assert_eq!(node.poll_save(), None);
-        assert_eq!(node.status(now(100)), BootstrapStatus::Join { cluster, via: member(2) });
+        assert_eq!(node.status(now(TICK_MS)), BootstrapStatus::Join { cluster, via: member(2) });
 
-        // The member of the cluster has been silent for too long, so this node starts its own.
-        node.handle_tick(now(2_000));
-        let decision = node.poll_save();
-        assert!(decision.is_some());
+        // Once the member has been silent for too long, the node starts its own cluster.
+        node.handle_tick(now(2 * PEER_TIMEOUT_MS));
+        assert!(node.poll_save().is_some());
     }
 }

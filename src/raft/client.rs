@@ -19,7 +19,7 @@ use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::kv::{SessionId, SessionStamp};
 use crate::limits::SESSION_REPLIES_MAX;
 
-/// Session of one client, which numbers its writes. A repeated write keeps its number, so the
+/// Assigns sequence numbers to the writes of one client. A retried write keeps its number, so the
 /// cluster executes it only once.
 #[derive(Clone, Debug, Default)]
 pub struct ClientSession {
@@ -29,7 +29,7 @@ pub struct ClientSession {
     next_seq: u64,
     /// Writes that are running or have an unknown outcome, by sequence number. The client may send
     /// them again.
-    open_writes: BTreeMap<u64, WriteState>,
+    retryable_writes: BTreeMap<u64, WriteState>,
 }
 
 /// State of a write that the client may still send again.
@@ -37,7 +37,7 @@ pub struct ClientSession {
 enum WriteState {
     Running,
     /// The write has ended with an unknown outcome. The client may send it again.
-    Unresolved,
+    OutcomeUnknown,
 }
 
 impl ClientSession {
@@ -60,21 +60,20 @@ impl ClientSession {
     }
 
     /// Starts numbering writes in a newly opened session.
-    pub fn opened(&mut self, id: SessionId) {
-        *self = Self { id: Some(id), next_seq: 0, open_writes: BTreeMap::new() };
+    pub fn mark_opened(&mut self, id: SessionId) {
+        *self = Self { id: Some(id), next_seq: 0, retryable_writes: BTreeMap::new() };
     }
 
     /// Discards a session that the cluster no longer knows. The outcome of its running writes stays
     /// unknown.
-    pub fn expired(&mut self) {
+    pub fn mark_expired(&mut self) {
         *self = Self::default();
     }
 
-    /// Returns the session stamp of a new write: session id, sequence number, and the lowest
-    /// sequence number of the writes that the client may still send again.
+    /// Starts a new write, and returns the stamp (session id and sequence number) to send with it.
     ///
-    /// If too many writes have an unknown outcome, this method gives up the oldest one. The client
-    /// can then no longer find out its outcome.
+    /// If the session is full and its oldest write has an unknown outcome, that write is abandoned:
+    /// the client can no longer retry it.
     ///
     /// # Errors
     /// `RATE_LIMITED` if [`SESSION_REPLIES_MAX`] writes are running.
@@ -83,40 +82,44 @@ impl ClientSession {
     /// If no session is open.
     pub fn begin(&mut self) -> Result<SessionStamp> {
         let session = self.id.expect("a session is opened before its first write");
+        self.make_room_for_write()?;
 
-        // Each write of a client gets the next number. If its outcome is unknown, the client can
-        // send it again under the same number, and the state machine returns the stored reply. It
-        // stores only `SESSION_REPLIES_MAX` replies. If they are not sufficient, the client gives
-        // up its oldest write of unknown outcome: it can no longer send that write again.
-        while self.next_seq - self.lowest_open_seq() >= SESSION_REPLIES_MAX {
-            let oldest = self.open_writes.first_entry().expect("low lies below the next number");
+        let seq = self.next_seq;
+        self.next_seq += 1;
+        self.retryable_writes.insert(seq, WriteState::Running);
+        Ok(SessionStamp { session, seq, low: self.lowest_retryable_seq() })
+    }
+
+    fn make_room_for_write(&mut self) -> Result<()> {
+        // The cluster stores a limited number of replies per session. To stay within that limit,
+        // abandon the oldest writes, unless they are still running.
+        while self.next_seq - self.lowest_retryable_seq() >= SESSION_REPLIES_MAX {
+            let oldest = self.retryable_writes.first_entry().expect("a full session has a write");
             if *oldest.get() == WriteState::Running {
                 return Err(too_many_writes());
             }
             oldest.remove();
         }
-
-        let seq = self.next_seq;
-        self.next_seq += 1;
-        self.open_writes.insert(seq, WriteState::Running);
-        Ok(SessionStamp { session, seq, low: self.lowest_open_seq() })
+        Ok(())
     }
 
-    /// Returns the session stamp for sending a write again. It has the same number as the first
-    /// attempt, whose stamp is the argument.
+    /// Returns the stamp to send with the retry of a write: the original stamp, with an up-to-date
+    /// lowest retryable sequence number.
     ///
-    /// Returns None if the client has given up the write, or if it belongs to an earlier session.
+    /// Returns None if the write is finished or abandoned, or if it belongs to an earlier session.
     #[must_use]
-    pub fn stamp_for_retry(&self, stamp: SessionStamp) -> Option<SessionStamp> {
-        let session = self.id.filter(|id| *id == stamp.session)?;
-        self.open_writes.get(&stamp.seq)?;
-        Some(SessionStamp { session, seq: stamp.seq, low: self.lowest_open_seq() })
+    pub fn stamp_for_retry(&self, original: SessionStamp) -> Option<SessionStamp> {
+        let is_current_session = self.id == Some(original.session);
+        if !is_current_session || !self.retryable_writes.contains_key(&original.seq) {
+            return None;
+        }
+        Some(SessionStamp { low: self.lowest_retryable_seq(), ..original })
     }
 
     /// Records that a write has ended. The client must not send it again.
     pub fn finish(&mut self, stamp: SessionStamp) {
         if self.id == Some(stamp.session) {
-            self.open_writes.remove(&stamp.seq);
+            self.retryable_writes.remove(&stamp.seq);
         }
     }
 
@@ -124,16 +127,15 @@ impl ClientSession {
     /// again.
     pub fn keep_for_retry(&mut self, stamp: SessionStamp) {
         if self.id == Some(stamp.session)
-            && let Some(state) = self.open_writes.get_mut(&stamp.seq)
+            && let Some(state) = self.retryable_writes.get_mut(&stamp.seq)
         {
-            *state = WriteState::Unresolved;
+            *state = WriteState::OutcomeUnknown;
         }
     }
 
-    /// Returns the lowest sequence number of the writes that the client may send again, or that of the
-    /// next write if the client will repeat no write.
-    fn lowest_open_seq(&self) -> u64 {
-        self.open_writes.first_key_value().map_or(self.next_seq, |(seq, _)| *seq)
+    /// Returns the lowest sequence number that a retry or a new write may still use.
+    fn lowest_retryable_seq(&self) -> u64 {
+        self.retryable_writes.first_key_value().map_or(self.next_seq, |(seq, _)| *seq)
     }
 }
 
@@ -151,9 +153,9 @@ fn too_many_writes() -> Error {
 mod tests {
     use super::*;
 
-    fn session() -> ClientSession {
+    fn open_session() -> ClientSession {
         let mut session = ClientSession::new();
-        session.opened(SessionId { epoch: 1, index: 2 });
+        session.mark_opened(SessionId { epoch: 1, index: 2 });
         session
     }
 
@@ -161,7 +163,7 @@ mod tests {
     fn stamp_contains_the_lowest_number_that_may_be_sent_again() {
         // Each write has a stamp with its sequence number `seq`, and with `low`: the lowest number
         // that the client may still send again. The cluster can forget all earlier replies.
-        let mut session = session();
+        let mut session = open_session();
         let first = session.begin().unwrap();
         let second = session.begin().unwrap();
         assert_eq!((first.seq, first.low), (0, 0));
@@ -182,36 +184,35 @@ mod tests {
 
     #[test]
     fn full_session_gives_up_the_oldest_write_with_an_unknown_outcome() {
-        // Each write has a stamp with its number in the session, and may be sent again under this
-        // number. There is a limit for such writes. While all are running, there can be no other.
-        let mut session = session();
-        let stamps: Vec<_> = (0..SESSION_REPLIES_MAX).map(|_| session.begin().unwrap()).collect();
+        // Fill the session with running writes. One more write is rejected and has no effect.
+        let mut session = open_session();
+        let running: Vec<_> = (0..SESSION_REPLIES_MAX).map(|_| session.begin().unwrap()).collect();
         let error = session.begin().unwrap_err();
-        assert_eq!((error.kind(), error.outcome()), (ErrorKind::RateLimited, Some(Outcome::None)));
+        assert_eq!(error.kind(), ErrorKind::RateLimited);
+        assert_eq!(error.outcome(), Some(Outcome::None));
 
-        // The oldest write, number 0, ends with an unknown outcome. The next new write takes its
-        // place, so number 1 is now the lowest one that the client may send again.
-        let oldest = stamps[0];
+        // Once the oldest write has ended with an unknown outcome, a new write displaces it.
+        let oldest = running[0];
         session.keep_for_retry(oldest);
-        let lowest_open_seq = session.begin().unwrap().low;
-        assert_eq!(lowest_open_seq, 1);
+        let SessionStamp { low: lowest_retryable_seq, .. } = session.begin().unwrap();
+        assert_eq!(lowest_retryable_seq, oldest.seq + 1);
         assert_eq!(session.stamp_for_retry(oldest), None);
     }
 
     #[test]
     fn write_of_an_expired_session_is_not_sent_again() {
         // A stamp identifies a write by its session and by its number in this session.
-        let mut session = session();
+        let mut session = open_session();
         let old_stamp = session.begin().unwrap();
-        session.expired();
+        session.mark_expired();
         assert!(session.needs_opening());
 
-        // In a new session, the numbers start again. Its first write has the number of the old one.
-        session.opened(SessionId { epoch: 1, index: 9 });
+        // The first write of a new session reuses the sequence number of the old write.
+        session.mark_opened(SessionId { epoch: 1, index: 9 });
         let new_stamp = session.begin().unwrap();
         assert_eq!(new_stamp.seq, old_stamp.seq);
 
-        // The old write cannot be sent again. Its end has no effect on the new write.
+        // The old write cannot be retried, and finishing it does not finish the new write.
         assert_eq!(session.stamp_for_retry(old_stamp), None);
         session.finish(old_stamp);
         assert!(session.stamp_for_retry(new_stamp).is_some());

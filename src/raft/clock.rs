@@ -1,10 +1,10 @@
 //! Estimates the clocks of the other members, and chooses the time at which a leader starts its
 //! stamps.
 //!
-//! A node estimates another member's clock from its last report: the wall clock in a message, plus
-//! the monotonic time since the message arrived. The error is at most the round-trip time of that
-//! message. A new leader starts its stamps at the agreed time and then adds its own monotonic time.
-//! Steps of a wall clock during a term therefore have no effect.
+//! A node estimates another member's clock from its last *reading*: the wall clock in a message,
+//! plus the monotonic time since the message arrived. The error is at most the round-trip time of
+//! that message. A new leader starts its stamps at the agreed time and then adds its own monotonic
+//! time. Steps of a wall clock during a term therefore have no effect.
 //!
 //! Clocks agree if they differ by at most a configured bound. If the clocks of a majority of all
 //! voters agree, the agreed time is the median of the largest agreeing set. In a joint
@@ -19,22 +19,38 @@ use crate::clock::UnixMillis;
 /// Clocks of the other members, as they last reported them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clocks {
-    reports: BTreeMap<RaftId, ClockReport>,
+    readings: BTreeMap<RaftId, ClockReading>,
 }
 
 /// Wall clock of a member at the time of its last message.
 #[derive(Clone, Copy, Debug)]
-struct ClockReport {
+struct ClockReading {
     wall: UnixMillis,
-    /// Monotonic time at which the report arrived, in milliseconds.
+    /// Monotonic time at which the message arrived, in milliseconds.
     received_ms: u64,
+}
+
+/// Limits within which the clocks of the voters count towards an agreed time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClockLimits {
+    /// Largest difference between two clocks that count as agreeing.
+    pub max_difference_ms: u64,
+    /// Age after which a reading of another member's clock is ignored.
+    pub max_reading_age_ms: u64,
+}
+
+/// Current wall clock of a voter, as far as this node knows it. Ordered by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct VoterClock {
+    time: UnixMillis,
+    voter: RaftId,
 }
 
 /// Voters of the current configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Voters {
     /// Current voters. While the voters are being changed, the new voters.
-    pub incoming: BTreeSet<RaftId>,
+    pub current: BTreeSet<RaftId>,
     /// Previous voters while the voters are being changed, otherwise empty.
     pub outgoing: BTreeSet<RaftId>,
 }
@@ -47,156 +63,164 @@ impl Voters {
     pub fn has_quorum(&self, members: &BTreeSet<RaftId>) -> bool {
         let has_majority =
             |voters: &BTreeSet<RaftId>| voters.intersection(members).count() > voters.len() / 2;
-        has_majority(&self.incoming) && (self.outgoing.is_empty() || has_majority(&self.outgoing))
+        has_majority(&self.current) && (self.outgoing.is_empty() || has_majority(&self.outgoing))
     }
 
     pub fn contains(&self, id: RaftId) -> bool {
-        self.incoming.contains(&id) || self.outgoing.contains(&id)
+        self.current.contains(&id) || self.outgoing.contains(&id)
     }
 }
 
 impl Clocks {
     pub fn clear(&mut self) {
-        self.reports.clear();
+        self.readings.clear();
     }
 
     /// Stores the wall clock from a message that has just arrived.
-    pub fn report(&mut self, member: RaftId, wall: UnixMillis, now: Now) {
-        self.reports.insert(member, ClockReport { wall, received_ms: now.monotonic_ms });
+    pub fn record(&mut self, member: RaftId, wall: UnixMillis, now: Now) {
+        self.readings.insert(member, ClockReading { wall, received_ms: now.monotonic_ms });
     }
 
     /// Returns true if the member has reported its clock.
-    pub fn has(&self, member: RaftId) -> bool {
-        self.reports.contains_key(&member)
+    pub fn has_reading(&self, member: RaftId) -> bool {
+        self.readings.contains_key(&member)
     }
 
     /// Returns the estimated current wall clock of a member, or None if the member has not reported
     /// its clock.
-    pub fn time_at(&self, member: RaftId, now: Now) -> Option<UnixMillis> {
-        let report = self.reports.get(&member)?;
-        Some(report.wall.after(now.monotonic_ms.saturating_sub(report.received_ms)))
+    pub fn estimate(&self, member: RaftId, now: Now) -> Option<UnixMillis> {
+        let reading = self.readings.get(&member)?;
+        let age_ms = now.monotonic_ms.saturating_sub(reading.received_ms);
+        Some(reading.wall.after(age_ms))
     }
 
-    /// Returns the time on which the clocks of a majority of the voters agree, or None.
-    ///
-    /// Clocks agree if they differ by at most `difference_max_ms`. `own` is the id of this node.
-    /// Its own clock counts with its current value. Reports older than `age_max_ms` are ignored.
+    /// Returns the median clock of a majority of voters whose clocks are close to each other, or
+    /// None if the clocks are too far apart.
     pub fn agreed_time(
         &self,
         voters: &Voters,
-        own: RaftId,
-        difference_max_ms: u64,
-        age_max_ms: u64,
+        own_id: RaftId,
+        limits: ClockLimits,
         now: Now,
     ) -> Option<UnixMillis> {
-        // The leader of a Raft cluster adds timestamps to its commands. Its own clock can be wrong,
-        // so a new leader compares it with the clocks that the other voters have reported. Each of
-        // them has advanced since the report arrived.
-        let mut times: Vec<(UnixMillis, RaftId)> = Vec::new();
-        for (member, report) in &self.reports {
-            let age_ms = now.monotonic_ms.saturating_sub(report.received_ms);
-            if *member != own && voters.contains(*member) && age_ms <= age_max_ms {
-                times.push((report.wall.after(age_ms), *member));
+        // Estimate each other voter's clock: its last reading, plus the time that has passed since.
+        let mut clocks = Vec::new();
+        for (&member, reading) in &self.readings {
+            let age_ms = now.monotonic_ms.saturating_sub(reading.received_ms);
+            if member != own_id && voters.contains(member) && age_ms <= limits.max_reading_age_ms {
+                clocks.push(VoterClock { time: reading.wall.after(age_ms), voter: member });
             }
         }
-        if voters.contains(own) {
-            times.push((now.wall, own));
+        if voters.contains(own_id) {
+            clocks.push(VoterClock { time: now.wall, voter: own_id });
         }
-        times.sort_unstable();
+        clocks.sort_unstable();
 
-        // Some clocks can be wrong, so the time must follow from those of a majority that agrees.
-        median_of_largest_group(&times, voters, difference_max_ms)
+        median_of_agreeing_majority(&clocks, voters, limits.max_difference_ms)
     }
 }
 
-/// Returns the median of the largest group of clocks that differ by at most `difference_max_ms`, or
+/// Returns the median of the largest group of clocks that differ by at most `max_difference_ms`, or
 /// None if no group contains a majority of the voters.
 ///
-/// `times` are the clocks of the members in ascending order. Of several groups of equal size, the
-/// one with the earliest times counts.
-fn median_of_largest_group(
-    times: &[(UnixMillis, RaftId)],
+/// Among groups of equal size, the earliest group wins.
+fn median_of_agreeing_majority(
+    sorted_clocks: &[VoterClock],
     voters: &Voters,
-    difference_max_ms: u64,
+    max_difference_ms: u64,
 ) -> Option<UnixMillis> {
-    // A leader needs the correct time, but some clocks can be wrong. If the clocks of a majority
-    // agree, they count as correct. The times are sorted, so each group of such clocks is a range.
-    let mut largest_group: &[(UnixMillis, RaftId)] = &[];
-    for (start, (earliest, _)) in times.iter().enumerate() {
-        let latest = earliest.after(difference_max_ms);
-        let length = times[start..].partition_point(|(time, _)| *time <= latest);
-        let group = &times[start..start + length];
-        let members = group.iter().map(|(_, member)| *member).collect();
-        if group.len() > largest_group.len() && voters.has_quorum(&members) {
-            largest_group = group;
+    // Try each clock as the earliest one of a group of agreeing clocks.
+    let mut largest_majority: &[VoterClock] = &[];
+    for (start, earliest) in sorted_clocks.iter().enumerate() {
+        let time_limit = earliest.time.after(max_difference_ms);
+        let end = sorted_clocks.partition_point(|clock| clock.time <= time_limit);
+        let group = &sorted_clocks[start..end];
+        let group_members = group.iter().map(|clock| clock.voter).collect();
+        if group.len() > largest_majority.len() && voters.has_quorum(&group_members) {
+            largest_majority = group;
         }
     }
+    if largest_majority.is_empty() {
+        return None;
+    }
 
-    // Of two middle times, the lower one counts.
-    let last = largest_group.len().checked_sub(1)?;
-    let (median, _) = largest_group[last / 2];
-    Some(median)
+    // With an even number of clocks, take the lower of the two middle ones.
+    let middle = (largest_majority.len() - 1) / 2;
+    Some(largest_majority[middle].time)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn voters(incoming: &[u64], outgoing: &[u64]) -> Voters {
-        let set = |ids: &[u64]| ids.iter().copied().map(RaftId).collect();
-        Voters { incoming: set(incoming), outgoing: set(outgoing) }
+    const MAX_DIFFERENCE_MS: u64 = 10;
+
+    fn ids(numbers: &[u64]) -> BTreeSet<RaftId> {
+        numbers.iter().copied().map(RaftId).collect()
+    }
+
+    fn voter_clock(voter: u64, time_ms: u64) -> VoterClock {
+        VoterClock { voter: RaftId(voter), time: UnixMillis(time_ms) }
     }
 
     #[test]
     fn time_is_the_median_of_the_largest_agreeing_majority() {
-        // The voters 1, 2 and 3 report these clocks. Clocks agree if they differ by at most 10 ms.
-        let three_voters = voters(&[1, 2, 3], &[]);
-        for (clocks, agreed_time) in [
-            (&[(1_000, 1), (1_005, 2), (1_009, 3)][..], Some(1_005)),
-            (&[(1_000, 1), (1_005, 2)], Some(1_000)),
-            (&[(1_000, 1), (1_010, 2), (9_000, 3)], Some(1_000)),
-            (&[(1_000, 1), (1_011, 2)], None),
-            (&[(1_000, 1), (1_011, 2), (1_022, 3)], None),
-            (&[(1_000, 1)], None),
-            // Node 9 is not a voter.
-            (&[(1_000, 1), (1_000, 9)], None),
-        ] {
-            let times: Vec<_> =
-                clocks.iter().map(|(ms, id)| (UnixMillis(*ms), RaftId(*id))).collect();
-            let median = median_of_largest_group(&times, &three_voters, 10);
-            assert_eq!(median, agreed_time.map(UnixMillis), "{times:?}");
-        }
+        // Returns the agreed time for the clocks of voters 1, 2 and 3, in this order.
+        let voters = Voters { current: ids(&[1, 2, 3]), outgoing: ids(&[]) };
+        let agreed_ms = |times_ms: &[u64]| {
+            let clocks: Vec<_> = (1..).zip(times_ms).map(|(id, ms)| voter_clock(id, *ms)).collect();
+            median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS).map(|time| time.0)
+        };
+
+        // Clocks within 10 ms agree. The median of two clocks is the lower one.
+        assert_eq!(agreed_ms(&[1_000, 1_005, 1_009]), Some(1_005));
+        assert_eq!(agreed_ms(&[1_000, 1_005]), Some(1_000));
+        assert_eq!(agreed_ms(&[1_000, 1_010, 9_000]), Some(1_000));
+
+        // No two clocks agree, so there is no majority.
+        assert_eq!(agreed_ms(&[1_000, 1_011]), None);
+        assert_eq!(agreed_ms(&[1_000, 1_011, 1_022]), None);
+        assert_eq!(agreed_ms(&[1_000]), None);
+
+        // The clock of a non-voter does not count towards the majority.
+        let (voter, non_voter) = (1, 9);
+        let clocks = [voter_clock(voter, 1_000), voter_clock(non_voter, 1_000)];
+        assert_eq!(median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS), None);
     }
 
     #[test]
     fn both_halves_of_a_joint_configuration_must_agree() {
-        // Nodes 1, 2 and 3 replace the voters 3, 4 and 5. Until that is complete, an agreed time
-        // needs the clocks of two new and two old voters.
-        let joint = voters(&[1, 2, 3], &[3, 4, 5]);
-        let has_agreed_time = |reporting_nodes: [u64; 3]| {
-            let equal_clocks = reporting_nodes.map(|id| (UnixMillis(7), RaftId(id)));
-            let difference_max_ms = 10;
-            median_of_largest_group(&equal_clocks, &joint, difference_max_ms).is_some()
+        // The clocks of two new and two old voters must agree. Node 3 counts for both sets.
+        let voters = Voters { current: ids(&[1, 2, 3]), outgoing: ids(&[3, 4, 5]) };
+        let same_time_ms = 7;
+        let is_majority = |agreeing_nodes: [u64; 3]| {
+            let clocks = agreeing_nodes.map(|id| voter_clock(id, same_time_ms));
+            median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS).is_some()
         };
-        assert!(has_agreed_time([1, 3, 4]));
-        assert!(!has_agreed_time([1, 2, 3]));
-        assert!(!has_agreed_time([3, 4, 5]));
+        assert!(is_majority([1, 3, 4]));
+        assert!(!is_majority([1, 2, 3]), "only one old voter");
+        assert!(!is_majority([3, 4, 5]), "only one new voter");
     }
 
     #[test]
-    fn clock_reports_advance_with_monotonic_time_and_expire() {
-        // Node 2 reports a clock that is 100 ms ahead of the clock of node 1.
-        let at = |monotonic_ms, wall| Now { monotonic_ms, wall: UnixMillis(wall) };
+    fn clock_readings_advance_with_monotonic_time_and_expire() {
+        const OWN: RaftId = RaftId(1);
+        const PEER: RaftId = RaftId(2);
+        let voters = Voters { current: [OWN, PEER].into(), outgoing: BTreeSet::new() };
+        let limits = ClockLimits { max_difference_ms: 200, max_reading_age_ms: 50 };
+
+        // At monotonic time 0, the peer's clock shows 500.
         let mut clocks = Clocks::default();
-        clocks.report(RaftId(2), UnixMillis(500), at(0, 400));
+        clocks.record(PEER, UnixMillis(500), Now { monotonic_ms: 0, wall: UnixMillis(400) });
+        let agreed_time = |now| clocks.agreed_time(&voters, OWN, limits, now);
 
-        // Clocks agree if they differ by at most 200 ms, and reports expire after 50 ms.
-        let two_voters = voters(&[1, 2], &[]);
-        let agreed_time = |now| clocks.agreed_time(&two_voters, RaftId(1), 200, 50, now);
+        // 30 ms later, the peer's clock is estimated at 530. That is close to 430, but not to 300.
+        let close = Now { monotonic_ms: 30, wall: UnixMillis(430) };
+        let far = Now { monotonic_ms: 30, wall: UnixMillis(300) };
+        assert_eq!(agreed_time(close), Some(UnixMillis(430)));
+        assert_eq!(agreed_time(far), None);
 
-        // After 30 ms, the clocks show 430 and 530. They agree, and the earlier one counts.
-        assert_eq!(agreed_time(at(30, 430)), Some(UnixMillis(430)));
-        assert_eq!(agreed_time(at(30, 300)), None);
-        assert_eq!(agreed_time(at(51, 430)), None);
+        // After 51 ms, the reading of the peer's clock is too old.
+        assert_eq!(agreed_time(Now { monotonic_ms: 51, ..close }), None);
     }
 }

@@ -1,19 +1,19 @@
-//! Identity of a data directory: its raft id, its start number and its cluster.
+//! Identity of a data directory: its raft id, its incarnation and its cluster.
 //!
 //! A raft id is random and belongs to one data directory. It is created with the directory and
-//! never reused. The start number grows by one at every start, and is durable before the node sends
+//! never reused. The incarnation grows by one at every start, and is durable before the node sends
 //! its first message. A late response to a message from before a restart therefore never matches.
 //!
-//! A *pledge* is a node's durable agreement to start one particular cluster; see [`BootstrapAgreement`].
+//! During bootstrap, the identity also stores the node's [`BootstrapAgreement`].
 //!
 //! Format version 1 (primitives of [`crate::codec`]):
 //!
 //! ```text
-//! version: byte   id: fixed   start
+//! version: byte   id: fixed   incarnation
 //! cluster: byte, [id: fixed]             0 none, 1 the id follows
-//! pledge: byte, [pledge]                 0 none, 1 the pledge follows
+//! agreement: byte, [agreement]           0 none, 1 the agreement follows
 //!
-//! pledge: cluster: fixed   epoch: fixed   start of log time   members: count, each member
+//! agreement: cluster: fixed   epoch: fixed   start of log time   members: count, each member
 //! ```
 
 use bytes::Bytes;
@@ -29,25 +29,28 @@ use crate::limits::RAFT_FOUNDERS_MAX;
 pub struct Identity {
     /// Raft id of the node that uses this directory.
     pub id: RaftId,
-    /// Number of times that a node was started on this directory.
+    /// Restart counter (incarnation) of the node: it grows by one at every start.
     pub start: u64,
     /// Cluster of the node, or None before the node has started or joined one.
     pub cluster: Option<ClusterId>,
-    /// Agreement of the node to start a new cluster, or None. Removed once that cluster exists.
+    /// New cluster that this node has agreed to form with its peers, or None.
+    ///
+    /// The agreement is stored so that the node cannot agree to a different cluster after a crash.
+    /// It is removed once the cluster exists.
     pub pledge: Option<BootstrapAgreement>,
 }
 
-/// Durable agreement of a node to start a new cluster with exactly these members.
+/// Id and founding members of a new cluster, on which all these members must agree.
 ///
-/// A node never agrees to a second list, so it cannot become a member of two new clusters.
+/// Each node saves the agreement to disk and never accepts a different one, so it cannot become a
+/// member of two new clusters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapAgreement {
     /// Id of the new cluster.
     pub cluster: ClusterId,
-    /// Epoch of the new cluster's state machine.
+    /// Random number that becomes part of every key's version in the new cluster.
     pub epoch: u64,
-    /// Earliest timestamp of a command in the new cluster: the median clock of its founding
-    /// members.
+    /// Time at which the clock of the new cluster starts: the median clock of its founding members.
     pub at: UnixMillis,
     /// Founding members, sorted by id.
     pub founders: Vec<Member>,
@@ -60,6 +63,21 @@ impl Identity {
         Self { id, start: 0, cluster: None, pledge: None }
     }
 
+    /// Returns the new cluster that this node has agreed to form with its peers, or None.
+    pub(super) const fn bootstrap_agreement(&self) -> Option<&BootstrapAgreement> {
+        self.pledge.as_ref()
+    }
+
+    /// Returns a copy of this identity for a node that has agreed to form a new cluster.
+    pub(super) fn with_bootstrap_agreement(&self, agreement: BootstrapAgreement) -> Self {
+        Self { pledge: Some(agreement), ..self.clone() }
+    }
+
+    /// Returns a copy of this identity for a member of `cluster`, without a bootstrap agreement.
+    pub(super) const fn as_member_of(&self, cluster: ClusterId) -> Self {
+        Self { id: self.id, start: self.start, cluster: Some(cluster), pledge: None }
+    }
+
     /// Encodes the identity. Equal identities have equal bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -68,7 +86,8 @@ impl Identity {
         writer.fixed(self.id.0);
         writer.unsigned(self.start);
         writer.optional_with(self.cluster, |writer, cluster| writer.fixed(cluster.0));
-        writer.optional_with(self.pledge.as_ref(), |writer, pledge| pledge.write(writer));
+        writer
+            .optional_with(self.bootstrap_agreement(), |writer, agreement| agreement.write(writer));
         writer.finish()
     }
 
@@ -82,13 +101,17 @@ impl Identity {
             return Err(reader.expected("an identity of this format version"));
         }
         let id = RaftId::read(&mut reader)?;
-        // The node counts its starts, to ignore responses to messages from before a restart.
-        let start = reader.unsigned("a start number")?;
+        let incarnation = reader.unsigned("a start number")?;
         let cluster = reader.optional_with("a cluster", |reader| reader.fixed("a cluster id"))?;
-        // A pledge is the agreement of a node without a cluster to start a certain new one.
-        let pledge = reader.optional_with("a pledge", BootstrapAgreement::read)?;
+        let bootstrap_agreement =
+            reader.optional_with("a bootstrap agreement", BootstrapAgreement::read)?;
         reader.finish("the end of the identity")?;
-        Ok(Self { id, start, cluster: cluster.map(ClusterId), pledge })
+        Ok(Self {
+            id,
+            start: incarnation,
+            cluster: cluster.map(ClusterId),
+            pledge: bootstrap_agreement,
+        })
     }
 }
 
@@ -104,11 +127,9 @@ impl BootstrapAgreement {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // A pledge is the agreement of a node to start a new cluster together with others: with
-        // this id, this epoch of its data, this time of its first command, and these members.
         let cluster = ClusterId(reader.fixed("a cluster id")?);
         let epoch = reader.fixed("an epoch")?;
-        let at = UnixMillis(reader.unsigned("an instant")?);
+        let start_time = UnixMillis(reader.unsigned("a start time")?);
 
         let count = reader.count(MEMBER_BYTES_MIN, "the number of founders")?;
         if count > RAFT_FOUNDERS_MAX {
@@ -118,11 +139,11 @@ impl BootstrapAgreement {
         for _ in 0..count {
             founders.push(read_member(reader)?);
         }
-        // Nodes compare pledges, so equal lists must have the same order. No id may occur twice.
+        // Nodes compare agreements, so the founders must be sorted and free of duplicates.
         if !founders.is_sorted_by(|one, next| one.id < next.id) {
             return Err(reader.expected("founders in order"));
         }
-        Ok(Self { cluster, epoch, at, founders })
+        Ok(Self { cluster, epoch, at: start_time, founders })
     }
 }
 
@@ -136,20 +157,20 @@ mod tests {
         Member { id: RaftId(number), name: format!("n{number}"), address: "host:1".into() }
     }
 
+    fn agreement_between(founders: Vec<Member>) -> BootstrapAgreement {
+        let start_time = UnixMillis(300);
+        BootstrapAgreement { cluster: ClusterId(5), epoch: 6, at: start_time, founders }
+    }
+
     #[test]
     fn identities_round_trip() {
-        // The agreement of a node to start a new cluster with the members 1, 2 and `u64::MAX`.
-        let pledge = BootstrapAgreement {
-            cluster: ClusterId(5),
-            epoch: 6,
-            at: UnixMillis(300),
-            founders: vec![member(1), member(2), member(u64::MAX)],
-        };
-        for identity in [
-            Identity::new(RaftId(7)),
-            Identity { start: 300, cluster: Some(ClusterId(9)), ..Identity::new(RaftId(7)) },
-            Identity { pledge: Some(pledge), ..Identity::new(RaftId(7)) },
-        ] {
+        let fresh = Identity::new(RaftId(7));
+        let founders = vec![member(1), member(2), member(u64::MAX)];
+        let bootstrapping = fresh.with_bootstrap_agreement(agreement_between(founders));
+        let restart_count = 300;
+        let in_cluster = Identity { start: restart_count, ..fresh.as_member_of(ClusterId(9)) };
+
+        for identity in [fresh, in_cluster, bootstrapping] {
             let bytes = identity.encode();
             assert_eq!(Identity::decode(bytes.clone()), Ok(identity));
 
@@ -161,10 +182,9 @@ mod tests {
     }
 
     #[test]
-    fn founders_out_of_order_are_rejected() {
-        let (at, founders) = (UnixMillis(300), vec![member(2), member(2)]);
-        let pledge = BootstrapAgreement { cluster: ClusterId(5), epoch: 6, at, founders };
-        let identity = Identity { pledge: Some(pledge), ..Identity::new(RaftId(7)) };
+    fn duplicate_founders_are_rejected() {
+        let agreement = agreement_between(vec![member(2), member(2)]);
+        let identity = Identity::new(RaftId(7)).with_bootstrap_agreement(agreement);
         assert!(Identity::decode(identity.encode()).is_err());
     }
 }

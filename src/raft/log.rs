@@ -15,9 +15,8 @@ use raft::eraftpb::{ConfState, Entry, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::message::SnapshotId;
-use super::state::State;
+use super::state::SnapshotState;
 use crate::clock::UnixMillis;
-use crate::codec::Writer;
 use crate::kv::LogEntry;
 use crate::storage::{HardState, StoredEntry};
 
@@ -27,50 +26,66 @@ pub struct Log {
     entries: VecDeque<Entry>,
     /// Index of the last entry that was removed because a snapshot covers it.
     compacted_index: u64,
-    /// Term of the entry at the compacted index.
+    /// Term of the last entry that was removed because a snapshot covers it.
     compacted_term: u64,
-    /// Latest timestamp of all commands up to the compacted index.
-    compacted_time: UnixMillis,
+    /// Latest timestamp of the commands that compaction has removed from the log.
+    compacted_timestamp: UnixMillis,
     /// Size of the entries in bytes.
     bytes: usize,
     hard_state: HardState,
-    conf: ConfState,
-    /// Snapshot that is ready to be sent, and the configuration at its index.
-    sendable_snapshot: Option<(SnapshotId, ConfState)>,
+    configuration: ConfState,
+    /// Snapshot for followers that need entries from before the start of the log.
+    sendable_snapshot: Option<SendableSnapshot>,
     /// True if a follower needs a snapshot and none is ready. A `Cell`, because raft-rs asks for
     /// snapshots through a shared reference.
-    needs_snapshot: Cell<bool>,
+    follower_needs_snapshot: Cell<bool>,
+}
+
+/// Snapshot that the leader has in memory and can send to a follower.
+#[derive(Debug)]
+pub(super) struct SendableSnapshot {
+    pub id: SnapshotId,
+    /// Voters and learners that the snapshot lists.
+    pub configuration: ConfState,
 }
 
 impl Log {
     /// Returns an empty log that continues after the state in a snapshot.
-    fn empty_after(state: &State) -> Self {
+    fn empty_after(snapshot: &SnapshotState) -> Self {
         // The snapshot replaces all entries up to its index. They count as compacted.
         Self {
             entries: VecDeque::new(),
-            compacted_index: state.index,
-            compacted_term: state.term,
-            compacted_time: state.machine.log_time(),
+            compacted_index: snapshot.index,
+            compacted_term: snapshot.term,
+            compacted_timestamp: snapshot.machine.log_time(),
             bytes: 0,
-            hard_state: HardState { term: state.term, vote: 0, commit: state.index },
-            conf: state.conf.clone(),
+            hard_state: HardState {
+                term: snapshot.term,
+                vote: raft::INVALID_ID,
+                commit: snapshot.index,
+            },
+            configuration: snapshot.configuration.clone(),
             sendable_snapshot: None,
-            needs_snapshot: Cell::new(false),
+            follower_needs_snapshot: Cell::new(false),
         }
     }
 
     /// Returns the log of a node that restarts from a snapshot and the entries after it.
-    pub(super) fn recover(state: &State, hard_state: HardState, entries: Vec<StoredEntry>) -> Self {
-        let mut log = Self::empty_after(state);
-        let entries = entries.into_iter().filter(|entry| entry.index > state.index);
+    pub(super) fn recover(
+        snapshot: &SnapshotState,
+        hard_state: HardState,
+        entries: Vec<StoredEntry>,
+    ) -> Self {
+        let mut log = Self::empty_after(snapshot);
+        let entries = entries.into_iter().filter(|entry| entry.index > snapshot.index);
         let entries: Vec<_> = entries.map(from_stored).collect();
         log.append(&entries);
 
         // After a crash, the disk can contain a snapshot that is newer than the hard state.
         log.hard_state = HardState {
-            term: hard_state.term.max(state.term),
+            term: hard_state.term.max(snapshot.term),
             vote: hard_state.vote,
-            commit: hard_state.commit.max(state.index),
+            commit: hard_state.commit.max(snapshot.index),
         };
         log
     }
@@ -123,26 +138,26 @@ impl Log {
                 return timestamp;
             }
         }
-        self.compacted_time
+        self.compacted_timestamp
     }
 
     pub(super) const fn hard_state(&self) -> HardState {
         self.hard_state
     }
 
-    pub(super) const fn conf(&self) -> &ConfState {
-        &self.conf
+    pub(super) const fn configuration(&self) -> &ConfState {
+        &self.configuration
     }
 
     pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
         self.hard_state = hard_state;
     }
 
-    pub(super) fn set_conf(&mut self, conf: ConfState) {
-        self.conf = conf;
+    pub(super) fn set_configuration(&mut self, configuration: ConfState) {
+        self.configuration = configuration;
     }
 
-    /// Appends entries. The first new entry replaces all entries from its index on.
+    /// Appends entries, after removing all existing entries at or after the first new index.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
@@ -150,10 +165,9 @@ impl Log {
             "entries are consecutive"
         );
 
-        // Entries that are not committed can differ from those of a new leader. The leader's
-        // entries count.
+        // A new leader may overwrite uncommitted entries, so truncate the log first.
         while self.last_index() >= first.index {
-            let replaced = self.entries.pop_back().expect("the last index is kept");
+            let replaced = self.entries.pop_back().expect("the log contains its last index");
             self.bytes -= entry_bytes(&replaced);
         }
         for entry in entries {
@@ -163,14 +177,14 @@ impl Log {
     }
 
     /// Replaces the log with an empty one that continues after an installed snapshot.
-    pub(super) fn reset(&mut self, state: &State) {
+    pub(super) fn reset_to_snapshot(&mut self, snapshot: &SnapshotState) {
         let hard_state = self.hard_state;
-        *self = Self::empty_after(state);
-        self.hard_state = HardState { commit: hard_state.commit.max(state.index), ..hard_state };
+        *self = Self::empty_after(snapshot);
+        self.hard_state = HardState { commit: hard_state.commit.max(snapshot.index), ..hard_state };
     }
 
     /// Removes the entries up to and including an index.
-    pub(super) fn compact(&mut self, index: u64) {
+    pub(super) fn compact_up_to(&mut self, index: u64) {
         while self.first_index() <= index {
             let Some(entry) = self.entries.pop_front() else { return };
             self.bytes -= entry_bytes(&entry);
@@ -180,46 +194,47 @@ impl Log {
             // A new leader continues from the latest timestamp, even if its command was removed.
             if entry.entry_type == EntryType::EntryNormal {
                 let timestamp = LogEntry::stamp_of(&entry.data).unwrap_or_default();
-                self.compacted_time = self.compacted_time.max(timestamp);
+                self.compacted_timestamp = self.compacted_timestamp.max(timestamp);
             }
         }
     }
 
-    /// Returns the first index to keep when a snapshot covers the log up to `index`.
-    ///
-    /// The log keeps at most `entries_max` of the covered entries, and fewer if together they are
-    /// larger than `bytes_max` bytes.
-    pub(super) fn first_kept(&self, index: u64, entries_max: u64, bytes_max: usize) -> u64 {
-        // The snapshot replaces the entries up to `index`. The newest of them stay in the log, so
-        // that followers that are only a little behind don't need the whole snapshot.
-        let earliest = self.first_index().max(index.saturating_sub(entries_max) + 1);
+    /// Returns the first index of the tail that stays in the log when a snapshot covers the log up
+    /// to `snapshot_index`. The tail has at most `max_entries` entries and `max_bytes` bytes.
+    pub(super) fn tail_start(
+        &self,
+        snapshot_index: u64,
+        max_entries: u64,
+        max_bytes: usize,
+    ) -> u64 {
+        let lowest_index = self.first_index().max(snapshot_index.saturating_sub(max_entries) + 1);
 
-        // Go back from the newest of these entries until the limit in bytes is reached.
-        let mut first_kept = index + 1;
-        let mut kept_bytes = 0;
-        for candidate in (earliest..=index).rev() {
-            let Some(entry) = self.entry(candidate) else { break };
-            kept_bytes += entry_bytes(entry);
-            if kept_bytes > bytes_max {
+        // Grow the tail backwards from the snapshot until it would exceed the size limit.
+        let mut tail_start = snapshot_index + 1;
+        let mut tail_bytes = 0;
+        for index in (lowest_index..=snapshot_index).rev() {
+            let Some(entry) = self.entry(index) else { break };
+            tail_bytes += entry_bytes(entry);
+            if tail_bytes > max_bytes {
                 break;
             }
-            first_kept = candidate;
+            tail_start = index;
         }
-        first_kept
+        tail_start
     }
 
     /// Sets the snapshot for followers that need entries from before the start of the log. None
     /// means that there is no suitable snapshot.
-    pub(super) fn set_sendable_snapshot(&mut self, snapshot: Option<(SnapshotId, ConfState)>) {
+    pub(super) fn set_sendable_snapshot(&mut self, snapshot: Option<SendableSnapshot>) {
         self.sendable_snapshot = snapshot;
         if self.sendable_snapshot.is_some() {
-            self.needs_snapshot.set(false);
+            self.follower_needs_snapshot.set(false);
         }
     }
 
     /// Returns true if a follower needs a snapshot and none is ready.
-    pub(super) const fn needs_snapshot(&self) -> bool {
-        self.needs_snapshot.get()
+    pub(super) const fn follower_needs_snapshot(&self) -> bool {
+        self.follower_needs_snapshot.get()
     }
 }
 
@@ -236,7 +251,7 @@ impl Storage for Log {
         let HardState { term, vote, commit } = self.hard_state;
         let hard_state =
             raft::eraftpb::HardState { term, vote, commit, ..raft::eraftpb::HardState::default() };
-        Ok(RaftState { hard_state, conf_state: self.conf.clone() })
+        Ok(RaftState { hard_state, conf_state: self.configuration.clone() })
     }
 
     /// Returns the entries from `low` up to but not including `high`, within a limit in bytes.
@@ -250,14 +265,14 @@ impl Storage for Log {
         if low < self.first_index() {
             return Err(StorageError::Compacted.into());
         }
-        assert!(high <= self.last_index() + 1, "raft-rs asks for entries that there are");
+        assert!(high <= self.last_index() + 1, "raft-rs never reads past the end of the log");
 
         // An entry larger than the limit is returned alone. Otherwise, it could never be sent.
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let mut bytes = 0;
         let mut entries = Vec::new();
         for index in low..high {
-            let entry = self.entry(index).expect("between the first and the last index");
+            let entry = self.entry(index).expect("the index is within the log");
             bytes += entry_bytes(entry) as u64;
             if bytes > bytes_max && !entries.is_empty() {
                 break;
@@ -284,28 +299,19 @@ impl Storage for Log {
 
     /// Returns the snapshot for a follower that needs entries from before the start of the log.
     ///
-    /// The result contains the name of the snapshot instead of its data.
+    /// The result contains only the id of the snapshot. The node sends the data separately.
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // The log must continue where the snapshot ends. If there is no such snapshot, the node
-        // takes one, and raft-rs asks again later.
-        let index_min = request_index.max(self.compacted_index);
-        let (name, conf) = match &self.sendable_snapshot {
-            Some((name, conf)) if name.index >= index_min => (name, conf),
-            _ => {
-                self.needs_snapshot.set(true);
-                return Err(StorageError::SnapshotTemporarilyUnavailable.into());
-            }
-        };
+        // The snapshot must reach the start of the log, so that the follower can continue from it.
+        let min_index = request_index.max(self.compacted_index);
+        if let Some(sendable) = &self.sendable_snapshot
+            && sendable.id.index >= min_index
+        {
+            return Ok(sendable.id.to_raft_snapshot(sendable.configuration.clone()));
+        }
 
-        // Snapshots can be large. The node sends the data separately, in chunks.
-        let mut writer = Writer::with_capacity(40);
-        name.write(&mut writer);
-        let mut snapshot = Snapshot { data: writer.finish(), ..Snapshot::default() };
-        let metadata = snapshot.mut_metadata();
-        metadata.index = name.index;
-        metadata.term = name.term;
-        metadata.set_conf_state(conf.clone());
-        Ok(snapshot)
+        // Make the node take a new snapshot. raft-rs asks again later.
+        self.follower_needs_snapshot.set(true);
+        Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
 }
 

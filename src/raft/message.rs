@@ -5,7 +5,7 @@
 //! because a new leader derives log time from the clocks in the responses to its candidacy.
 
 use bytes::Bytes;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::request::{MemberChange, RequestId, RequestOrigin};
 use super::{ClusterId, RaftId};
@@ -45,10 +45,9 @@ impl Envelope {
         matches!(message.get_msg_type(), MsgHeartbeat | MsgRequestPreVote | MsgRequestVote)
     }
 
-    /// Returns true if the message responds to an earlier message of the receiver.
+    /// Returns true if the message is a response, such as a vote or an acknowledgement.
     #[cfg(feature = "node")]
     pub(crate) fn is_answer(&self) -> bool {
-        // A response shows that the sender receives the messages of this node.
         match &self.body {
             Body::Raft(message) => matches!(
                 message.get_msg_type(),
@@ -95,10 +94,10 @@ pub enum Body {
         /// Requested changes.
         changes: Vec<MemberChange>,
     },
-    /// Notice that a forwarded request was not proposed.
+    /// Rejection of a forwarded request: the sender has not appended the request to its log.
     Decline {
-        /// Number of times that the forwarding node had been started when it sent the request.
-        /// After a restart, the node ignores this notice.
+        /// Restart counter of the follower when it forwarded the request. The follower ignores the
+        /// response if it has restarted since.
         start: u64,
         /// Id of the rejected request.
         request: RequestId,
@@ -124,7 +123,8 @@ pub enum Body {
     },
     /// Notice that the receiver of this message is no longer a member of the cluster.
     NotMember {
-        /// Last log index that the sender had applied. The receiver was not a member at that index.
+        /// Last log index that the sender had applied when it found the receiver missing from the
+        /// members.
         index: u64,
     },
 }
@@ -140,9 +140,9 @@ pub enum ForwardRejection {
     Refused(String),
 }
 
-/// Identifies a snapshot by its position in the log and its content.
+/// Identifies a snapshot by its log position, size and hash.
 ///
-/// The snapshot message of raft-rs contains this name instead of the data, which can be large.
+/// Raft messages carry this id instead of the snapshot's data, which can be large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotId {
     /// Last log index that the snapshot covers.
@@ -155,11 +155,38 @@ pub struct SnapshotId {
     pub digest: u64,
 }
 
+/// Upper bound for the size of an encoded [`SnapshotId`], in bytes.
+const SNAPSHOT_ID_BYTES_MAX: usize = 40;
+
 impl SnapshotId {
-    /// Returns the name of an encoded snapshot that covers the log up to `index`.
-    pub(super) fn of(index: u64, term: u64, bytes: &[u8]) -> Self {
-        let digest = xxhash_rust::xxh3::xxh3_64(bytes);
-        Self { index, term, bytes: bytes.len() as u64, digest }
+    /// Computes the id of an encoded snapshot that covers the log up to `index` and `term`.
+    pub(super) fn new(index: u64, term: u64, encoded_snapshot: &[u8]) -> Self {
+        let digest = xxhash_rust::xxh3::xxh3_64(encoded_snapshot);
+        Self { index, term, bytes: encoded_snapshot.len() as u64, digest }
+    }
+
+    /// Returns the size of the encoded snapshot in bytes.
+    pub(super) const fn snapshot_size(self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns a snapshot for raft-rs that carries this id in place of the data.
+    pub(super) fn to_raft_snapshot(self, configuration: ConfState) -> Snapshot {
+        // The real data can be large, so it travels separately, in chunks.
+        let mut encoded_id = Writer::with_capacity(SNAPSHOT_ID_BYTES_MAX);
+        self.write(&mut encoded_id);
+
+        let mut snapshot = Snapshot { data: encoded_id.finish(), ..Snapshot::default() };
+        let metadata = snapshot.mut_metadata();
+        metadata.index = self.index;
+        metadata.term = self.term;
+        metadata.set_conf_state(configuration);
+        snapshot
+    }
+
+    /// Decodes the id that a snapshot of raft-rs carries in place of the data.
+    pub(super) fn from_raft_snapshot(snapshot: &Snapshot) -> Option<Self> {
+        Self::read(&mut Reader::new(snapshot.data.clone())).ok()
     }
 
     pub(super) fn write(self, writer: &mut Writer) {

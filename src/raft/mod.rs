@@ -9,22 +9,22 @@
 //! from a seed.
 //!
 //! # Duties of the driver
-//! 1. Before [`Node::new`], increment the start number in the identity and make the identity
-//!    durable.
+//! 1. Before [`Node::new`], increment the node's *incarnation* ([`Identity::start`]) and make the
+//!    identity durable.
 //! 2. After every `handle_*` call, call every `poll_*` method until it returns None, in any order.
 //! 3. Call [`Node::handle_tick`] once in every `tick_ms` of monotonic time.
 //! 4. Send messages from [`Node::poll_transmit`] at any time: the node holds a message back until
 //!    the state it depends on is durable. Messages may be lost, duplicated, reordered or delayed.
-//! 5. Write the steps from [`Node::poll_persist`] in their order and make them durable, the
-//!    snapshot of a step first. Then call [`Node::handle_persisted`] with the number of the last
-//!    durable step. One sync may cover several steps.
+//! 5. Carry out the writes from [`Node::poll_disk_write`] in their order and make them durable, the
+//!    snapshot of a write first. Then call [`Node::handle_persisted`] with the number of the last
+//!    durable write. One sync may cover several writes.
 //! 6. If a write or sync fails, call [`Node::handle_storage_error`], which stops the node. Never
 //!    retry: after a failed sync, the content of the disk is unknown.
 //! 7. Encode and save the snapshot from [`Node::poll_snapshot`], and report it with
 //!    [`Node::handle_snapshot_saved`]. That method returns how far the log on disk may be
 //!    compacted. The snapshot is a copy of the state, so another thread can encode it while further
-//!    steps are written.
-//! 8. Treat an [`Success::Read`] as valid for the state machine as it is when the response is
+//!    entries are written.
+//! 8. Treat a [`Success::Read`] as valid for the state machine as it is when the response is
 //!    polled.
 //! 9. If this module panics, stop the node and restart it from its storage.
 //!
@@ -90,7 +90,7 @@ pub(crate) use wire::{read_change, write_change};
 
 pub use crate::old_names::raft::*;
 
-/// Random id of a data directory as a member of its cluster. Never 0 and never reused.
+/// Random id of a Raft node, created together with its data directory. Never 0 and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub u64);
 
@@ -103,9 +103,9 @@ pub struct ClusterId(pub u64);
 pub struct Member {
     /// Raft id of the member.
     pub id: RaftId,
-    /// Name of the member, for people.
+    /// Human-readable name of the member.
     pub name: String,
-    /// Address of the member. Only the driver interprets it.
+    /// Network address of the member. The Raft node stores it without parsing it.
     pub address: String,
 }
 

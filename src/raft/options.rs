@@ -4,7 +4,7 @@
 
 use crate::limits::{RAFT_CHUNK_BYTES, RAFT_LOG_BYTES_MAX, RAFT_SNAPSHOT_KEPT_BYTES};
 
-/// Settings of a node. All members of a cluster should use the same periods.
+/// Settings of a Raft node. All members of a cluster should use the same timing settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Time between two ticks, in milliseconds of monotonic time.
@@ -18,9 +18,10 @@ pub struct Options {
     pub election_ticks: usize,
     /// Largest difference between two clocks that count as agreeing, in milliseconds.
     pub clock_bound_ms: u64,
-    /// Number of applied entries after which the node takes a snapshot.
+    /// Minimum number of log entries that the node applies between two regular snapshots.
     ///
-    /// If these entries are small compared with the state, the node waits for more of them.
+    /// Snapshots of a large state are expensive, so the node also waits until the log is about half
+    /// as large as the last snapshot.
     pub snapshot_threshold: u64,
     /// Size of the log in memory, in bytes, at which the node takes a snapshot regardless of the
     /// number of entries.

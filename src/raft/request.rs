@@ -1,6 +1,6 @@
 //! Requests to a node and its responses.
 //!
-//! Every request ends with an answer, or with a failure at its deadline at the latest. A failure
+//! Every request ends with a success, or with a failure at its deadline at the latest. A failure
 //! includes what is known about the outcome: `Outcome::None` means that the request had no effect
 //! and will have none.
 
@@ -12,7 +12,7 @@ use crate::error::{Error, ErrorKind, Outcome};
 use crate::kv;
 use crate::limits::RAFT_REQUESTS_MAX;
 
-/// Id of a request to a node. Unique between two restarts of the node.
+/// Id of a request to a node. Ids must not repeat while the node runs, but may after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
@@ -44,7 +44,8 @@ pub enum MemberChange {
     Demote(RaftId),
     /// Removes a member for good. Its raft id is never used again.
     Remove(RaftId),
-    /// Updates the name or address of a member. Its right to vote stays the same.
+    /// Updates the address or name of a member that has moved. Voters stay voters, and learners
+    /// stay learners.
     Move(Member),
 }
 
@@ -53,7 +54,7 @@ pub enum MemberChange {
 pub struct Response {
     /// Id of the request.
     pub request: RequestId,
-    /// Answer, or the reason for the failure.
+    /// Result of the request, or the reason why it failed.
     pub result: Result<Success, Failure>,
 }
 
@@ -62,24 +63,23 @@ pub struct Response {
 pub enum Success {
     /// The command was applied.
     Applied {
-        /// Log index at which the command was executed.
-        ///
-        /// If an earlier copy of a session's command was executed, this is the index of that copy.
+        /// Log index at which the command was executed. For a retried command, this is the index of
+        /// the first execution.
         index: u64,
-        /// Greatest timestamp of all commands up to this one.
+        /// Time of the state machine (the latest command timestamp) after it executed the command.
         log_time: UnixMillis,
         /// Reply of the state machine.
         reply: kv::CommandResult,
     },
-    /// The state machine includes every write that was acknowledged before the request.
+    /// The read may proceed: the node's state machine now includes every write that was
+    /// acknowledged before the request.
     Read {
         /// Last index that the node has applied.
         index: u64,
     },
     /// The membership was changed. Removed members can be shut down.
     Changed {
-        /// Log index at which the change was complete, including its joint phase, in which the old
-        /// and the new voters decide together.
+        /// Log index at which the membership change took full effect.
         index: u64,
     },
     /// The leadership transfer has started. The node's status shows when it is complete.
@@ -124,13 +124,11 @@ impl Failure {
     pub fn to_error(&self) -> Error {
         let is_outcome_unknown = self.outcome == Outcome::Unknown;
         let error = match &self.reason {
-            // This attempt was rejected, but an earlier attempt may have succeeded. The caller must
-            // not conclude that the request was invalid.
+            // An earlier attempt may have succeeded, so do not report the request as invalid.
             FailureReason::Refused(why) if is_outcome_unknown => Error::unavailable(why.clone()),
-            // Another attempt would show whether an earlier one has succeeded, but the node has too
-            // many requests to accept it.
+            // An earlier attempt may have succeeded, and the node is too busy to accept the retry.
             FailureReason::Busy if is_outcome_unknown => {
-                Error::unavailable("the node that would tell is too busy")
+                Error::unavailable("the node is too busy to check whether the write succeeded")
             }
             FailureReason::Timeout => {
                 Error::new(ErrorKind::Timeout, "the cluster did not answer in time")
@@ -163,8 +161,8 @@ impl fmt::Display for Failure {
 pub struct RequestOrigin {
     /// Node that received the request.
     pub node: RaftId,
-    /// Number of times that the node had been started when it received the request. Request ids
-    /// start again after each restart.
+    /// Restart counter of the node when it received the request. It distinguishes requests that
+    /// have the same id before and after a restart.
     pub start: u64,
     /// Id of the request.
     pub request: RequestId,
@@ -177,9 +175,9 @@ pub struct AppliedCommand {
     pub index: u64,
     /// Term of the log entry.
     pub term: u64,
-    /// Greatest timestamp of all commands up to this one.
+    /// Time of the state machine (the latest command timestamp) after it executed the command.
     pub log_time: UnixMillis,
-    /// Origin of the command, or None if the leader proposed it on its own.
+    /// Node and client request that the command came from, or None if no client requested it.
     pub origin: Option<RequestOrigin>,
     /// Command that was applied.
     pub command: kv::Command,
@@ -192,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_keeps_the_outcome_of_its_failure() {
+    fn error_reports_whether_the_request_may_have_taken_effect() {
         for reason in [
             FailureReason::Timeout,
             FailureReason::NoLeader,
@@ -201,6 +199,7 @@ mod tests {
             FailureReason::Stopped,
             FailureReason::NoNode("far".to_owned()),
         ] {
+            // `Outcome::None` means that the request certainly had no effect.
             let without_effect = Failure::without_effect(reason.clone()).to_error();
             assert_eq!(without_effect.outcome(), Some(Outcome::None), "{without_effect}");
 

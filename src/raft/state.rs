@@ -27,16 +27,16 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::kv::StateMachine;
 use crate::storage::SnapshotMeta;
 
-/// Complete state of a member at one log index.
+/// Content of a snapshot: the complete state of a member at one log index.
 #[derive(Clone, Debug)]
-pub(super) struct State {
+pub(super) struct SnapshotState {
     pub cluster: ClusterId,
     /// Last log index whose entry is included in the state.
     pub index: u64,
     /// Term of the last log entry that is included in the state.
     pub term: u64,
     /// Ids of the voters and learners, in the form of raft-rs.
-    pub conf: ConfState,
+    pub configuration: ConfState,
     /// Names and addresses of the voters and learners.
     pub members: BTreeMap<RaftId, Member>,
     /// Log index of the last change that added or removed a member.
@@ -44,10 +44,10 @@ pub(super) struct State {
     pub machine: StateMachine,
 }
 
-impl State {
+impl SnapshotState {
     /// Encodes the state as a snapshot.
     pub fn encode(&self) -> Bytes {
-        let length = usize::try_from(self.measure()).expect("it fits into memory");
+        let length = usize::try_from(self.encoded_len()).expect("a snapshot fits into memory");
         let mut bytes = Vec::with_capacity(length);
         for part in self.parts() {
             bytes.extend_from_slice(&part);
@@ -56,11 +56,11 @@ impl State {
     }
 
     /// Returns the size of the encoded snapshot in bytes, without encoding the state machine.
-    pub fn measure(&self) -> u64 {
+    pub fn encoded_len(&self) -> u64 {
         (self.encode_header().len() + self.machine.snapshot_len()) as u64
     }
 
-    /// Returns the same bytes as [`State::encode`], in parts that are encoded on demand.
+    /// Returns the same bytes as [`SnapshotState::encode`], in parts that are encoded on demand.
     pub fn parts(&self) -> impl Iterator<Item = Bytes> {
         iter::once(self.encode_header()).chain(self.machine.snapshot_parts())
     }
@@ -75,13 +75,17 @@ impl State {
         writer.unsigned(self.index);
         writer.unsigned(self.term);
 
-        // The snapshot must include the whole configuration, also in the middle of a change of
-        // voters. A node that starts from the snapshot then completes the change.
-        let conf = &self.conf;
-        for ids in [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next] {
+        // Include the outgoing voters, so that a restored node can complete a joint consensus.
+        let configuration = &self.configuration;
+        for ids in [
+            &configuration.voters,
+            &configuration.learners,
+            &configuration.voters_outgoing,
+            &configuration.learners_next,
+        ] {
             write_ids(&mut writer, ids);
         }
-        writer.byte(u8::from(conf.auto_leave));
+        writer.byte(u8::from(configuration.auto_leave));
 
         writer.count(self.members.len());
         for member in self.members.values() {
@@ -91,7 +95,7 @@ impl State {
         writer.finish()
     }
 
-    /// Decodes a snapshot from the bytes of [`State::encode`].
+    /// Decodes a snapshot from the bytes of [`SnapshotState::encode`].
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.raw(MAGIC.len(), "a snapshot of a member")? != MAGIC
@@ -104,7 +108,7 @@ impl State {
         let term = reader.unsigned("a term")?;
 
         // The configuration contains only ids. The members have names and addresses too.
-        let conf = ConfState {
+        let configuration = ConfState {
             voters: read_ids(&mut reader)?,
             learners: read_ids(&mut reader)?,
             voters_outgoing: read_ids(&mut reader)?,
@@ -117,41 +121,41 @@ impl State {
             let member = read_member(&mut reader)?;
             members.insert(member.id, member);
         }
-        let members_changed_at = reader.unsigned("when the members were agreed on")?;
+        let members_changed_at = reader.unsigned("the index of the last membership change")?;
 
         // The rest is the snapshot of the state machine, which has its own format.
         let machine_bytes = reader.raw(reader.remaining(), "the machine")?;
         let machine = StateMachine::from_snapshot(machine_bytes)?;
-        Ok(Self { cluster, index, term, conf, members, members_changed_at, machine })
+        Ok(Self { cluster, index, term, configuration, members, members_changed_at, machine })
     }
 
-    /// Returns the state with which a new cluster starts. `members` are its voters.
+    /// Returns the state with which a new cluster starts.
     pub fn for_new_cluster(
         cluster: ClusterId,
         index: u64,
         term: u64,
-        members: &[Member],
+        voters: &[Member],
         machine: StateMachine,
     ) -> Self {
         let members: BTreeMap<_, _> =
-            members.iter().map(|member| (member.id, member.clone())).collect();
-        let voters = members.keys().map(|id| id.0).collect();
-        let conf = ConfState { voters, ..ConfState::default() };
-        Self { cluster, index, term, conf, members, members_changed_at: index, machine }
+            voters.iter().map(|voter| (voter.id, voter.clone())).collect();
+        let voter_ids = members.keys().map(|RaftId(id)| *id).collect();
+        let configuration = ConfState { voters: voter_ids, ..ConfState::default() };
+        Self { cluster, index, term, configuration, members, members_changed_at: index, machine }
     }
 
     /// Returns the state of a node that has not been added to the cluster yet.
     pub fn before_joining(cluster: ClusterId) -> Self {
-        // The node has no log entry yet. After the cluster has added it, the leader sends it all
-        // entries or a snapshot.
+        // The state is empty until the leader sends a snapshot, which also brings the real epoch.
+        let placeholder_epoch = 0;
         Self {
             cluster,
             index: 0,
             term: 0,
-            conf: ConfState::default(),
+            configuration: ConfState::default(),
             members: BTreeMap::new(),
             members_changed_at: 0,
-            machine: StateMachine::new(0),
+            machine: StateMachine::new(placeholder_epoch),
         }
     }
 
@@ -163,8 +167,8 @@ impl State {
 
 /// Returns the snapshot from which all founding members of a new cluster start.
 ///
-/// All founding members are voters. The state machine is empty. It has the given random epoch, and
-/// no command gets a timestamp before `at`.
+/// The snapshot lists the founders as voters, and has an empty state machine whose clock starts at
+/// `start_time`. `epoch` is a random number that becomes part of every key's version.
 ///
 /// # Panics
 /// If `founders` is empty.
@@ -172,14 +176,14 @@ impl State {
 pub fn first_snapshot(
     cluster: ClusterId,
     epoch: u64,
-    at: UnixMillis,
+    start_time: UnixMillis,
     founders: &[Member],
 ) -> (SnapshotMeta, Bytes) {
-    assert!(!founders.is_empty(), "a cluster has founders");
+    assert!(!founders.is_empty(), "a cluster needs at least one founding member");
 
-    // Each founding member encodes the same bytes, as if all of them had received one snapshot.
-    let machine = StateMachine::beginning(epoch, at);
-    let state = State::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, founders, machine);
+    let empty_machine = StateMachine::beginning(epoch, start_time);
+    let state =
+        SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, founders, empty_machine);
     (state.meta(), state.encode())
 }
 
@@ -194,7 +198,7 @@ fn write_ids(writer: &mut Writer, ids: &[u64]) {
 }
 
 fn read_ids(reader: &mut Reader) -> Result<Vec<u64>, DecodeError> {
-    let count = reader.count(8, "the number of ids")?;
+    let count = reader.count(size_of::<u64>(), "the number of ids")?;
     (0..count).map(|_| RaftId::read(reader).map(|id| id.0)).collect()
 }
 

@@ -7,11 +7,11 @@
 //!     raft             the message as raft-rs encodes it (protocol buffers), to the end
 //!     forward          origin, command: bytes
 //!     forward change   origin, count, changes
-//!     decline          start, request, why: byte, leader: 0 or 1 and fixed, or the reason
+//!     decline          incarnation, request, why: byte, leader: 0 or 1 and fixed, or the reason
 //!     chunk            snapshot, offset, bytes
 //!     chunk received   snapshot, offset
 //!     not member       index
-//! origin: node: fixed, start, request
+//! origin: node: fixed, incarnation, request
 //! change: byte, member (added, moved) or id: fixed (promoted, removed, demoted)
 //! snapshot: index, term, length, digest: fixed
 //! ```
@@ -69,7 +69,7 @@ impl Envelope {
                 writer.byte(BODY_DECLINE);
                 writer.unsigned(*start);
                 writer.unsigned(request.0);
-                write_decline(&mut writer, why);
+                write_rejection(&mut writer, why);
             }
             Body::Chunk { snapshot, offset, bytes } => {
                 writer.byte(BODY_CHUNK);
@@ -117,9 +117,9 @@ impl Hello {
         writer.byte(FORMAT_VERSION);
         write_member(&mut writer, &self.member);
         writer.optional_with(self.cluster, |writer, cluster| writer.fixed(cluster.0));
-        writer.optional_with(self.pledge.as_ref(), |writer, pledge| pledge.write(writer));
+        writer.optional_with(self.agreement(), |writer, agreement| agreement.write(writer));
         writer.unsigned(self.wall.0);
-        writer.byte(u8::from(self.founds));
+        writer.byte(u8::from(self.is_from_founder()));
         writer.finish()
     }
 
@@ -133,15 +133,19 @@ impl Hello {
             return Err(reader.expected("a hello of this format version"));
         }
 
-        // A node introduces itself in a hello. If it belongs to no cluster, it may have agreed to
-        // start a new one: this is its pledge. `founds` is false if it only joins an existing one.
         let member = read_member(&mut reader)?;
         let cluster = reader.optional_with("a flag", |reader| reader.fixed("a cluster id"))?;
-        let pledge = reader.optional_with("a flag", BootstrapAgreement::read)?;
+        let agreement = reader.optional_with("a flag", BootstrapAgreement::read)?;
         let wall = UnixMillis(reader.unsigned("a wall clock")?);
-        let founds = reader.byte("a flag")? == 1;
+        let is_founder = reader.byte("a flag")? == 1;
         reader.finish("the end of the hello")?;
-        Ok(Self { member, cluster: cluster.map(ClusterId), pledge, wall, founds })
+        Ok(Self {
+            member,
+            cluster: cluster.map(ClusterId),
+            pledge: agreement,
+            wall,
+            founds: is_founder,
+        })
     }
 }
 
@@ -159,21 +163,12 @@ fn read_body(reader: &mut Reader) -> Decoded<Body> {
             Body::Forward { origin: read_origin(reader)?, command: reader.bytes("a command")? }
         }
         BODY_FORWARD_CHANGE => {
-            let origin = read_origin(reader)?;
-            let count = reader.count(9, "the number of changes")?;
-            if count > RAFT_MEMBERS_MAX {
-                return Err(reader.expected("the number of changes"));
-            }
-            let mut changes = Vec::with_capacity(count);
-            for _ in 0..count {
-                changes.push(read_change(reader)?);
-            }
-            Body::ForwardChange { origin, changes }
+            Body::ForwardChange { origin: read_origin(reader)?, changes: read_changes(reader)? }
         }
         BODY_DECLINE => Body::Decline {
-            start: reader.unsigned("a start")?,
+            start: reader.unsigned("a restart counter")?,
             request: RequestId(reader.unsigned("a request")?),
-            why: read_decline(reader)?,
+            why: read_rejection(reader)?,
         },
         BODY_CHUNK => Body::Chunk {
             snapshot: SnapshotId::read(reader)?,
@@ -197,12 +192,13 @@ pub(super) fn write_origin(writer: &mut Writer, origin: RequestOrigin) {
 
 pub(super) fn read_origin(reader: &mut Reader) -> Decoded<RequestOrigin> {
     let node = RaftId::read(reader)?;
-    let start = reader.unsigned("a start")?;
-    Ok(RequestOrigin { node, start, request: RequestId(reader.unsigned("a request")?) })
+    let incarnation = reader.unsigned("a restart counter")?;
+    let request = RequestId(reader.unsigned("a request")?);
+    Ok(RequestOrigin { node, start: incarnation, request })
 }
 
 pub(crate) fn write_change(writer: &mut Writer, change: &MemberChange) {
-    // Only a change that can add or rename a member contains its name and address.
+    // `AddLearner` and `Move` carry the member's name and address; the others only its id.
     match change {
         MemberChange::AddLearner(member) => {
             writer.byte(CHANGE_ADD);
@@ -227,6 +223,14 @@ pub(crate) fn write_change(writer: &mut Writer, change: &MemberChange) {
     }
 }
 
+fn read_changes(reader: &mut Reader) -> Decoded<Vec<MemberChange>> {
+    let count = reader.count(CHANGE_BYTES_MIN, "the number of changes")?;
+    if count > RAFT_MEMBERS_MAX {
+        return Err(reader.expected("the number of changes"));
+    }
+    (0..count).map(|_| read_change(reader)).collect()
+}
+
 pub(crate) fn read_change(reader: &mut Reader) -> Decoded<MemberChange> {
     Ok(match reader.byte("a change")? {
         CHANGE_ADD => MemberChange::AddLearner(read_member(reader)?),
@@ -239,27 +243,27 @@ pub(crate) fn read_change(reader: &mut Reader) -> Decoded<MemberChange> {
 }
 
 /// Encodes the reason why a node did not propose a forwarded request.
-fn write_decline(writer: &mut Writer, why: &ForwardRejection) {
+fn write_rejection(writer: &mut Writer, why: &ForwardRejection) {
     match why {
-        ForwardRejection::NotLeader(None) => writer.byte(DECLINE_NO_LEADER),
+        ForwardRejection::NotLeader(None) => writer.byte(REJECTION_NO_LEADER),
         ForwardRejection::NotLeader(Some(leader)) => {
-            writer.byte(DECLINE_OTHER_LEADER);
+            writer.byte(REJECTION_OTHER_LEADER);
             writer.fixed(leader.0);
         }
-        ForwardRejection::Busy => writer.byte(DECLINE_BUSY),
+        ForwardRejection::Busy => writer.byte(REJECTION_BUSY),
         ForwardRejection::Refused(why) => {
-            writer.byte(DECLINE_REFUSED);
+            writer.byte(REJECTION_REFUSED);
             writer.bytes(why.as_bytes());
         }
     }
 }
 
-fn read_decline(reader: &mut Reader) -> Decoded<ForwardRejection> {
+fn read_rejection(reader: &mut Reader) -> Decoded<ForwardRejection> {
     Ok(match reader.byte("a reason")? {
-        DECLINE_NO_LEADER => ForwardRejection::NotLeader(None),
-        DECLINE_OTHER_LEADER => ForwardRejection::NotLeader(Some(RaftId::read(reader)?)),
-        DECLINE_BUSY => ForwardRejection::Busy,
-        DECLINE_REFUSED => ForwardRejection::Refused(reader.text("a reason")?),
+        REJECTION_NO_LEADER => ForwardRejection::NotLeader(None),
+        REJECTION_OTHER_LEADER => ForwardRejection::NotLeader(Some(RaftId::read(reader)?)),
+        REJECTION_BUSY => ForwardRejection::Busy,
+        REJECTION_REFUSED => ForwardRejection::Refused(reader.text("a reason")?),
         _ => return Err(reader.expected("a reason")),
     })
 }
@@ -274,16 +278,18 @@ const BODY_CHUNK: u8 = 4;
 const BODY_CHUNK_RECEIVED: u8 = 5;
 const BODY_NOT_MEMBER: u8 = 6;
 
+/// Minimum encoded size of a membership change: its kind and a raft id.
+const CHANGE_BYTES_MIN: usize = 9;
 const CHANGE_ADD: u8 = 0;
 const CHANGE_PROMOTE: u8 = 1;
 const CHANGE_REMOVE: u8 = 2;
 const CHANGE_MOVE: u8 = 3;
 const CHANGE_DEMOTE: u8 = 4;
 
-const DECLINE_NO_LEADER: u8 = 0;
-const DECLINE_OTHER_LEADER: u8 = 1;
-const DECLINE_BUSY: u8 = 2;
-const DECLINE_REFUSED: u8 = 3;
+const REJECTION_NO_LEADER: u8 = 0;
+const REJECTION_OTHER_LEADER: u8 = 1;
+const REJECTION_BUSY: u8 = 2;
+const REJECTION_REFUSED: u8 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -292,10 +298,9 @@ mod tests {
 
     /// Returns a message of every kind.
     fn sample_bodies() -> Vec<Body> {
-        // Contents of messages between members, to test that each can be encoded and decoded.
         let origin = RequestOrigin { node: RaftId(1), start: 2, request: RequestId(3) };
         let member = Member { id: RaftId(4), name: "n4".into(), address: "host:1".into() };
-        let snapshot = SnapshotId::of(10, 2, b"bytes");
+        let snapshot = SnapshotId::new(10, 2, b"bytes");
         let raft_message = Message { term: 3, from: 1, to: 2, index: 300, ..Message::default() };
         let decline = |why| Body::Decline { start: 2, request: RequestId(3), why };
         vec![
@@ -325,15 +330,16 @@ mod tests {
     fn hellos_round_trip_and_truncated_ones_are_rejected() {
         let member =
             |id| Member { id: RaftId(id), name: format!("n{id}"), address: "host:1".into() };
-        let (cluster, at) = (ClusterId(9), UnixMillis(70));
-        let pledge =
-            BootstrapAgreement { cluster, epoch: 4, at, founders: vec![member(1), member(2)] };
+        let cluster = ClusterId(9);
+        let founders = vec![member(1), member(2)];
+        let agreement = BootstrapAgreement { cluster, epoch: 4, at: UnixMillis(70), founders };
 
-        // A node introduces itself in a hello. If it founds a new cluster together with others, it
-        // first makes a pledge. The pledge ends when the node belongs to the cluster.
-        for (cluster, pledge) in [(None, None), (Some(cluster), None), (None, Some(pledge))] {
-            let hello =
-                Hello { member: member(1), cluster, pledge, wall: UnixMillis(1_000), founds: true };
+        // One hello for each stage of a node's bootstrap.
+        let undecided = Hello::from_founder(member(1), UnixMillis(1_000));
+        let agreed_to_cluster = Hello { pledge: Some(agreement), ..undecided.clone() };
+        let in_cluster = Hello { cluster: Some(cluster), ..undecided.clone() };
+
+        for hello in [undecided, agreed_to_cluster, in_cluster] {
             let bytes = hello.encode();
             assert_eq!(Hello::decode(bytes.clone()), Ok(hello));
             for end in 0..bytes.len() {

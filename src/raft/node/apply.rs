@@ -7,9 +7,10 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
+use super::ready::CompletedChange;
 use super::{Node, StateChange};
 use crate::codec::{Reader, Writer};
-use crate::kv::{Execution, LogEntry};
+use crate::kv::{Action, Execution, LogEntry};
 use crate::raft::request::{AppliedCommand, RequestId, RequestOrigin, Success};
 use crate::raft::wire::{read_origin, write_origin};
 
@@ -18,20 +19,22 @@ impl Node {
     pub(super) fn apply_entries(&mut self, entries: Vec<Entry>) {
         let Some(last_index) = entries.last().map(|entry| entry.index) else { return };
         for entry in entries {
-            assert_eq!(entry.index, self.applied + 1, "entries are applied in order");
-            self.applied = entry.index;
-            self.resend_lost_proposals(entry.index, entry.term);
+            assert_eq!(entry.index, self.applied_index + 1, "entries are applied in order");
+            self.applied_index = entry.index;
+
+            // This entry may have overwritten a write that this node proposed as leader.
+            self.writes.retry_lost_proposals(entry.index, entry.term);
+
             match entry.get_entry_type() {
-                // The first entry of a new leader is empty, and so is a membership change that
-                // raft-rs rejected.
+                // Skip no-ops: the first entry of a term, or a rejected membership change.
                 EntryType::EntryNormal if entry.data.is_empty() => {}
                 EntryType::EntryNormal => self.apply_command(entry),
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-                    self.apply_change(&entry);
+                    self.apply_membership_change(&entry);
                 }
             }
 
-            // The node stops at an entry that it cannot read. It must not skip this entry.
+            // An unreadable entry stops the node. Later entries must not be applied.
             if self.has_stopped() {
                 return;
             }
@@ -39,94 +42,106 @@ impl Node {
         self.raw_node.advance_apply_to(last_index);
     }
 
-    /// Applies a command to the state machine, and responds if this node received the request.
+    /// Applies a command to the state machine, and responds if its client waits at this node.
     fn apply_command(&mut self, entry: Entry) {
-        // The entry's origin is the client request that has caused it, and the node that received
-        // this request. All members execute the command, but only that node responds.
-        let (index, term) = (entry.index, entry.term);
-        let origin = decode_origin(entry.context);
-        let Ok(LogEntry { stamp, command }) = LogEntry::decode(entry.data) else {
-            // Every member has the same bytes, so no member can continue.
+        let Entry { index, term, context, data, .. } = entry;
+        let origin = decode_origin(context);
+        let Ok(LogEntry { stamp: timestamp, command }) = LogEntry::decode(data) else {
             return self.stop(&format!("the command at index {index} can't be read"));
         };
-        let outcome = self.machine.apply(index, stamp, &command);
-        let log_time = self.machine.log_time();
-        self.record_applied_command(term, &command.action);
 
-        if let Some(origin) = origin.filter(|origin| self.is_own_request(*origin))
-            && self.writes.remove(origin.request)
-        {
-            // A repeated command is not executed again. The client gets the index and time of the
-            // first execution.
-            let reply = outcome.reply.clone();
-            let execution = outcome.repeats.unwrap_or(Execution { index, log_time });
-            let Execution { index, log_time } = execution;
-            self.respond(origin.request, Ok(Success::Applied { index, log_time, reply }));
+        let outcome = self.machine.apply(index, timestamp, &command);
+        let log_time = self.machine.log_time();
+        let is_time_update = command.action == Action::Advance;
+        if is_time_update {
+            self.finish_time_update(term);
         }
 
         let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
-        self.progress.push_back(StateChange::Applied(Box::new(applied)));
+        self.respond_to_command(&applied);
+        self.state_changes.push_back(StateChange::Applied(Box::new(applied)));
+    }
+
+    fn respond_to_command(&mut self, applied: &AppliedCommand) {
+        // All members apply the command, but only the node that received the request responds.
+        let Some(request) = self.own_request(applied.origin) else { return };
+        let was_waiting = self.writes.remove(request);
+        if !was_waiting {
+            return;
+        }
+
+        // For a retried command, report the index and time of its first execution.
+        let Execution { index, log_time } = match applied.outcome.repeats {
+            Some(first_execution) => first_execution,
+            None => Execution { index: applied.index, log_time: applied.log_time },
+        };
+        let reply = applied.outcome.reply.clone();
+        self.respond(request, Ok(Success::Applied { index, log_time, reply }));
     }
 
     /// Applies a membership change to the configuration and to the list of members.
-    fn apply_change(&mut self, entry: &Entry) {
+    fn apply_membership_change(&mut self, entry: &Entry) {
         let Some(change) = decode_change(entry) else {
             return self.stop(&format!("the change at index {} can't be read", entry.index));
         };
-        let conf = match self.raw_node.apply_conf_change(&change) {
-            Ok(conf) => conf,
+        let configuration = match self.raw_node.apply_conf_change(&change) {
+            Ok(configuration) => configuration,
             Err(error) => {
                 return self.stop(&format!("the change at index {}: {error}", entry.index));
             }
         };
-        self.raw_node.mut_store().set_conf(conf);
+        self.raw_node.mut_store().set_configuration(configuration);
         self.update_members(&change);
 
-        // The node that received the request responds once the change is complete. A change of
-        // several voters starts a joint phase, in which decisions need a majority of both the old
-        // and the new voters. A later log entry ends it.
+        // Remember the client's request: under joint consensus, a later entry completes the change.
         let origin = decode_origin(entry.context.clone());
-        if let Some(origin) = origin.filter(|origin| self.is_own_request(*origin)) {
-            self.unanswered_change = Some(origin.request);
+        if let Some(request) = self.own_request(origin) {
+            self.own_change_in_progress = Some(request);
         }
-        if let Some(request) = self.take_completed_change() {
-            // Removed members may shut down after the response. So this node must not forget the
-            // change in a crash: it would need their votes again.
-            self.respond_to_change_when_durable(request, entry.index);
+
+        // Respond only once the change is durable, as the client may then stop removed members.
+        if let Some(completed_change) = self.take_completed_change() {
+            self.respond_to_change_when_durable(completed_change);
         }
     }
 
-    /// Removes and returns the request for a membership change that this node has received, once
-    /// the change is complete.
-    ///
-    /// Returns None as long as the old and the new voters still decide together (the joint phase).
-    pub(super) fn take_completed_change(&mut self) -> Option<RequestId> {
-        if self.is_joint() { None } else { self.unanswered_change.take() }
+    /// Takes the membership change that a client requested at this node, once joint consensus has
+    /// ended.
+    pub(super) fn take_completed_change(&mut self) -> Option<CompletedChange> {
+        if self.is_in_joint_consensus() {
+            return None;
+        }
+        let request = self.own_change_in_progress.take()?;
+        Some(CompletedChange { request, index: self.applied_index })
     }
 
-    /// Returns true if this node received the request since its last start.
-    fn is_own_request(&self, origin: RequestOrigin) -> bool {
-        origin.node == self.id && origin.start == self.start
+    /// Returns the id of the client request behind a log entry, if the client sent the request to
+    /// this node and the node has not restarted since.
+    fn own_request(&self, origin: Option<RequestOrigin>) -> Option<RequestId> {
+        let RequestOrigin { node, start: incarnation, request } = origin?;
+        let is_own = node == self.id && incarnation == self.incarnation;
+        is_own.then_some(request)
     }
 }
 
 /// Decodes a membership change from a log entry. Returns None if the entry contains none.
 pub(in crate::raft) fn decode_change(entry: &Entry) -> Option<ConfChangeV2> {
-    // raft-rs also knows an older form, which nodes never propose.
+    // Nodes propose only `ConfChangeV2`, never the older `ConfChange` of raft-rs.
     if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
         return None;
     }
     ConfChangeV2::parse_from_bytes(&entry.data).ok()
 }
 
-/// Encodes the origin of a request for the context field of a log entry.
+/// Encodes which node and client request a log entry comes from.
 pub(super) fn encode_origin(origin: RequestOrigin) -> Vec<u8> {
-    let mut writer = Writer::with_capacity(24);
+    let mut writer = Writer::with_capacity(3 * size_of::<u64>());
     write_origin(&mut writer, origin);
     writer.finish().to_vec()
 }
 
-/// Decodes the origin of an entry. Returns None if the leader proposed the entry on its own.
-fn decode_origin(context: Bytes) -> Option<RequestOrigin> {
-    read_origin(&mut Reader::new(context)).ok()
+/// Decodes which node and client request a log entry comes from. Returns None for entries that
+/// no client has requested.
+fn decode_origin(encoded_origin: Bytes) -> Option<RequestOrigin> {
+    read_origin(&mut Reader::new(encoded_origin)).ok()
 }

@@ -2,12 +2,16 @@
 //! may campaign.
 //!
 //! A leader adds timestamps to all commands, so a node whose clock differs from the clocks of a
-//! majority does not become leader.
+//! majority does not become leader. It also pauses its campaigns, because each vote request
+//! restarts the election timer of the receiver.
+//!
+//! A late rejection can make raft-rs send some entries to a follower again (issue 555 of raft-rs),
+//! which is harmless.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
 
-use super::Node;
+use super::{Node, Role};
 use crate::clock::UnixMillis;
 use crate::raft::log::Log;
 use crate::raft::message::Body;
@@ -23,7 +27,7 @@ pub(super) struct ElectionState {
 }
 
 impl ElectionState {
-    pub fn of(raw_node: &RawNode<Log>) -> Self {
+    pub fn new(raw_node: &RawNode<Log>) -> Self {
         let raft = &raw_node.raft;
         Self { term: raft.term, role: raft.state, leader: raft.leader_id }
     }
@@ -34,37 +38,48 @@ impl ElectionState {
 }
 
 impl Node {
-    /// Passes a message of the Raft protocol to raft-rs, unless this node must not react to it.
+    /// Advances the heartbeat and election timers of raft-rs by one tick.
     ///
-    /// `wall` is the sender's wall clock at the time of sending.
+    /// The timers stand still while a node cannot campaign only because it waits for its disk.
+    pub(super) fn tick_raft_timers(&mut self, now: Now) {
+        if self.is_leader() || self.may_campaign(now) {
+            self.raw_node.tick();
+        } else if self.is_removed || self.was_clock_recently_wrong(now) {
+            // This node must not campaign, but may vote. Advance only its election timer, because
+            // raft-rs refuses to vote until the leader has been silent for an election timeout.
+            self.raw_node.raft.election_elapsed += 1;
+        }
+    }
+
+    /// Passes a message of the Raft protocol to raft-rs, unless this node must ignore the message.
     pub(super) fn process_raft_message(
         &mut self,
         from: RaftId,
-        wall: UnixMillis,
+        sender_clock: UnixMillis,
         message: Message,
         now: Now,
     ) {
-        // In a forwarded leadership transfer, `message.from` is the new leader and not the sender.
+        // Drop messages that name another sender. Only a leadership transfer may do so: its `from`
+        // field names the new leader.
         let kind = message.get_msg_type();
         if message.from != from.0 && kind != MessageType::MsgTransferLeader {
             return;
         }
 
-        // A new leader needs the clocks of the other voters to choose the time of its commands.
-        if self.is_current_response(from, &message) {
-            self.clocks.report(from, wall, now);
+        if self.has_fresh_clock_reading(from, &message) {
+            self.clocks.record(from, sender_clock, now);
         }
 
         match kind {
-            // Nodes forward proposals in `Body::Forward`, which includes the origin.
+            // Followers forward proposals in `Body::Forward`, never through raft-rs.
             MessageType::MsgPropose => return,
-            // A removed member campaigns until another node informs it of its removal.
+            // Notify a removed member of its removal, so that it stops campaigning.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if !self.is_in_configuration(from) =>
+                if !self.is_member(from) =>
             {
-                self.transmit(from, Body::NotMember { index: self.applied }, now);
+                self.transmit(from, Body::NotMember { index: self.applied_index }, now);
             }
-            // A candidate with a wrong clock must not win, so it ignores all votes for it.
+            // A candidate with a wrong clock must not win, so it ignores granted votes.
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse
                 if !self.is_leader() && self.is_clock_wrong(now) =>
             {
@@ -74,39 +89,40 @@ impl Node {
                     return;
                 }
             }
-            // The leader asks this node to campaign immediately and to take over its role.
+            // Drop requests that this node cannot serve at the moment.
             MessageType::MsgTimeoutNow if !self.may_campaign(now) => return,
-            MessageType::MsgSnapshot if !self.can_install_snapshot(&message) => return,
-            // The follower repeats its request for a read.
-            MessageType::MsgReadIndex if !self.prepare_for_reads(now) => return,
+            MessageType::MsgSnapshot if self.must_drop_snapshot_message(&message) => return,
+            MessageType::MsgReadIndex => {
+                self.expire_keys_before_first_read(now);
+                if self.must_delay_reads() {
+                    return;
+                }
+            }
             _ => {}
         }
 
-        // raft-rs returns an error for a message that does not fit its state. Such a message counts
-        // as lost. A late rejection can make raft-rs send some entries to a follower again (issue
-        // 555 of raft-rs), which is harmless.
+        // If raft-rs rejects the message, treat the message as lost.
         let _ = self.raw_node.step(message);
     }
 
-    /// Returns true if the message responds to a request that this node sent in its present role.
-    fn is_current_response(&self, from: RaftId, message: &Message) -> bool {
-        // Each response contains its sender's clock, from which a new leader derives the time of
-        // its commands. Only a response to a recent request has a recent clock. Responses to an
-        // earlier candidacy or leadership of this node can be arbitrarily old.
-        let (term, role) = (self.raw_node.raft.term, self.raw_node.raft.state);
+    /// Returns true if a message responds to this node's current candidacy or leadership.
+    ///
+    /// Only then is the sender's clock reading in the message known to be recent. Other messages
+    /// may have been delayed for any time.
+    fn has_fresh_clock_reading(&self, from: RaftId, message: &Message) -> bool {
+        // Only responses to this node's current candidacy or leadership are known to be recent.
+        let role = self.role();
+        let is_current_term = message.term == self.term();
         match message.get_msg_type() {
             MessageType::MsgRequestPreVoteResponse => match role {
-                StateRole::PreCandidate => true,
-                // Before the vote, a candidate asks who would vote for it (pre-vote). A late
-                // response to that must not replace a newer clock of the same member.
-                StateRole::Candidate => !self.clocks.has(from),
-                StateRole::Follower | StateRole::Leader => false,
+                Role::PreCandidate => true,
+                // A late pre-vote response must not overwrite a newer reading.
+                Role::Candidate => !self.clocks.has_reading(from),
+                Role::Follower | Role::Leader => false,
             },
-            MessageType::MsgRequestVoteResponse => {
-                role == StateRole::Candidate && message.term == term
-            }
+            MessageType::MsgRequestVoteResponse => role == Role::Candidate && is_current_term,
             MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse => {
-                role == StateRole::Leader && message.term == term
+                role == Role::Leader && is_current_term
             }
             _ => false,
         }
@@ -116,46 +132,47 @@ impl Node {
     ///
     /// The node draws a new election timeout, starts or stops leading, and repeats requests that
     /// the new leader may not have.
-    pub(super) fn process_role_change(&mut self, now: Now) {
-        let present = ElectionState::of(&self.raw_node);
-        if present == self.election_state {
+    pub(super) fn process_election_changes(&mut self, now: Now) {
+        let current = ElectionState::new(&self.raw_node);
+        if current == self.election_state {
             return;
         }
-        let previous = std::mem::replace(&mut self.election_state, present);
+        let previous = std::mem::replace(&mut self.election_state, current);
 
-        // A new leader may lack the requests that this node sent to the previous leader. Reads wait
-        // until the leader confirms its role, so they need a new confirmation.
-        self.reads.restart_rounds();
-        self.writes.resend_commands();
-        if (present.term, present.role) == (previous.term, previous.role) {
+        // Requests that went to the previous leader may be lost, so send them again.
+        self.reads.requeue_unconfirmed();
+        self.writes.schedule_retries();
+
+        let has_only_leader_changed =
+            current.term == previous.term && current.role == previous.role;
+        if has_only_leader_changed {
             return;
         }
 
-        self.draw_election_timeout();
-        if present.is_candidate() && !previous.is_candidate() {
-            // If the candidate becomes leader, it derives the time of its commands from the clocks
-            // of the voters. Only those in responses to this candidacy are recent enough.
+        self.randomize_election_timeout();
+        if current.is_candidate() && !previous.is_candidate() {
+            // Each campaign collects fresh clock readings from the voters.
             self.clocks.clear();
         }
         if previous.role == StateRole::Leader {
             self.stop_leading();
         }
-        if present.role == StateRole::Leader {
+        if current.role == StateRole::Leader {
             self.start_leading(now);
         }
     }
 
     /// Sets a new random election timeout.
-    pub(super) fn draw_election_timeout(&mut self) {
-        // raft-rs would use a thread-local random generator. With the node's own generator, a
-        // simulation can repeat each election exactly.
-        let ticks = self.options.election_ticks;
-        let timeout = ticks + (self.next_random() % ticks as u64) as usize;
-        self.raw_node.raft.set_randomized_election_timeout(timeout);
+    pub(super) fn randomize_election_timeout(&mut self) {
+        // Use the node's seeded generator instead of raft-rs's own, so that runs are repeatable.
+        let min_ticks = self.options.election_ticks;
+        let jitter_ticks = (self.next_random() % min_ticks as u64) as usize;
+        let timeout_ticks = min_ticks + jitter_ticks;
+        self.raw_node.raft.set_randomized_election_timeout(timeout_ticks);
 
         // A sole voter needs no other votes, so it campaigns at its next tick.
-        if self.is_sole_voter() && self.raw_node.raft.state == StateRole::Follower {
-            self.raw_node.raft.election_elapsed = timeout;
+        if self.is_sole_voter() && self.role() == Role::Follower {
+            self.raw_node.raft.election_elapsed = timeout_ticks;
         }
     }
 
@@ -169,22 +186,23 @@ impl Node {
         number ^ (number >> 31)
     }
 
-    /// Returns true if the node may start an election.
-    pub(super) fn may_campaign(&self, now: Now) -> bool {
-        // Before a campaign, raft-rs reads the committed entries that are not applied yet. A
-        // snapshot that is being installed has replaced these entries.
-        if self.is_removed || self.is_installing_snapshot() {
+    /// Returns true if the node may campaign to become leader.
+    fn may_campaign(&self, now: Now) -> bool {
+        if self.is_removed {
             return false;
         }
 
-        // A sole voter wins immediately. raft-rs then requires that none of its data still waits
-        // for the disk.
-        if self.is_sole_voter() {
-            return self.pending_outputs.is_empty();
+        // To campaign, raft-rs would read log entries that the incoming snapshot has discarded.
+        if self.is_installing_snapshot() {
+            return false;
         }
 
-        // Each request for a vote restarts the election timer of its receiver. A node with a wrong
-        // clock cannot win, but its requests could prevent all others from campaigning.
-        !self.was_clock_wrong(now)
+        // A sole voter wins at once, and raft-rs requires that a new leader's log is durable.
+        if self.is_sole_voter() {
+            return self.pending_readies.is_empty();
+        }
+
+        // A node with a wrong clock cannot win, and its vote requests would delay other candidates.
+        !self.was_clock_recently_wrong(now)
     }
 }

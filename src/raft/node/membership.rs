@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
+use super::Node;
 use super::apply::encode_origin;
+use super::raft_rs::member_ids;
 use super::writes::ProposedEntry;
-use super::{Node, member_ids};
 use crate::codec::{Reader, Writer};
 use crate::limits::{RAFT_MEMBERS_MAX, RAFT_PROMOTION_LAG_MAX};
 use crate::raft::clock::Voters;
@@ -22,7 +23,7 @@ use crate::raft::request::{MemberChange, RequestOrigin};
 use crate::raft::state::{MEMBER_BYTES_MIN, read_member, write_member};
 use crate::raft::{Member, RaftId};
 
-/// Reachability of another member, as seen by the leader.
+/// Leader's view of another member: whether it responds and keeps up with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberActivity {
     /// True if the member responded within the last election timeout or was added recently.
@@ -33,7 +34,7 @@ pub struct MemberActivity {
 
 impl Node {
     /// Proposes a membership change.
-    pub(super) fn propose_change(
+    pub(super) fn propose_membership_change(
         &mut self,
         origin: RequestOrigin,
         changes: &[MemberChange],
@@ -42,7 +43,7 @@ impl Node {
             return Err(ForwardRejection::NotLeader(self.leader_id()));
         }
         // Raft allows only one membership change at a time.
-        if self.raw_node.raft.has_pending_conf() || self.is_joint() {
+        if self.has_unapplied_membership_change() || self.is_in_joint_consensus() {
             return Err(ForwardRejection::Busy);
         }
         self.check_changes(changes).map_err(ForwardRejection::Refused)?;
@@ -52,60 +53,73 @@ impl Node {
         let removes_leader = changes.contains(&MemberChange::Remove(self.id));
         let demotes_leader = changes.contains(&MemberChange::Demote(self.id));
         if removes_leader || demotes_leader {
-            if let Some(new_leader) = self.most_up_to_date_voter(|_| true) {
-                self.raw_node.transfer_leader(new_leader.0);
-            }
+            self.transfer_leadership_to_best(self.voters().current);
             return Err(ForwardRejection::Busy);
         }
 
-        let change = to_conf_change(changes, &self.voters().incoming);
-        let proposed = self.raw_node.propose_conf_change(encode_origin(origin), change);
-        proposed.map_err(|_| ForwardRejection::Busy)?;
-        let raft = &self.raw_node.raft;
-        Ok(ProposedEntry { index: raft.raft_log.last_index(), term: raft.term })
+        let change = to_conf_change(changes, &self.voters().current);
+        self.raw_node
+            .propose_conf_change(encode_origin(origin), change)
+            .map_err(|_| ForwardRejection::Busy)?;
+        Ok(ProposedEntry { index: self.last_log_index(), term: self.term() })
     }
 
     /// Checks whether a membership change is allowed. The error contains the reason if it is not.
     fn check_changes(&self, changes: &[MemberChange]) -> Result<(), String> {
-        let voters_before = self.voters();
-        let mut voters_after = voters_before.incoming.clone();
-        let mut member_count = self.members.len();
-        let mut changed_members = BTreeSet::new();
-        for change in changes {
-            let id = change.id();
-            if !changed_members.insert(id) {
-                return Err(format!("{id} is changed twice"));
-            }
-            self.check_single_change(change)?;
-            match change {
-                MemberChange::AddLearner(_) => member_count += 1,
-                MemberChange::Promote(_) => {
-                    voters_after.insert(id);
-                }
-                // The old voters still take part in decisions until the change is complete. So a
-                // voter that is being removed counts as a member, and a learner does not.
-                MemberChange::Remove(_) if !voters_before.contains(id) => member_count -= 1,
-                MemberChange::Remove(_) | MemberChange::Demote(_) => {
-                    voters_after.remove(&id);
-                }
-                MemberChange::Move(_) => {}
-            }
-        }
-
         if changes.is_empty() {
             return Err("there is nothing to change".to_owned());
         }
-        if member_count > RAFT_MEMBERS_MAX {
+        let mut changed_members = BTreeSet::new();
+        for change in changes {
+            let id = change.id();
+            let is_duplicate = !changed_members.insert(id);
+            if is_duplicate {
+                return Err(format!("{id} is changed twice"));
+            }
+            self.check_single_change(change)?;
+        }
+        if self.member_count_during(changes) > RAFT_MEMBERS_MAX {
             return Err(format!("a cluster has at most {RAFT_MEMBERS_MAX} members"));
         }
-        self.check_quorum(voters_before.incoming, voters_after)
+        self.check_quorum(self.voters().current, self.voters_after(changes))
+    }
+
+    /// Returns the number of members that the cluster has while the changes are in progress.
+    fn member_count_during(&self, changes: &[MemberChange]) -> usize {
+        let voters = self.voters();
+        let mut count = self.members.len();
+        for change in changes {
+            match change {
+                MemberChange::AddLearner(_) => count += 1,
+                // A removed learner leaves at once, a removed voter only after joint consensus.
+                MemberChange::Remove(id) if !voters.contains(*id) => count -= 1,
+                _ => {}
+            }
+        }
+        count
+    }
+
+    fn voters_after(&self, changes: &[MemberChange]) -> BTreeSet<RaftId> {
+        let mut voters = self.voters().current;
+        for change in changes {
+            match change {
+                MemberChange::Promote(id) => {
+                    voters.insert(*id);
+                }
+                MemberChange::Remove(id) | MemberChange::Demote(id) => {
+                    voters.remove(id);
+                }
+                MemberChange::AddLearner(_) | MemberChange::Move(_) => {}
+            }
+        }
+        voters
     }
 
     /// Checks whether a member can be changed in this way, regardless of the other changes.
     fn check_single_change(&self, change: &MemberChange) -> Result<(), String> {
         let id = change.id();
-        let is_member = self.is_in_configuration(id);
-        let is_voter = self.voters().incoming.contains(&id);
+        let is_member = self.is_member(id);
+        let is_voter = self.voters().current.contains(&id);
         let is_only_voter = id == self.id && self.is_sole_voter();
         match change {
             MemberChange::Remove(_) | MemberChange::Demote(_) if is_only_voter => {
@@ -124,13 +138,13 @@ impl Node {
 
     /// Checks whether a learner may become a voter. It must respond and have nearly the whole log.
     fn check_promotion(&self, id: RaftId) -> Result<(), String> {
-        let Some(progress) = self.raw_node.raft.prs().get(id.0) else {
+        let Some(progress) = self.replication_progress(id) else {
             return Err(format!("{id} is no member: add it as a learner first"));
         };
 
-        // raft-rs treats a new member as active until it has been silent for a while. A member that
-        // has never responded has no matching entry.
-        if !progress.recent_active || progress.matched == 0 {
+        // raft-rs marks new members as active at once, so also require an acknowledgement.
+        let has_acknowledged_entries = progress.matched > 0;
+        if !progress.recent_active || !has_acknowledged_entries {
             return Err(format!("{id} can't be reached"));
         }
 
@@ -156,41 +170,43 @@ impl Node {
         }
         let mut reachable = BTreeSet::new();
         for voter in voters_before.union(&voters_after) {
-            if *voter == self.id || self.is_active(*voter) {
+            if *voter == self.id || self.is_recently_active(*voter) {
                 reachable.insert(*voter);
             }
         }
 
         // While the change is in progress, every decision needs a majority of the old voters and a
         // majority of the new ones.
-        let joint_voters = Voters { incoming: voters_after, outgoing: voters_before };
+        let joint_voters = Voters { current: voters_after, outgoing: voters_before };
         if joint_voters.has_quorum(&reachable) {
             return Ok(());
         }
 
-        // The message contains only the numbers of the new voters.
-        let new_voters = joint_voters.incoming;
-        let have = new_voters.intersection(&reachable).count();
-        let needed = new_voters.len() / 2 + 1;
-        Err(format!("it would lose the quorum: {have} of {needed} needed voters can be reached"))
+        let new_voters = joint_voters.current;
+        let reachable_count = new_voters.intersection(&reachable).count();
+        let quorum_size = new_voters.len() / 2 + 1;
+        Err(format!(
+            "it would lose the quorum: {reachable_count} of {quorum_size} needed voters \
+             can be reached"
+        ))
     }
 
-    /// Returns the reachability of all other members. Empty if this node is not the leader.
+    /// Returns whether each other member responds and keeps up. Empty except on the leader.
     #[must_use]
-    pub fn reached(&self) -> BTreeMap<RaftId, MemberActivity> {
+    pub fn member_activity(&self) -> BTreeMap<RaftId, MemberActivity> {
         // Only the leader receives responses from all members.
-        let mut reachability = BTreeMap::new();
+        let mut activity = BTreeMap::new();
         if !self.is_leader() {
-            return reachability;
+            return activity;
         }
 
         for id in self.members.keys().copied().filter(|id| *id != self.id) {
-            // A member that is caught up could become a voter, so this uses the same check.
+            let is_active = self.is_recently_active(id);
+            // A member is caught up if it could be promoted to voter.
             let is_caught_up = self.check_promotion(id).is_ok();
-            let is_active = self.is_active(id);
-            reachability.insert(id, MemberActivity { is_active, is_caught_up });
+            activity.insert(id, MemberActivity { is_active, is_caught_up });
         }
-        reachability
+        activity
     }
 
     /// Returns true if this node is the leader and has applied an entry of its own term.
@@ -199,64 +215,52 @@ impl Node {
     /// member.
     #[must_use]
     pub fn has_applied_own_term(&self) -> bool {
-        let raft = &self.raw_node.raft;
-        self.is_leader() && raft.raft_log.term(self.applied).is_ok_and(|term| term == raft.term)
+        self.is_leader() && self.term_at(self.applied_index) == Some(self.term())
     }
 
-    /// Returns true if this leader has recently received a message from the member, or has just added it.
-    fn is_active(&self, id: RaftId) -> bool {
-        self.raw_node.raft.prs().get(id.0).is_some_and(|progress| progress.recent_active)
-    }
-
-    /// Returns true during the joint phase of a membership change, in which decisions need a
-    /// majority of the old and of the new voters.
-    pub(super) fn is_joint(&self) -> bool {
-        !self.raw_node.store().conf().voters_outgoing.is_empty()
-    }
-
-    /// Ends the joint phase of a membership change, in which the old and the new voters decide
-    /// together. Does nothing if this node is not the leader.
-    pub(super) fn end_joint_phase(&mut self) {
-        // Normally, raft-rs does this itself. But a new leader may find a phase that the previous
-        // leader has not ended.
-        if self.is_leader() && self.is_joint() && !self.raw_node.raft.has_pending_conf() {
-            // If raft-rs rejects the proposal, the node tries again at the next tick.
-            let _ = self.raw_node.propose_conf_change(Vec::new(), ConfChangeV2::default());
+    /// Makes a new leader end a joint consensus that its predecessor has left open.
+    pub(super) fn leave_joint_consensus(&mut self) {
+        if self.is_leader()
+            && self.is_in_joint_consensus()
+            && !self.has_unapplied_membership_change()
+        {
+            // An empty change ends joint consensus. If the proposal fails, the next tick retries.
+            let empty_change = ConfChangeV2::default();
+            let _ = self.raw_node.propose_conf_change(Vec::new(), empty_change);
         }
     }
 
     /// Updates the list of members after a membership change was applied.
     pub(super) fn update_members(&mut self, change: &ConfChangeV2) {
-        // raft-rs stores only the ids of the members. Their names and addresses are in the context.
+        // Store the names and addresses of added and updated members.
         for member in decode_members(&change.context) {
             let is_new = self.members.insert(member.id, member).is_none();
             if is_new {
-                self.members_changed_at = self.applied;
+                self.members_changed_at = self.applied_index;
             }
-            // Do not send the last snapshot any more: it lacks the new member, which rejects it.
+            // Withdraw the last snapshot: a member rejects a snapshot that does not list it.
             self.raw_node.mut_store().set_sendable_snapshot(None);
         }
 
-        let remaining = member_ids(self.raw_node.store().conf());
-        for (id, _) in self.members.extract_if(.., |id, _| !remaining.contains(id)) {
-            self.members_changed_at = self.applied;
-            self.is_removed |= id == self.id;
+        // Forget removed members.
+        let remaining_ids = member_ids(self.configuration());
+        for (removed_id, _) in self.members.extract_if(.., |id, _| !remaining_ids.contains(id)) {
+            self.members_changed_at = self.applied_index;
+            self.is_removed |= removed_id == self.id;
         }
 
-        // While the voters are being changed, the old ones still vote, and one of them can become
-        // leader. If this node is no voter after the change, it steps down.
+        // A leader that is no longer a voter steps down.
         if self.is_leader() && !self.voters().contains(self.id) {
-            let term = self.raw_node.raft.term;
-            self.raw_node.raft.become_follower(term, raft::INVALID_ID);
+            let term = self.term();
+            let unknown_leader = raft::INVALID_ID;
+            self.raw_node.raft.become_follower(term, unknown_leader);
         }
     }
 
-    /// Handles the report of another member that this node is not a member.
-    ///
-    /// `index` is the last log index that the other member had applied.
-    pub(super) fn process_not_member(&mut self, index: u64) {
-        // A member that is behind may not know yet that this node was added.
-        if index >= self.applied {
+    /// Handles a peer's notice that this node was removed from the cluster.
+    pub(super) fn process_removal_notice(&mut self, sender_applied_index: u64) {
+        // Ignore a sender that lags behind: it may not know yet that this node was added.
+        if sender_applied_index >= self.applied_index {
             self.is_removed = true;
         }
     }
@@ -273,7 +277,7 @@ impl MemberChange {
     }
 }
 
-/// Converts a membership change to the form of raft-rs. `voters` are the present voters.
+/// Converts a membership change to the form of raft-rs. `voters` are the current voters.
 fn to_conf_change(changes: &[MemberChange], voters: &BTreeSet<RaftId>) -> ConfChangeV2 {
     let mut single_changes = Vec::new();
     for change in changes {
@@ -281,7 +285,7 @@ fn to_conf_change(changes: &[MemberChange], voters: &BTreeSet<RaftId>) -> ConfCh
             MemberChange::AddLearner(_) | MemberChange::Demote(_) => ConfChangeType::AddLearnerNode,
             MemberChange::Promote(_) => ConfChangeType::AddNode,
             MemberChange::Remove(_) => ConfChangeType::RemoveNode,
-            // To update a name or address, the member is added again in its current role.
+            // `Move` updates a name or address: add the member again in its current role.
             MemberChange::Move(member) if voters.contains(&member.id) => ConfChangeType::AddNode,
             MemberChange::Move(_) => ConfChangeType::AddLearnerNode,
         };
@@ -302,9 +306,7 @@ fn to_conf_change(changes: &[MemberChange], voters: &BTreeSet<RaftId>) -> ConfCh
 
 /// Encodes the names and addresses of all added and updated members.
 fn encode_members(changes: &[MemberChange]) -> Bytes {
-    // raft-rs knows members only by their ids. The log entry of a membership change therefore also
-    // contains the names and addresses of the members. Those of a member that is promoted, demoted
-    // or removed are already known.
+    // raft-rs knows only ids, so the log entry carries new names and addresses separately.
     let mut members = Vec::new();
     for change in changes {
         if let MemberChange::AddLearner(member) | MemberChange::Move(member) = change {
@@ -319,10 +321,9 @@ fn encode_members(changes: &[MemberChange]) -> Bytes {
     writer.finish()
 }
 
-/// Decodes the members from the context of a membership change. The change that ends a joint phase
-/// has an empty context.
-fn decode_members(context: &[u8]) -> Vec<Member> {
-    let mut reader = Reader::new(Bytes::copy_from_slice(context));
+/// Decodes the names and addresses that [`encode_members`] wrote. Empty input contains no members.
+fn decode_members(encoded: &[u8]) -> Vec<Member> {
+    let mut reader = Reader::new(Bytes::copy_from_slice(encoded));
     let count = reader.count(MEMBER_BYTES_MIN, "the number of members").unwrap_or(0);
     (0..count).map_while(|_| read_member(&mut reader).ok()).collect()
 }

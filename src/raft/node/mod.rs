@@ -7,27 +7,31 @@
 //! - `apply` applies committed commands to the state machine.
 //! - `leading` adds timestamps to commands and proposes them on the leader.
 //! - `writes` and `reads` track requests until they end.
-//! - `snapshots` takes, sends and installs snapshots.
+//! - `clock_checks` compares the node's wall clock with the clocks of the other voters.
+//! - `snapshots` takes snapshots; `snapshot_sender` and `snapshot_receiver` transfer them.
 //! - `membership` changes the members.
 
 mod apply;
+mod clock_checks;
+mod disk_write;
 mod elections;
 mod leading;
 mod membership;
-mod persist;
+mod raft_rs;
 mod reads;
 mod ready;
+mod snapshot_receiver;
+mod snapshot_sender;
 mod snapshots;
 mod status;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-use raft::eraftpb::ConfState;
-use raft::{Config, RawNode, ReadOnlyOption, StateRole};
+use raft::RawNode;
 
-use super::clock::{Clocks, Voters};
+use super::clock::Clocks;
 use super::identity::Identity;
 use super::log::Log;
 use super::message::{Body, Envelope};
@@ -35,72 +39,79 @@ use super::options::Options;
 use super::request::{
     AppliedCommand, Failure, FailureReason, Request, RequestId, Response, Success,
 };
-use super::state::State;
+use super::state::SnapshotState;
 use super::{ClusterId, Member, Now, RaftId};
 use crate::kv::{StateMachine, encode_command};
-use crate::limits::{
-    RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX,
-};
+use crate::limits::RAFT_REQUESTS_MAX;
 use crate::storage::Recovered;
 
 pub(super) use apply::decode_change;
+pub use disk_write::DiskWrite;
 use elections::ElectionState;
 use leading::Leadership;
 pub use membership::MemberActivity;
-pub use persist::DiskWrite;
+use raft_rs::raft_config;
 use reads::Reads;
-use ready::PendingOutput;
+use ready::PendingReady;
+use snapshot_receiver::SnapshotReceiver;
+use snapshot_sender::SnapshotSender;
 use snapshots::Snapshots;
 pub use snapshots::{SavedSnapshot, SnapshotJob};
 pub use status::{Role, Status};
 use writes::{Proposal, Writes};
 
-/// Member of a Raft cluster. It does no IO: a driver delivers its messages and writes its files.
+/// Member of a Raft cluster. It does no IO: the caller delivers its messages and writes its files.
 pub struct Node {
     id: RaftId,
-    /// Number of times that this member was started, from its [`Identity`]. Each request contains
-    /// it, so a late response to a request from before a restart is recognized.
-    start: u64,
+    /// Counter that grows at every restart of this node. Requests carry it, so that the node can
+    /// ignore responses to requests from before a restart.
+    incarnation: u64,
     cluster: ClusterId,
     options: Options,
+    /// Reason why the node has stopped, or None while it runs.
+    stop_reason: Option<String>,
+
     /// Consensus algorithm of the library raft-rs, with the log in memory.
     raw_node: RawNode<Log>,
     /// State of the random number generator for election timeouts.
     random_state: u64,
-    /// Term, role and leader after the last input. A difference shows that the role has changed.
+    /// Last observed term, role and leader, used to detect when one of them changes.
     election_state: ElectionState,
-    machine: StateMachine,
-    /// Last log index that the state machine has applied.
-    applied: u64,
-    members: BTreeMap<RaftId, Member>,
-    /// Log index of the last change that added or removed a member.
-    members_changed_at: u64,
-    /// True if the log or another member has reported that this node was removed.
-    is_removed: bool,
+    /// State of this node as leader, or None while it is not the leader.
+    leadership: Option<Leadership>,
     clocks: Clocks,
     /// Monotonic time in milliseconds at which this node last found that its wall clock is wrong.
     clock_found_wrong_ms: Option<u64>,
-    /// State of this node as leader, or None while it is not the leader.
-    leadership: Option<Leadership>,
+
+    machine: StateMachine,
+    /// Last log index that the state machine has applied.
+    applied_index: u64,
+    members: BTreeMap<RaftId, Member>,
+    /// Log index of the last change that added or removed a member.
+    members_changed_at: u64,
+    /// True if this node has learned that it was removed from the cluster.
+    is_removed: bool,
+
     writes: Writes,
-    /// Membership change that was requested at this node and applied, but may not be complete: the
-    /// old voters may still take part in decisions.
-    unanswered_change: Option<RequestId>,
     reads: Reads,
+    /// Client request for a membership change that this node answers once joint consensus ends.
+    own_change_in_progress: Option<RequestId>,
+
     snapshots: Snapshots,
-    /// Outputs of raft-rs that are not durable yet, oldest first.
-    pending_outputs: VecDeque<PendingOutput>,
-    /// Messages that the driver must send next.
+    snapshot_sender: SnapshotSender,
+    snapshot_receiver: SnapshotReceiver,
+
+    /// Batches of work from raft-rs whose disk writes are not durable yet, oldest first.
+    pending_readies: VecDeque<PendingReady>,
+
+    // Queues that the `poll_*` methods drain.
     unsent_messages: VecDeque<Envelope>,
-    /// Log entries and snapshots that the driver must write to disk next, in this order.
-    persist_steps: VecDeque<DiskWrite>,
+    disk_writes: VecDeque<DiskWrite>,
     responses: VecDeque<Response>,
-    progress: VecDeque<StateChange>,
-    /// Reason why the node has stopped, or None while it runs.
-    stop_reason: Option<String>,
+    state_changes: VecDeque<StateChange>,
 }
 
-/// Change of a node's state machine, as [`Node::poll_progress`] returns it.
+/// Change of a node's state machine, as [`Node::poll_state_change`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateChange {
     /// A command was applied.
@@ -150,53 +161,53 @@ impl Node {
             return Err(StartError::new("the data directory belongs to no cluster"));
         };
 
-        // The state machine starts from the newest snapshot. A node that was never added to the
-        // cluster has none.
-        let snapshot_bytes = recovered.snapshot.as_ref().map_or(0, |(_, bytes)| bytes.len());
-        let state = match recovered.snapshot {
-            Some((_, bytes)) => State::decode(bytes).map_err(StartError::new)?,
-            None => State::before_joining(cluster),
+        // Start from the newest snapshot. A node that is still joining the cluster has no snapshot.
+        let snapshot_size = recovered.snapshot.as_ref().map_or(0, |(_, bytes)| bytes.len());
+        let snapshot = match recovered.snapshot {
+            Some((_, bytes)) => SnapshotState::decode(bytes).map_err(StartError::new)?,
+            None => SnapshotState::before_joining(cluster),
         };
-        if state.cluster != cluster {
+        if snapshot.cluster != cluster {
             return Err(StartError::new("the snapshot is of another cluster"));
         }
 
-        // raft-rs returns the committed entries after the snapshot, so that the node applies them.
-        let log = Log::recover(&state, recovered.hard_state, recovered.entries);
-        let config = raft_config(identity.id, &options, state.index);
+        let log = Log::recover(&snapshot, recovered.hard_state, recovered.entries);
+        let config = raft_config(identity.id, &options, snapshot.index);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw_node = RawNode::new(&config, log, &logger).map_err(StartError::new)?;
         let mut node = Self {
             id: identity.id,
-            start: identity.start,
+            incarnation: identity.start,
             cluster,
-            election_state: ElectionState::of(&raw_node),
+            options,
+            stop_reason: None,
+            election_state: ElectionState::new(&raw_node),
             raw_node,
             random_state: seed,
-            machine: state.machine,
-            applied: state.index,
-            members: state.members,
-            members_changed_at: state.members_changed_at,
-            is_removed: false,
+            leadership: None,
             clocks: Clocks::default(),
             clock_found_wrong_ms: None,
-            leadership: None,
+            machine: snapshot.machine,
+            applied_index: snapshot.index,
+            members: snapshot.members,
+            members_changed_at: snapshot.members_changed_at,
+            is_removed: false,
             writes: Writes::default(),
-            unanswered_change: None,
             reads: Reads::default(),
-            snapshots: Snapshots::new(state.index, snapshot_bytes as u64),
-            options,
-            pending_outputs: VecDeque::new(),
+            own_change_in_progress: None,
+            snapshots: Snapshots::new(snapshot.index, snapshot_size as u64),
+            snapshot_sender: SnapshotSender::default(),
+            snapshot_receiver: SnapshotReceiver::default(),
+            pending_readies: VecDeque::new(),
             unsent_messages: VecDeque::new(),
-            persist_steps: VecDeque::new(),
+            disk_writes: VecDeque::new(),
             responses: VecDeque::new(),
-            progress: VecDeque::new(),
-            stop_reason: None,
+            state_changes: VecDeque::new(),
         };
 
-        // A sole voter campaigns immediately. Committed entries may add voters, so they come first.
-        node.process_effects(now);
-        node.draw_election_timeout();
+        // Apply the committed entries first, because the election timeout depends on the voters.
+        node.process_pending_work(now);
+        node.randomize_election_timeout();
         Ok(node)
     }
 
@@ -206,27 +217,17 @@ impl Node {
             return;
         }
 
-        // raft-rs counts ticks. A leader then sends heartbeats, and another node starts an election
-        // if the leader was silent for too long. A node that was removed or has a wrong clock must
-        // not start elections, but may vote in those of others. All other nodes that must not start
-        // one wait for their disk, and count no ticks until it has finished.
-        let may_only_vote = self.is_removed || self.was_clock_wrong(now);
-        if self.is_leader() || self.may_campaign(now) {
-            self.raw_node.tick();
-        } else if may_only_vote {
-            // Count only the time since the last message of the leader. While the leader seems to
-            // be alive, raft-rs votes for no other node.
-            self.raw_node.raft.election_elapsed += 1;
-        }
+        // Advance the Raft timers, which may trigger a heartbeat or an election.
+        self.tick_raft_timers(now);
+        self.process_pending_work(now);
 
-        // The tick can change the role of the node, on which the following work depends.
-        self.process_effects(now);
-        self.do_leader_work(now);
-        // Messages can be lost, so requests and snapshots without a response are sent again.
+        self.tick_leader(now);
+
+        // Resend whatever the network may have lost.
         self.retry_writes(now);
         self.retry_reads(now);
-        self.retry_snapshots(now);
-        self.process_effects(now);
+        self.retry_snapshot_transfers(now);
+        self.process_pending_work(now);
     }
 
     /// Processes a message. Messages of other clusters or for other nodes are dropped.
@@ -234,34 +235,35 @@ impl Node {
         if self.has_stopped() || envelope.to != self.id || envelope.cluster != self.cluster {
             return;
         }
-        let Envelope { from, wall, body, .. } = envelope;
+        let Envelope { from, wall: sender_clock, body, .. } = envelope;
         match body {
-            Body::Raft(message) => self.process_raft_message(from, wall, *message, now),
-            // Another member asks this node, as the leader, to propose a request.
+            Body::Raft(message) => self.process_raft_message(from, sender_clock, *message, now),
             Body::Forward { origin, command } => {
                 self.propose_forwarded(origin, &Proposal::Command(command), now);
             }
             Body::ForwardChange { origin, changes } => {
-                self.propose_forwarded(origin, &Proposal::Change(changes), now);
+                self.propose_forwarded(origin, &Proposal::MembershipChange(changes), now);
             }
-            // After a restart, the node ignores responses to its earlier requests.
-            Body::Decline { start, .. } if start != self.start => {}
-            Body::Decline { request, why, .. } => self.process_decline(request, why, now),
+            Body::Decline { start: incarnation, request, why: rejection } => {
+                // Ignore rejections of requests that this node sent before it restarted.
+                if incarnation == self.incarnation {
+                    self.process_rejection(request, rejection, now);
+                }
+            }
             Body::Chunk { snapshot, offset, bytes } => {
-                self.process_chunk(from, snapshot, offset, &bytes, now);
+                self.process_snapshot_chunk(from, snapshot, offset, &bytes, now);
             }
             Body::ChunkReceived { snapshot, offset } => {
-                self.process_chunk_received(from, snapshot, offset, now);
+                self.process_chunk_ack(from, snapshot, offset, now);
             }
-            Body::NotMember { index } => self.process_not_member(index),
+            Body::NotMember { index } => self.process_removal_notice(index),
         }
-        self.process_effects(now);
+        self.process_pending_work(now);
     }
 
     /// Starts a request. `id` must be unique until the node restarts.
     ///
-    /// The node responds no later than at the first tick at or after `deadline_ms`, in milliseconds
-    /// of monotonic time.
+    /// A request that is still waiting at `deadline_ms` (monotonic time) fails at the next tick.
     pub fn handle_request(&mut self, id: RequestId, request: Request, deadline_ms: u64, now: Now) {
         self.handle_requests([(id, request, deadline_ms)], now);
     }
@@ -287,15 +289,15 @@ impl Node {
                 }
                 Request::Read => self.start_read(id, deadline_ms),
                 Request::Change(changes) => {
-                    self.start_write(id, Proposal::Change(changes), deadline_ms, now);
+                    self.start_write(id, Proposal::MembershipChange(changes), deadline_ms, now);
                 }
-                Request::Transfer(new_leader) => self.start_transfer(id, new_leader),
+                Request::Transfer(new_leader) => self.start_leadership_transfer(id, new_leader),
             }
         }
 
-        // The output of raft-rs is processed once for all requests, so they share one disk sync.
+        // Process all requests together, so that they share one disk sync.
         if !self.has_stopped() {
-            self.process_effects(now);
+            self.process_pending_work(now);
         }
     }
 
@@ -303,7 +305,7 @@ impl Node {
     pub fn handle_unreachable(&mut self, peer: RaftId, now: Now) {
         if !self.has_stopped() {
             self.raw_node.report_unreachable(peer.0);
-            self.process_effects(now);
+            self.process_pending_work(now);
         }
     }
 
@@ -321,8 +323,8 @@ impl Node {
 
     /// Returns the next data to write to disk, or None. The data of several calls must become
     /// durable in the order of the calls.
-    pub fn poll_persist(&mut self) -> Option<DiskWrite> {
-        self.persist_steps.pop_front()
+    pub fn poll_disk_write(&mut self) -> Option<DiskWrite> {
+        self.disk_writes.pop_front()
     }
 
     /// Returns the next response to a request, or None.
@@ -331,8 +333,8 @@ impl Node {
     }
 
     /// Returns the next change of the state machine in log order, or None.
-    pub fn poll_progress(&mut self) -> Option<StateChange> {
-        self.progress.pop_front()
+    pub fn poll_state_change(&mut self) -> Option<StateChange> {
+        self.state_changes.pop_front()
     }
 
     /// Returns the state machine, with all entries applied up to [`Node::applied`].
@@ -344,7 +346,7 @@ impl Node {
     /// Returns the last log index that the state machine has applied.
     #[must_use]
     pub const fn applied(&self) -> u64 {
-        self.applied
+        self.applied_index
     }
 
     /// Returns the log in memory.
@@ -364,7 +366,7 @@ impl Node {
     /// The index is the same on every member and grows with each such change. It is 0 on a node
     /// that waits to be added.
     #[must_use]
-    pub const fn listed_at(&self) -> u64 {
+    pub const fn members_changed_at(&self) -> u64 {
         self.members_changed_at
     }
 
@@ -386,20 +388,20 @@ impl Node {
         self.stop_reason.is_some()
     }
 
-    /// Processes everything that an input has caused: a change of role, new output of raft-rs,
-    /// responses to reads, and a snapshot that is due.
-    fn process_effects(&mut self, now: Now) {
+    /// Does all work that has become possible: reacts to elections, persists and applies entries,
+    /// sends messages, answers reads and starts a snapshot.
+    fn process_pending_work(&mut self, now: Now) {
+        // Handling one batch of work from raft-rs (a `Ready`) can produce the next batch.
         loop {
-            self.process_role_change(now);
-            self.start_read_round(now);
-            // Each output can cause another one, for example when a sole voter commits its entries.
-            let has_processed_output = self.process_ready(now);
-            if !has_processed_output {
+            self.process_election_changes(now);
+            self.send_read_index_request(now);
+            if !self.can_process_ready() {
                 break;
             }
+            self.process_ready(now);
         }
         self.respond_to_reads();
-        self.request_snapshot_if_due();
+        self.start_snapshot_if_due();
     }
 
     /// Stops the node. All waiting requests fail, and the node neither sends nor accepts anything
@@ -410,10 +412,10 @@ impl Node {
         }
         self.stop_reason = Some(why.to_owned());
 
-        // These messages and steps could depend on data that never becomes durable.
+        // Drop all queued work, because it could depend on data that never becomes durable.
         self.unsent_messages.clear();
-        self.persist_steps.clear();
-        self.pending_outputs.clear();
+        self.disk_writes.clear();
+        self.pending_readies.clear();
 
         for (request, outcome) in self.writes.drain() {
             self.respond(request, Err(Failure { reason: FailureReason::Stopped, outcome }));
@@ -428,27 +430,21 @@ impl Node {
     }
 
     fn transmit(&mut self, to: RaftId, body: Body, now: Now) {
-        let (from, cluster, wall) = (self.id, self.cluster, now.wall);
-        self.unsent_messages.push_back(Envelope { from, to, cluster, wall, body });
+        let envelope = Envelope { from: self.id, to, cluster: self.cluster, wall: now.wall, body };
+        self.unsent_messages.push_back(envelope);
     }
 
-    fn is_leader(&self) -> bool {
-        self.raw_node.raft.state == StateRole::Leader
+    fn waiting_request_count(&self) -> usize {
+        self.writes.len() + self.reads.len()
     }
 
-    fn is_sole_voter(&self) -> bool {
-        let voters = self.voters();
-        voters.outgoing.is_empty() && voters.incoming.len() == 1 && voters.contains(self.id)
+    fn has_too_many_requests(&self) -> bool {
+        self.waiting_request_count() >= RAFT_REQUESTS_MAX
     }
 
-    fn voters(&self) -> Voters {
-        let conf = self.raw_node.store().conf();
-        Voters { incoming: raft_ids(&conf.voters), outgoing: raft_ids(&conf.voters_outgoing) }
-    }
-
-    /// Returns true if the node with this id is a voter or learner in the current configuration.
-    fn is_in_configuration(&self, id: RaftId) -> bool {
-        member_ids(self.raw_node.store().conf()).contains(&id)
+    /// Returns the failure reason for a request that has reached its deadline.
+    fn timeout_reason(&self) -> FailureReason {
+        if self.leader_id().is_some() { FailureReason::Timeout } else { FailureReason::NoLeader }
     }
 }
 
@@ -456,40 +452,4 @@ impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node").field("status", &self.status()).finish_non_exhaustive()
     }
-}
-
-/// Returns the settings for raft-rs. `applied` is the log index of the state machine at the start.
-fn raft_config(id: RaftId, options: &Options, applied: u64) -> Config {
-    Config {
-        id: id.0,
-        election_tick: options.election_ticks,
-        heartbeat_tick: options.heartbeat_ticks,
-        min_election_tick: options.election_ticks,
-        max_election_tick: 2 * options.election_ticks,
-        applied,
-        max_size_per_msg: RAFT_MESSAGE_BYTES_MAX,
-        max_inflight_msgs: RAFT_INFLIGHT_MESSAGES_MAX,
-        // A leader that cannot reach a majority steps down.
-        check_quorum: true,
-        // A node that returns from a network failure does not interrupt a working leader.
-        pre_vote: true,
-        // For each read, a majority confirms the leader.
-        read_only_option: ReadOnlyOption::Safe,
-        // With `batch_append`, raft-rs may add entries to a waiting message without checking that
-        // they follow the entries before them.
-        batch_append: false,
-        priority: options.priority,
-        max_uncommitted_size: RAFT_UNCOMMITTED_BYTES_MAX,
-        ..Config::default()
-    }
-}
-
-/// Returns the ids of all voters and learners in a configuration.
-fn member_ids(conf: &ConfState) -> BTreeSet<RaftId> {
-    let roles = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
-    roles.into_iter().flatten().copied().map(RaftId).collect()
-}
-
-fn raft_ids(ids: &[u64]) -> BTreeSet<RaftId> {
-    ids.iter().copied().map(RaftId).collect()
 }

@@ -1,50 +1,53 @@
-//! Linearizable reads: the leader confirms its leadership, then this node applies the log up to the
-//! confirmed index.
+//! Linearizable reads with Raft's ReadIndex: a majority confirms the leader, the leader returns its
+//! commit index, and this node responds once it has applied the log up to that index.
 //!
-//! All reads that wait share one confirmation, called a *round*. Each round has a unique context of
-//! raft id, start number and counter, so a response to another node or from before a restart never
-//! matches.
+//! All reads that wait form a *batch* and share one ReadIndex request. The id of a batch consists
+//! of raft id, incarnation and a counter, so a response to another node or from before a restart
+//! never matches.
 //!
-//! raft-rs silently drops a read request if there is no leader, if the leader has committed no
-//! entry of its term, or if a role changes. The node therefore repeats a round after a while and
-//! after every change of role, each time with a new context, until the requests reach their
-//! deadlines.
+//! raft-rs silently drops a ReadIndex request if there is no leader, if the leader has committed no
+//! entry of its term, or if a role changes. The node therefore repeats the request after a while
+//! and after every change of role, each time with a new id, until the reads reach their deadlines.
 
 use std::collections::BTreeMap;
 
 use super::Node;
 use crate::codec::Writer;
-use crate::limits::RAFT_REQUESTS_MAX;
 use crate::raft::Now;
 use crate::raft::request::{Failure, FailureReason, RequestId, Success};
 
-/// Reads that wait for a response.
-///
-/// The leader must confirm that it still leads before a node may respond. One confirmation, called
-/// a *round*, serves several reads. Each read is first in `next_round`, then in one of the
-/// `rounds`, and then in `confirmed`.
+/// Number of heartbeat intervals after which an unanswered ReadIndex request counts as lost.
+const READ_INDEX_TIMEOUT_HEARTBEATS: u64 = 2;
+
+/// Reads that wait for a response. Each read moves from `queued` to `unconfirmed` to `confirmed`.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     /// Deadlines of all waiting reads, in milliseconds of monotonic time.
     deadlines: BTreeMap<RequestId, u64>,
-    /// Reads for which the node has not asked the leader yet to confirm its leadership.
-    next_round: Vec<RequestId>,
-    /// Reads for which the leader is confirming its leadership. The key identifies the node's
-    /// request to the leader: the response contains the same bytes.
-    rounds: BTreeMap<Vec<u8>, Round>,
-    /// Reads for which the leader has confirmed its leadership, with the log index that the node
-    /// must apply before it responds.
-    confirmed: Vec<(u64, Vec<RequestId>)>,
-    /// Number of times that the node has asked a leader to confirm its leadership.
-    round_count: u64,
+    /// Reads that will be part of the next ReadIndex request to the leader.
+    queued: Vec<RequestId>,
+    /// Batches of reads that wait for the leader's ReadIndex response, by batch id.
+    unconfirmed: BTreeMap<Vec<u8>, UnconfirmedBatch>,
+    /// Batches of reads that wait until this node has applied the log up to their read index.
+    confirmed: Vec<ConfirmedBatch>,
+    /// Number of batches that this node has sent to a leader.
+    batch_count: u64,
 }
 
-/// Reads for which the leader confirms its leadership once.
+/// Group of reads that share one ReadIndex request, which the leader has not answered yet.
 #[derive(Debug)]
-struct Round {
+struct UnconfirmedBatch {
     requests: Vec<RequestId>,
-    /// Monotonic time at which the node asked the leader for the confirmation, in milliseconds.
-    started_ms: u64,
+    /// Monotonic time at which the ReadIndex request was sent, in milliseconds.
+    sent_ms: u64,
+}
+
+/// Group of reads whose ReadIndex request the leader has answered.
+#[derive(Debug)]
+struct ConfirmedBatch {
+    requests: Vec<RequestId>,
+    /// Log index that this node must apply before it responds to the reads.
+    read_index: u64,
 }
 
 impl Reads {
@@ -59,120 +62,128 @@ impl Reads {
         deadlines.into_keys().collect()
     }
 
-    /// Records that the leader has confirmed its leadership, so that the node may soon respond to
-    /// the reads that wait for this.
-    ///
-    /// `context` identifies the node's request for the confirmation, and thereby the reads. Before
-    /// it responds, the node must apply the log up to `index`.
-    pub fn confirm_round(&mut self, context: &[u8], index: u64) {
-        if let Some(round) = self.rounds.remove(context) {
-            self.confirmed.push((index, round.requests));
+    /// Records the leader's response to the ReadIndex request for a batch of reads.
+    pub fn confirm(&mut self, batch_id: &[u8], read_index: u64) {
+        if let Some(batch) = self.unconfirmed.remove(batch_id) {
+            self.confirmed.push(ConfirmedBatch { requests: batch.requests, read_index });
         }
     }
 
-    /// Starts all unconfirmed reads again: the node will ask the leader for a new confirmation.
-    pub fn restart_rounds(&mut self) {
-        for (_, round) in std::mem::take(&mut self.rounds) {
-            self.next_round.extend(round.requests);
+    /// Queues all reads again whose ReadIndex request the leader has not answered.
+    pub fn requeue_unconfirmed(&mut self) {
+        for batch in std::mem::take(&mut self.unconfirmed).into_values() {
+            self.queued.extend(batch.requests);
         }
+    }
+
+    /// Queues the reads again whose ReadIndex request has been unanswered for `timeout_ms`.
+    fn requeue_timed_out(&mut self, timeout_ms: u64, now: Now) {
+        let timed_out = self
+            .unconfirmed
+            .extract_if(.., |_, batch| now.monotonic_ms - batch.sent_ms >= timeout_ms);
+        for (_, batch) in timed_out {
+            self.queued.extend(batch.requests);
+        }
+    }
+
+    /// Removes and returns the reads that have reached their deadline.
+    fn take_expired(&mut self, now: Now) -> Vec<RequestId> {
+        let expired: Vec<RequestId> = self
+            .deadlines
+            .extract_if(.., |_, deadline_ms| *deadline_ms <= now.monotonic_ms)
+            .map(|(id, _)| id)
+            .collect();
+        if expired.is_empty() {
+            return expired;
+        }
+
+        // Also remove the expired reads from the queue and the batches, and drop empty batches.
+        let is_unexpired = |id: &RequestId| self.deadlines.contains_key(id);
+        self.queued.retain(is_unexpired);
+        self.unconfirmed.retain(|_, batch| {
+            batch.requests.retain(is_unexpired);
+            !batch.requests.is_empty()
+        });
+        self.confirmed.retain_mut(|batch| {
+            batch.requests.retain(is_unexpired);
+            !batch.requests.is_empty()
+        });
+        expired
+    }
+
+    /// Removes and returns the reads whose read index the state machine has reached.
+    fn take_answerable(&mut self, applied_index: u64) -> Vec<RequestId> {
+        let mut answerable = Vec::new();
+        for batch in self.confirmed.extract_if(.., |batch| batch.read_index <= applied_index) {
+            for request in batch.requests {
+                let was_waiting = self.deadlines.remove(&request).is_some();
+                if was_waiting {
+                    answerable.push(request);
+                }
+            }
+        }
+        answerable
     }
 }
 
 impl Node {
     /// Starts a read. It fails if the node has too many waiting requests.
     pub(super) fn start_read(&mut self, id: RequestId, deadline_ms: u64) {
-        if self.writes.len() + self.reads.len() >= RAFT_REQUESTS_MAX {
+        if self.has_too_many_requests() {
             return self.respond(id, Err(Failure::without_effect(FailureReason::Busy)));
         }
         self.reads.deadlines.insert(id, deadline_ms);
-        self.reads.next_round.push(id);
+        self.reads.queued.push(id);
     }
 
-    /// Asks the leader to confirm its leadership. One confirmation serves all reads for which
-    /// this node has not asked yet.
-    pub(super) fn start_read_round(&mut self, now: Now) {
-        if self.reads.next_round.is_empty() || self.has_stopped() {
-            return;
-        }
-        // raft-rs would drop the request if there is no leader, or if the leader has committed no
-        // entry of its term.
-        if self.leader_id().is_none() || !self.prepare_for_reads(now) {
+    /// Sends one ReadIndex request to the leader for all queued reads.
+    pub(super) fn send_read_index_request(&mut self, now: Now) {
+        if self.reads.queued.is_empty() || self.has_stopped() {
             return;
         }
 
-        // The context identifies the round in the leader's response. It is unique, so that an old
-        // response never confirms a new read.
-        self.reads.round_count += 1;
-        let mut context = Writer::with_capacity(24);
-        context.fixed(self.id.0);
-        context.fixed(self.start);
-        context.fixed(self.reads.round_count);
-        let context = context.finish().to_vec();
+        // Keep the reads queued until there is a leader that can serve them.
+        if self.leader_id().is_none() {
+            return;
+        }
+        self.expire_keys_before_first_read(now);
+        if self.must_delay_reads() {
+            return;
+        }
 
-        let requests = std::mem::take(&mut self.reads.next_round);
-        self.reads.rounds.insert(context.clone(), Round { requests, started_ms: now.monotonic_ms });
-        self.raw_node.read_index(context);
+        let batch_id = self.next_read_batch_id();
+        let requests = std::mem::take(&mut self.reads.queued);
+        let batch = UnconfirmedBatch { requests, sent_ms: now.monotonic_ms };
+        self.reads.unconfirmed.insert(batch_id.clone(), batch);
+        self.raw_node.read_index(batch_id);
     }
 
-    /// Responds to the confirmed reads whose log index is applied.
+    fn next_read_batch_id(&mut self) -> Vec<u8> {
+        self.reads.batch_count += 1;
+
+        // The id is unique across nodes and restarts, so an old response never confirms a new read.
+        let mut writer = Writer::with_capacity(3 * size_of::<u64>());
+        writer.fixed(self.id.0);
+        writer.fixed(self.incarnation);
+        writer.fixed(self.reads.batch_count);
+        writer.finish().to_vec()
+    }
+
+    /// Responds to the reads for which the state machine is up to date.
     pub(super) fn respond_to_reads(&mut self) {
-        // The state machine now contains every write that was acknowledged before these reads.
-        let applied = self.applied;
-        let ready = self.reads.confirmed.extract_if(.., |(index, _)| *index <= applied);
-        let requests: Vec<_> = ready.flat_map(|(_, requests)| requests).collect();
-        for request in requests {
-            if self.reads.deadlines.remove(&request).is_some() {
-                self.respond(request, Ok(Success::Read { index: applied }));
-            }
+        for request in self.reads.take_answerable(self.applied_index) {
+            self.respond(request, Ok(Success::Read { index: self.applied_index }));
         }
     }
 
-    /// Fails the reads that have reached their deadline. For the others, prepares a new request to
-    /// the leader if it has not confirmed its leadership in time.
+    /// Retries unanswered ReadIndex requests, and fails the reads that have reached their deadline.
     pub(super) fn retry_reads(&mut self, now: Now) {
-        // A node responds to a read only after the leader has confirmed its leadership (Raft's
-        // ReadIndex). Each round does this for several reads, with one exchange of heartbeats. If
-        // it takes much longer, a message was probably lost.
+        // A ReadIndex request that takes several heartbeat intervals was probably lost.
         let heartbeat_ms = self.options.heartbeat_ticks as u64 * self.options.tick_ms;
-        let timeout_ms = ROUND_TIMEOUT_HEARTBEATS * heartbeat_ms;
-        let is_lost = |round: &mut Round| now.monotonic_ms - round.started_ms >= timeout_ms;
-        let lost_rounds = self.reads.rounds.extract_if(.., |_, round| is_lost(round));
-        for (_, round) in lost_rounds {
-            self.reads.next_round.extend(round.requests);
-        }
+        self.reads.requeue_timed_out(READ_INDEX_TIMEOUT_HEARTBEATS * heartbeat_ms, now);
 
-        let deadlines = &mut self.reads.deadlines;
-        let expired = deadlines.extract_if(.., |_, deadline_ms| *deadline_ms <= now.monotonic_ms);
-        let expired: Vec<_> = expired.map(|(id, _)| id).collect();
-        if !expired.is_empty() {
-            self.fail_reads(&expired);
-        }
-    }
-
-    /// Fails reads whose deadline has passed. They are no longer in `deadlines`.
-    fn fail_reads(&mut self, expired: &[RequestId]) {
-        // First, a read waits until the leader has confirmed its leadership, in one round for
-        // several reads. Then it waits until this node has applied the log. An expired read can be
-        // in each of these lists. Only the reads that still have a deadline remain in them.
-        let reads = &mut self.reads;
-        let deadlines = &reads.deadlines;
-        let is_waiting = |id: &RequestId| deadlines.contains_key(id);
-        reads.next_round.retain(is_waiting);
-        for round in reads.rounds.values_mut() {
-            round.requests.retain(is_waiting);
-        }
-        reads.rounds.retain(|_, round| !round.requests.is_empty());
-        for (_, requests) in &mut reads.confirmed {
-            requests.retain(is_waiting);
-        }
-        reads.confirmed.retain(|(_, requests)| !requests.is_empty());
-
-        let reason = self.timeout_reason();
-        for id in expired {
-            self.respond(*id, Err(Failure::without_effect(reason.clone())));
+        for request in self.reads.take_expired(now) {
+            self.respond(request, Err(Failure::without_effect(self.timeout_reason())));
         }
     }
 }
-
-/// Number of heartbeats after which the node asks the leader again to confirm its leadership.
-const ROUND_TIMEOUT_HEARTBEATS: u64 = 2;

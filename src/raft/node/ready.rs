@@ -1,261 +1,258 @@
-//! Processes the output of raft-rs (`Ready`): data to persist, messages to send and committed
-//! entries.
+//! Processes the batches of work that raft-rs produces. Each batch, a `Ready`, contains data to
+//! persist, messages to send, confirmed reads and committed entries.
 //!
-//! Several outputs can wait for the disk at the same time, in a queue. A message that depends on an
-//! output leaves only after that output is durable. An output without data to write waits only for
-//! the outputs before it.
+//! Several batches can wait for the disk at the same time, in a queue. A message that depends on a
+//! batch leaves only after that batch is durable. A batch without a disk write waits only for the
+//! batches before it.
+//!
+//! Two kinds of change hold back *all* messages until they are durable:
+//! - A new term or vote. After a crash, the node could otherwise vote twice.
+//! - A committed membership change. Removed members may shut down as soon as others know of the
+//!   change, and a node that forgot the change in a crash would still need their votes.
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ReadState, Ready};
 
-use super::persist::DiskWrite;
-use super::snapshots::ReceivedSnapshot;
+use super::disk_write::DiskWrite;
+use super::snapshot_receiver::ReceivedSnapshot;
 use super::{Node, StateChange};
 use crate::limits::RAFT_PERSISTS_MAX;
 use crate::raft::log::{to_hard_state, to_stored};
 use crate::raft::message::Body;
 use crate::raft::request::{RequestId, Success};
 use crate::raft::{Now, RaftId};
-use crate::storage::Batch;
+use crate::storage::{Batch, HardState};
 
-/// Output of the Raft library raft-rs that waits for the disk, such as log entries and messages.
+/// Number below those of all disk writes, which raft-rs counts from 1.
+const NO_DISK_WRITE: u64 = 0;
+
+/// Work from one `Ready` of raft-rs that must wait until the disk has caught up.
 #[derive(Debug)]
-pub(super) struct PendingOutput {
+pub(super) struct PendingReady {
     number: u64,
-    /// True if this output contains data to write to disk. An output without data waits only until
-    /// the data of all earlier outputs is durable.
-    has_data: bool,
-    /// True if the node must send no message until the data of this output is durable, because the
-    /// term, the vote or the members change.
+    /// True if the `Ready` caused a disk write. If false, it waits only for earlier disk writes.
+    has_disk_write: bool,
+    /// True if the node must hold back all messages until the disk write is durable, because the
+    /// write changes the term, the vote or the members.
     blocks_messages: bool,
-    /// Messages to send once the data of this output is durable.
+    /// Messages to send once the disk write is durable.
     held_messages: Vec<Message>,
     /// Snapshot that replaces the state machine once it is durable.
     snapshot: Option<ReceivedSnapshot>,
-    /// Request for a membership change, and the log index of the change. The node responds to the
-    /// request once the change is durable.
-    change: Option<(RequestId, u64)>,
+    /// Membership change to acknowledge to the client once the disk write is durable.
+    completed_change: Option<CompletedChange>,
+}
+
+/// Membership change that has taken full effect, and whose client waits for a response.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CompletedChange {
+    pub request: RequestId,
+    /// Log index at which the change was complete.
+    pub index: u64,
 }
 
 impl Node {
-    /// Reports that the data from [`Node::poll_persist`] is durable, up to and including the
-    /// [`DiskWrite`] with this number.
+    /// Reports that all writes from [`Node::poll_disk_write`] up to and including `number` are
+    /// durable.
     pub fn handle_persisted(&mut self, number: u64, now: Now) {
         if self.has_stopped() {
             return;
         }
-        self.complete_outputs(number, now);
-        self.process_effects(now);
+        self.finish_readies_up_to(number, now);
+        self.process_pending_work(now);
     }
 
-    /// Processes the next messages, log entries and other results of raft-rs. Returns false if
-    /// there are none, or if the disk is too far behind.
-    pub(super) fn process_ready(&mut self, now: Now) -> bool {
-        if self.has_stopped() || self.is_disk_queue_full() || !self.raw_node.has_ready() {
-            return false;
-        }
+    /// Returns true if raft-rs has new work for the node, and the disk can keep up with it.
+    pub(super) fn can_process_ready(&self) -> bool {
+        !self.has_stopped() && !self.is_disk_queue_full() && self.raw_node.has_ready()
+    }
 
-        // `ready` contains everything that raft-rs wants to be done: data to write, messages to
-        // send, confirmed reads, and committed entries to apply.
+    /// Returns true if the maximum number of disk writes is in progress.
+    pub(super) fn is_disk_queue_full(&self) -> bool {
+        let disk_writes = self.pending_readies.iter().filter(|ready| ready.has_disk_write);
+        disk_writes.count() >= RAFT_PERSISTS_MAX
+    }
+
+    /// Processes the next batch of work from raft-rs: persists, sends and applies its content.
+    pub(super) fn process_ready(&mut self, now: Now) {
         let mut ready = self.raw_node.ready();
-        let mut messages = ready.take_messages();
-        let read_states = ready.take_read_states();
-        let committed = ready.take_committed_entries();
+        let mut immediate_messages = ready.take_messages();
+        let confirmed_reads = ready.take_read_states();
+        let committed_entries = ready.take_committed_entries();
+        let mut pending = self.start_persisting(&mut ready, &committed_entries);
 
-        // Pass the new log entries and the new vote to the disk. `output` describes this data, and
-        // waits in a queue until the data is durable.
-        let output = self.persist_ready(&mut ready, committed.iter().any(changes_members));
-
-        // Some messages depend on the new data, so they are held until it is durable. If the term,
-        // the vote or the members have changed, `blocks_messages` is true, and all messages are
-        // held.
-        let must_hold_all = output.blocks_messages
-            || self.pending_outputs.iter().any(|earlier| earlier.blocks_messages);
-        let mut held_messages = Vec::new();
+        // While a new term, vote or membership is not durable, all messages wait for the disk.
+        let must_hold_all = pending.blocks_messages
+            || self.pending_readies.iter().any(|earlier| earlier.blocks_messages);
         if must_hold_all {
-            held_messages.append(&mut messages);
+            pending.held_messages.append(&mut immediate_messages);
         }
-        held_messages.append(&mut ready.take_persisted_messages());
-        self.enqueue_output(PendingOutput { held_messages, ..output });
+        // Messages such as append acknowledgements always wait for the disk.
+        let mut messages_after_sync = ready.take_persisted_messages();
+        pending.held_messages.append(&mut messages_after_sync);
+        self.enqueue_ready(pending);
         self.raw_node.advance_append_async(ready);
 
-        for message in messages {
-            self.send(message, now);
+        for message in immediate_messages {
+            self.send_raft_message(message, now);
         }
-        for ReadState { index, request_ctx } in read_states {
-            self.reads.confirm_round(&request_ctx, index);
+        for ReadState { index: read_index, request_ctx: batch_id } in confirmed_reads {
+            self.reads.confirm(&batch_id, read_index);
         }
-        self.apply_entries(committed);
+        self.apply_entries(committed_entries);
 
-        // If `output` has no data to write, it may be complete already. The number 0 means that no
-        // further data has become durable.
-        self.complete_outputs(0, now);
-        true
+        // A `Ready` that needs no disk write may be finished already.
+        self.finish_readies_up_to(NO_DISK_WRITE, now);
     }
 
-    /// Returns true if so much data waits for the disk that the node must accept no more for now.
-    pub(super) fn is_disk_queue_full(&self) -> bool {
-        let with_data = self.pending_outputs.iter().filter(|output| output.has_data);
-        with_data.count() >= RAFT_PERSISTS_MAX
-    }
-
-    /// Adds an output of raft-rs to the queue of those that wait for the disk.
-    fn enqueue_output(&mut self, output: PendingOutput) {
-        match self.pending_outputs.back_mut() {
-            // An output without data contains only messages, which wait for the data before them.
-            // Such outputs are merged, so the queue stays short while a leader with a slow disk
-            // continues to send messages.
-            Some(last) if !last.has_data && !output.has_data => {
-                last.number = output.number;
-                last.held_messages.extend(output.held_messages);
-            }
-            _ => self.pending_outputs.push_back(output),
-        }
-    }
-
-    /// Adds the new log entries, vote and snapshot of raft-rs to the log in memory, and passes them
-    /// to the driver, which writes them to disk.
-    ///
-    /// `changes_members` is true if raft-rs also reports that a membership change is committed.
-    fn persist_ready(&mut self, ready: &mut Ready, changes_members: bool) -> PendingOutput {
+    /// Stores the entries, vote and snapshot of a `Ready` in memory, and queues their disk write.
+    fn start_persisting(&mut self, ready: &mut Ready, committed_entries: &[Entry]) -> PendingReady {
         let number = ready.number();
         let entries = ready.take_entries();
         let has_snapshot = !ready.snapshot().is_empty();
-        let snapshot = has_snapshot.then(|| self.snapshots.take_received(ready.snapshot()));
-
-        // The node must send no message before a new vote is durable: after a crash, it could vote
-        // again. The same applies to a membership change. Removed members may shut down as soon as
-        // others know of it. A node that forgot the change in a crash would still need their votes.
-        let previous = self.raw_node.store().hard_state();
+        let snapshot = has_snapshot.then(|| self.snapshot_receiver.take_complete(ready.snapshot()));
+        let previous = self.log().hard_state();
         let hard_state = ready.hs().map_or(previous, to_hard_state);
-        let changes_vote = (hard_state.term, hard_state.vote) != (previous.term, previous.vote);
+
+        // No message may reveal a vote or membership change that a crash could still undo.
+        let changes_vote = hard_state.term != previous.term || hard_state.vote != previous.vote;
+        let changes_members = committed_entries.iter().any(is_membership_change);
         let blocks_messages = changes_vote || changes_members;
 
-        // raft-rs reads the log only from memory, so it sees the new entries before they are
-        // durable. A received snapshot replaces the whole log.
+        // Update the log in memory at once, because raft-rs never reads from the disk.
         let log = self.raw_node.mut_store();
-        if let Some(ReceivedSnapshot { state, .. }) = &snapshot {
-            log.reset(state);
+        if let Some(snapshot) = &snapshot {
+            log.reset_to_snapshot(&snapshot.state);
         }
         log.append(&entries);
         log.set_hard_state(hard_state);
 
-        let has_data = blocks_messages || has_snapshot || !entries.is_empty();
-        if has_data {
-            let received = snapshot.as_ref();
-            self.persist_steps.push_back(DiskWrite {
-                number,
-                snapshot: received.map(|received| (received.state.meta(), received.bytes.clone())),
-                batch: Batch {
-                    hard_state: Some(hard_state),
-                    reset: received.map(|received| (received.state.index, received.state.term)),
-                    entries: entries.into_iter().map(to_stored).collect(),
-                },
-            });
+        let has_disk_write = blocks_messages || has_snapshot || !entries.is_empty();
+        if has_disk_write {
+            let write = to_disk_write(number, snapshot.as_ref(), hard_state, entries);
+            self.disk_writes.push_back(write);
         }
-        // `process_ready` adds the messages that wait for this data.
-        PendingOutput {
+        PendingReady {
             number,
-            has_data,
+            has_disk_write,
             blocks_messages,
             held_messages: Vec::new(),
             snapshot,
-            change: None,
+            completed_change: None,
         }
     }
 
-    /// Continues what has waited for the disk: sends messages, responds to requests and installs
-    /// snapshots.
-    ///
-    /// All data up to the [`DiskWrite`] with the number `durable_number` is durable now.
-    fn complete_outputs(&mut self, durable_number: u64, now: Now) {
-        // Each output of raft-rs waits in a queue until its data is durable. An output without data
-        // only waits for those before it.
-        let mut completed_number = None;
-        let mut messages = Vec::new();
-        while let Some(output) = self.pending_outputs.front()
-            && (output.number <= durable_number || !output.has_data)
-        {
-            let output = self.pending_outputs.pop_front().expect("the queue has a first output");
-            completed_number = Some(output.number);
-            messages.extend(output.held_messages);
-            if let Some((request, index)) = output.change {
-                self.respond_to_change(request, index);
+    fn enqueue_ready(&mut self, ready: PendingReady) {
+        match self.pending_readies.back_mut() {
+            // Merge neighbors that only hold messages, to keep the queue short on a slow disk.
+            Some(last) if !last.has_disk_write && !ready.has_disk_write => {
+                last.number = ready.number;
+                last.held_messages.extend(ready.held_messages);
             }
-            if let Some(snapshot) = output.snapshot {
+            _ => self.pending_readies.push_back(ready),
+        }
+    }
+
+    /// Does the work that waited for the disk writes up to `durable_number`: responds to clients,
+    /// installs snapshots and sends messages.
+    fn finish_readies_up_to(&mut self, durable_number: u64, now: Now) {
+        let is_durable =
+            |ready: &mut PendingReady| !ready.has_disk_write || ready.number <= durable_number;
+        let mut last_finished_number = None;
+        let mut messages = Vec::new();
+        while let Some(ready) = self.pending_readies.pop_front_if(is_durable) {
+            last_finished_number = Some(ready.number);
+            messages.extend(ready.held_messages);
+            if let Some(change) = ready.completed_change {
+                self.respond_to_change(change);
+            }
+            if let Some(snapshot) = ready.snapshot {
                 // raft-rs must know that a snapshot is durable before the node installs it.
-                self.raw_node.on_persist_ready(output.number);
+                self.raw_node.on_persist_ready(ready.number);
                 self.install_snapshot(snapshot);
             }
         }
 
-        // raft-rs learns that all data up to the last number is durable. Then the messages that
-        // depend on this data may leave.
-        if let Some(number) = completed_number {
-            self.raw_node.on_persist_ready(number);
-            for message in messages {
-                self.send(message, now);
-            }
+        // Report the durable data to raft-rs, then release the messages that waited for the disk.
+        let Some(last_finished_number) = last_finished_number else { return };
+        self.raw_node.on_persist_ready(last_finished_number);
+        for message in messages {
+            self.send_raft_message(message, now);
         }
     }
 
-    /// Responds to a request for a membership change as soon as the change is durable on this node.
-    ///
-    /// The change is part of the newest data that waits for the disk.
-    pub(super) fn respond_to_change_when_durable(&mut self, request: RequestId, index: u64) {
-        let newest = self.pending_outputs.back_mut().expect("a change is part of an output");
-        newest.change = Some((request, index));
+    /// Delays the response to a membership change until the newest disk write is durable.
+    pub(super) fn respond_to_change_when_durable(&mut self, change: CompletedChange) {
+        let newest =
+            self.pending_readies.back_mut().expect("a committed change is written to disk");
+        newest.completed_change = Some(change);
     }
 
-    fn respond_to_change(&mut self, request: RequestId, index: u64) {
-        if self.writes.remove(request) {
-            self.respond(request, Ok(Success::Changed { index }));
+    fn respond_to_change(&mut self, change: CompletedChange) {
+        let was_waiting = self.writes.remove(change.request);
+        if was_waiting {
+            self.respond(change.request, Ok(Success::Changed { index: change.index }));
         }
     }
 
     /// Returns true if a snapshot is being written to disk and will then replace the state machine.
     pub(super) fn is_installing_snapshot(&self) -> bool {
-        self.pending_outputs.iter().any(|output| output.snapshot.is_some())
+        self.pending_readies.iter().any(|ready| ready.snapshot.is_some())
     }
 
-    /// Replaces the state machine and the members with those of a durable snapshot.
+    /// Replaces the state machine and the members with the content of a durable snapshot.
     fn install_snapshot(&mut self, snapshot: ReceivedSnapshot) {
-        let state = snapshot.state;
-        if state.index <= self.applied {
+        let ReceivedSnapshot { id, state, .. } = snapshot;
+        if state.index <= self.applied_index {
             return;
         }
         self.machine = state.machine;
         self.members = state.members;
         self.members_changed_at = state.members_changed_at;
-        self.applied = state.index;
-        self.snapshots.record_installed(state.index, snapshot.name.bytes);
+        self.applied_index = state.index;
+        self.snapshots.set_newest(state.index, id.snapshot_size());
         self.raw_node.advance_apply_to(state.index);
-        self.progress.push_back(StateChange::Installed { index: state.index });
+        self.state_changes.push_back(StateChange::Installed { index: state.index });
 
-        // The snapshot may include the end of a membership change that this node has requested.
-        if let Some(request) = self.take_completed_change() {
-            self.respond_to_change(request, state.index);
+        // The snapshot may complete a membership change for which a client is waiting.
+        if let Some(change) = self.take_completed_change() {
+            self.respond_to_change(change);
         }
     }
 
-    /// Sends a message of raft-rs to another member.
-    fn send(&mut self, message: Message, now: Now) {
-        let (to, kind) = (RaftId(message.to), message.get_msg_type());
-        // This message contains only the name of the snapshot. The data must arrive before it.
+    fn send_raft_message(&mut self, message: Message, now: Now) {
+        let to = RaftId(message.to);
+        let kind = message.get_msg_type();
         if kind == MessageType::MsgSnapshot {
+            // The snapshot's data travels in chunks first, and the message follows at the end.
             return self.start_snapshot_transfer(to, message, now);
         }
-
-        let first_entry = message.entries.first();
-        let is_consecutive = first_entry.is_none_or(|entry| entry.index == message.index + 1);
-        assert!(
-            kind != MessageType::MsgAppend || is_consecutive,
-            "the entries of an append follow its index"
-        );
+        if kind == MessageType::MsgAppend
+            && let Some(first_entry) = message.entries.first()
+        {
+            let previous_index = message.index;
+            assert_eq!(first_entry.index, previous_index + 1, "an append leaves no gap in the log");
+        }
         self.transmit(to, Body::Raft(Box::new(message)), now);
     }
 }
 
-fn changes_members(entry: &Entry) -> bool {
+fn to_disk_write(
+    number: u64,
+    snapshot: Option<&ReceivedSnapshot>,
+    hard_state: HardState,
+    entries: Vec<Entry>,
+) -> DiskWrite {
+    let batch = Batch {
+        hard_state: Some(hard_state),
+        // A snapshot resets the log on disk, which then continues after the snapshot.
+        reset: snapshot.map(|snapshot| (snapshot.state.index, snapshot.state.term)),
+        entries: entries.into_iter().map(to_stored).collect(),
+    };
+    let snapshot = snapshot.map(|snapshot| (snapshot.state.meta(), snapshot.bytes.clone()));
+    DiskWrite { number, snapshot, batch }
+}
+
+fn is_membership_change(entry: &Entry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal
 }

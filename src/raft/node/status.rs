@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft::StateRole;
 
-use super::{Node, raft_ids};
+use super::Node;
+use super::raft_rs::to_raft_ids;
 use crate::raft::{Now, RaftId};
 
 /// Role of a member in its current term.
@@ -47,7 +48,8 @@ pub struct Status {
     pub outgoing: BTreeSet<RaftId>,
     /// Members that do not vote.
     pub learners: BTreeSet<RaftId>,
-    /// True if the node is the leader and no majority of clocks agreed when it was elected.
+    /// True if the node is the leader, and the voters' clocks were too far apart to determine the
+    /// time at its election. Keys may then expire late.
     pub clock_unresolved: bool,
     /// Number of changes that wait for the disk.
     pub unsynced: usize,
@@ -61,29 +63,28 @@ impl Node {
     /// Returns the status of the node.
     #[must_use]
     pub fn status(&self) -> Status {
-        let raft = &self.raw_node.raft;
-        let conf = self.raw_node.store().conf();
-        // During a membership change, `learners_next` contains the voters that become learners.
-        let mut learners = raft_ids(&conf.learners);
-        learners.extend(raft_ids(&conf.learners_next));
+        let configuration = self.configuration();
+        let vote = self.raw_node.raft.vote;
+
+        // Count voters that are being demoted (`learners_next`) as learners.
+        let mut learners = to_raft_ids(&configuration.learners);
+        learners.extend(to_raft_ids(&configuration.learners_next));
         Status {
             id: self.id,
             role: self.role(),
-            term: raft.term,
-            vote: (raft.vote != 0).then_some(RaftId(raft.vote)),
+            term: self.term(),
+            vote: (vote != raft::INVALID_ID).then_some(RaftId(vote)),
             leader: self.leader_id(),
-            commit: raft.raft_log.committed,
-            applied: self.applied,
+            commit: self.commit(),
+            applied: self.applied_index,
             first_index: self.log().first_index(),
             last_index: self.log().last_index(),
-            voters: raft_ids(&conf.voters),
-            outgoing: raft_ids(&conf.voters_outgoing),
+            voters: to_raft_ids(&configuration.voters),
+            outgoing: to_raft_ids(&configuration.voters_outgoing),
             learners,
-            // The leader cannot determine the correct time yet, because the clocks disagree.
-            clock_unresolved: self.is_clock_unresolved(),
-            // Changes that wait for the disk, and client requests that wait for a response.
-            unsynced: self.pending_outputs.len(),
-            waiting: self.writes.len() + self.reads.len(),
+            clock_unresolved: self.leads_without_agreed_time(),
+            unsynced: self.pending_readies.len(),
+            waiting: self.waiting_request_count(),
             is_removed: self.is_removed,
         }
     }
@@ -104,7 +105,7 @@ impl Node {
     #[must_use]
     pub fn leader_id(&self) -> Option<RaftId> {
         let id = self.raw_node.raft.leader_id;
-        (id != 0).then_some(RaftId(id))
+        (id != raft::INVALID_ID).then_some(RaftId(id))
     }
 
     /// Returns the current term. Faster than [`Node::status`].
@@ -129,18 +130,11 @@ impl Node {
     pub fn clock_offsets(&self, now: Now) -> BTreeMap<RaftId, i64> {
         let mut offsets = BTreeMap::new();
         for member in self.members.keys().copied().filter(|member| *member != self.id) {
-            if let Some(time) = self.clocks.time_at(member, now) {
+            if let Some(time) = self.clocks.estimate(member, now) {
                 offsets.insert(member, time.0.wrapping_sub(now.wall.0).cast_signed());
             }
         }
         offsets
-    }
-
-    /// Returns true if the clocks of a majority agree and this node's clock differs from them. Such
-    /// a node neither leads nor campaigns.
-    #[must_use]
-    pub fn is_clock_refused(&self, now: Now) -> bool {
-        self.is_clock_wrong(now)
     }
 
     /// Returns the term of a log entry, or None if the entry is missing or compacted.

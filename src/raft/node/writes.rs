@@ -15,19 +15,25 @@ use bytes::Bytes;
 use super::Node;
 use crate::error::Outcome;
 use crate::kv::decode_command;
-use crate::limits::RAFT_REQUESTS_MAX;
+use crate::raft::Now;
 use crate::raft::message::{Body, ForwardRejection};
-use crate::raft::request::{
-    Failure, FailureReason, MemberChange, RequestId, RequestOrigin, Success,
-};
-use crate::raft::{Now, RaftId};
+use crate::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
 
-/// Requests that wait until this node applies them.
+/// Retry time that is always in the past, so that the next tick sends the write.
+const NEXT_TICK: u64 = 0;
+
+/// Writes (commands and membership changes) whose clients wait at this node for a result.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     waiting: BTreeMap<RequestId, WaitingWrite>,
-    /// Requests that this node proposed as leader: log index, then term and request.
-    proposed: BTreeMap<u64, (u64, RequestId)>,
+    /// Writes that this node has appended to the log as leader, by log index.
+    proposed: BTreeMap<u64, ProposedWrite>,
+}
+
+#[derive(Debug)]
+struct ProposedWrite {
+    request: RequestId,
+    term: u64,
 }
 
 /// Command or membership change that waits until this node applies it.
@@ -36,8 +42,8 @@ struct WaitingWrite {
     proposal: Proposal,
     /// Monotonic time in milliseconds at which the request fails.
     deadline_ms: u64,
-    /// True if a member may have the request in its log.
-    was_sent: bool,
+    /// True once the write was proposed or forwarded to a leader, and so may be in the Raft log.
+    may_be_in_log: bool,
     /// Monotonic time in milliseconds at which the request is sent again, or None if it must not be
     /// sent again.
     next_attempt_ms: Option<u64>,
@@ -57,45 +63,65 @@ pub(super) enum Proposal {
     /// Encoded command for the state machine.
     Command(Bytes),
     /// Changes of the membership that take effect together.
-    Change(Vec<MemberChange>),
+    MembershipChange(Vec<MemberChange>),
 }
 
 impl Writes {
-    /// Removes a request. Returns true if it was waiting.
+    /// Removes a write. Returns true if it was waiting.
     pub fn remove(&mut self, request: RequestId) -> bool {
         self.waiting.remove(&request).is_some()
     }
 
-    /// Removes and returns all requests, each with its outcome as far as it is known.
+    /// Removes and returns all writes, each with whether it may still take effect.
     pub fn drain(&mut self) -> Vec<(RequestId, Outcome)> {
         let waiting = std::mem::take(&mut self.waiting);
-        waiting.into_iter().map(|(request, write)| (request, write.outcome())).collect()
+        waiting.into_iter().map(|(request, write)| (request, write.failure_outcome())).collect()
     }
 
     /// Schedules all commands to be sent again at the next tick, because the leader may have
     /// changed.
-    pub fn resend_commands(&mut self) {
+    pub fn schedule_retries(&mut self) {
         for write in self.waiting.values_mut() {
-            write.resend_if_repeatable();
+            write.schedule_retry_if_safe();
         }
     }
 
-    /// Returns the number of waiting requests.
+    /// Retries the writes that this node proposed as leader, but that the applied log does not
+    /// show.
+    ///
+    /// A later leader may have overwritten such a write. A snapshot may also have skipped its
+    /// index, which leaves open whether the write was committed.
+    pub fn retry_lost_proposals(&mut self, applied_index: u64, applied_term: u64) {
+        while let Some(oldest) = self.proposed.first_entry()
+            && *oldest.key() <= applied_index
+        {
+            let (index, ProposedWrite { request, term }) = oldest.remove_entry();
+
+            // Unless the proposal is the entry being applied, a later leader has overwritten it or
+            // a snapshot has skipped it.
+            let is_being_applied = index == applied_index && term == applied_term;
+            if !is_being_applied && let Some(write) = self.waiting.get_mut(&request) {
+                write.schedule_retry_if_safe();
+            }
+        }
+    }
+
+    /// Returns the number of waiting writes.
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
 }
 
 impl WaitingWrite {
-    /// Returns the outcome if the request fails now.
-    const fn outcome(&self) -> Outcome {
-        if self.was_sent { Outcome::Unknown } else { Outcome::None }
+    /// Returns whether the write may still take effect if the node reports a failure now.
+    const fn failure_outcome(&self) -> Outcome {
+        if self.may_be_in_log { Outcome::Unknown } else { Outcome::None }
     }
 
-    /// Schedules the request for the next tick, unless it must not be sent again.
-    fn resend_if_repeatable(&mut self) {
+    /// Schedules the write for the next tick, unless it is a membership change that is under way.
+    fn schedule_retry_if_safe(&mut self) {
         if self.next_attempt_ms.is_some() {
-            self.next_attempt_ms = Some(0);
+            self.next_attempt_ms = Some(NEXT_TICK);
         }
     }
 }
@@ -109,92 +135,93 @@ impl Node {
         deadline_ms: u64,
         now: Now,
     ) {
-        if self.writes.len() + self.reads.len() >= RAFT_REQUESTS_MAX {
+        if self.has_too_many_requests() {
             return self.respond(id, Err(Failure::without_effect(FailureReason::Busy)));
         }
 
-        // Without a leader, the request stays in the list and is sent at a later tick.
-        let write =
-            WaitingWrite { proposal, deadline_ms, was_sent: false, next_attempt_ms: Some(0) };
+        // The write stays in `waiting` until it is applied or reaches its deadline.
+        let write = WaitingWrite {
+            proposal,
+            deadline_ms,
+            may_be_in_log: false,
+            next_attempt_ms: Some(NEXT_TICK),
+        };
         self.writes.waiting.insert(id, write);
         self.send_write(id, now);
     }
 
-    /// Fails the requests that have reached their deadline, and sends those that are due.
+    /// Fails the writes that have reached their deadline, and resends those due for a retry.
     pub(super) fn retry_writes(&mut self, now: Now) {
         let mut expired = Vec::new();
-        let mut due = Vec::new();
+        let mut due_for_retry = Vec::new();
         for (id, write) in &self.writes.waiting {
             if write.deadline_ms <= now.monotonic_ms {
-                expired.push((*id, write.outcome()));
-            } else if write.next_attempt_ms.is_some_and(|at_ms| at_ms <= now.monotonic_ms) {
-                due.push(*id);
+                expired.push(*id);
+            } else if write.next_attempt_ms.is_some_and(|retry_ms| retry_ms <= now.monotonic_ms) {
+                due_for_retry.push(*id);
             }
         }
 
-        // An expired request can still be applied later if it was sent. Its outcome is unknown.
-        let reason = self.timeout_reason();
-        for (id, outcome) in expired {
-            self.writes.remove(id);
-            self.respond(id, Err(Failure { reason: reason.clone(), outcome }));
+        for id in expired {
+            self.fail_write(id, self.timeout_reason());
         }
-        for id in due {
+        for id in due_for_retry {
             self.send_write(id, now);
         }
     }
 
-    /// Returns the reason for a request that fails at its deadline.
-    pub(super) fn timeout_reason(&self) -> FailureReason {
-        if self.leader_id().is_some() { FailureReason::Timeout } else { FailureReason::NoLeader }
-    }
-
-    /// Proposes a request or forwards it to the leader. Without a leader, the request keeps
-    /// waiting.
+    /// Proposes a write if this node is the leader, or forwards the write to the leader.
     fn send_write(&mut self, id: RequestId, now: Now) {
         let Some(write) = self.writes.waiting.get(&id) else { return };
         let proposal = write.proposal.clone();
-        // The log entry contains the origin. This node responds to the client when it applies the
-        // entry, even if another node has proposed it.
-        let origin = RequestOrigin { node: self.id, start: self.start, request: id };
+        let origin = RequestOrigin { node: self.id, start: self.incarnation, request: id };
 
-        // Only the leader can add entries to the log. Without a leader, the request waits. If it is
-        // declined, a later tick sends it again. If it is lost, this applies only to commands.
         if self.is_leader() {
-            match self.propose_write(origin, &proposal, now) {
+            match self.append_proposal(origin, &proposal, now) {
                 Ok(ProposedEntry { index, term }) => {
-                    self.writes.proposed.insert(index, (term, id));
+                    self.writes.proposed.insert(index, ProposedWrite { request: id, term });
                     self.record_sent(id, now);
                 }
-                Err(why) => self.process_decline(id, why, now),
+                Err(rejection) => self.process_rejection(id, rejection, now),
             }
-        } else if let Some(leader) = self.leader_id() {
-            let body = match proposal {
-                Proposal::Command(command) => Body::Forward { origin, command },
-                Proposal::Change(changes) => Body::ForwardChange { origin, changes },
-            };
-            self.transmit(leader, body, now);
-            self.record_sent(id, now);
+            return;
         }
+
+        // Without a leader, the write keeps waiting, and a later tick tries again.
+        let Some(leader) = self.leader_id() else { return };
+        let body = match proposal {
+            Proposal::Command(command) => Body::Forward { origin, command },
+            Proposal::MembershipChange(changes) => Body::ForwardChange { origin, changes },
+        };
+        self.transmit(leader, body, now);
+        self.record_sent(id, now);
     }
 
     /// Records that a request was proposed or forwarded, and schedules the next attempt.
     fn record_sent(&mut self, id: RequestId, now: Now) {
         let Some(write) = self.writes.waiting.get_mut(&id) else { return };
-        write.was_sent = true;
+        write.may_be_in_log = true;
         write.next_attempt_ms = match write.proposal {
-            // The command may be lost. A second copy does no harm, because the state machine
-            // executes each number of a client session only once.
+            // Retrying a command is safe, because the state machine skips duplicates.
             Proposal::Command(_) => Some(now.monotonic_ms + self.options.election_ms()),
-            // Membership changes have no such numbers, so a second copy could be executed too.
-            Proposal::Change(_) => None,
+            // A membership change is not retried, because a duplicate could be applied too.
+            Proposal::MembershipChange(_) => None,
         };
     }
 
-    /// Handles the leader's response that it did not propose a request.
-    pub(super) fn process_decline(&mut self, id: RequestId, why: ForwardRejection, now: Now) {
-        match why {
-            ForwardRejection::Refused(why) => self.fail_refused_write(id, why),
-            // Another attempt may succeed soon, for example after an election.
+    /// Handles the leader's rejection of a write: fails the write or schedules a retry.
+    pub(super) fn process_rejection(
+        &mut self,
+        id: RequestId,
+        rejection: ForwardRejection,
+        now: Now,
+    ) {
+        match rejection {
+            // The write is invalid, so a retry cannot help.
+            ForwardRejection::Refused(reason) => {
+                self.fail_write(id, FailureReason::Refused(reason))
+            }
+            // The problem is temporary, so retry after one tick.
             ForwardRejection::Busy | ForwardRejection::NotLeader(_) => {
                 if let Some(write) = self.writes.waiting.get_mut(&id) {
                     write.next_attempt_ms = Some(now.monotonic_ms + self.options.tick_ms);
@@ -203,15 +230,15 @@ impl Node {
         }
     }
 
-    fn fail_refused_write(&mut self, id: RequestId, why: String) {
+    fn fail_write(&mut self, id: RequestId, reason: FailureReason) {
         let Some(write) = self.writes.waiting.remove(&id) else { return };
-        // An earlier attempt may have been proposed, and may even be the reason for this rejection.
-        let outcome = write.outcome();
-        self.respond(id, Err(Failure { reason: FailureReason::Refused(why), outcome }));
+        // An earlier attempt may be in the log, so the write can take effect despite the failure.
+        let outcome = write.failure_outcome();
+        self.respond(id, Err(Failure { reason, outcome }));
     }
 
-    /// Adds a request to the log if this node is the leader.
-    fn propose_write(
+    /// Appends a command or membership change to the log. Fails unless this node is the leader.
+    fn append_proposal(
         &mut self,
         origin: RequestOrigin,
         proposal: &Proposal,
@@ -219,7 +246,7 @@ impl Node {
     ) -> Result<ProposedEntry, ForwardRejection> {
         match proposal {
             Proposal::Command(command) => self.propose(Some(origin), command, now),
-            Proposal::Change(changes) => self.propose_change(origin, changes),
+            Proposal::MembershipChange(changes) => self.propose_membership_change(origin, changes),
         }
     }
 
@@ -230,57 +257,18 @@ impl Node {
         proposal: &Proposal,
         now: Now,
     ) {
-        // A command in the log that cannot be decoded would stop all members.
+        // Drop an undecodable command, because it would stop every member that applies it.
         if let Proposal::Command(command) = proposal
             && decode_command(command.clone()).is_err()
         {
             return;
         }
 
-        // The sender also receives the new log entry, and then responds to its client. It needs a
-        // message only if there is no entry. `start` shows whether it has restarted since.
-        if let Err(why) = self.propose_write(origin, proposal, now) {
-            let RequestOrigin { node, start, request } = origin;
-            self.transmit(node, Body::Decline { start, request, why }, now);
+        // Reply only on rejection. On success, the forwarding node sees the entry in its own log.
+        if let Err(rejection) = self.append_proposal(origin, proposal, now) {
+            let RequestOrigin { node: forwarding_node, start: incarnation, request } = origin;
+            let reply = Body::Decline { start: incarnation, request, why: rejection };
+            self.transmit(forwarding_node, reply, now);
         }
-    }
-
-    /// Finds requests that this node proposed as leader but that were lost, and sends them again.
-    ///
-    /// `index` and `term` are those of a log entry that is being applied.
-    pub(super) fn resend_lost_proposals(&mut self, index: u64, term: u64) {
-        // `proposed` contains the requests that this node has added to the log as leader, with
-        // their index and term. Go through those up to the entry that is being applied.
-        while let Some(first) = self.writes.proposed.first_entry()
-            && *first.key() <= index
-        {
-            let proposed_index = *first.key();
-            let (proposed_term, request) = first.remove();
-
-            // If the entry at this index is from another term, a later leader has replaced the
-            // request. If the request has a lower index, the node has installed a snapshot instead
-            // of applying the entry, and does not know whether it was committed. In both cases, it
-            // sends a command again, because the state machine executes a repeated one only once.
-            // Membership changes are not repeatable.
-            let is_committed = proposed_index == index && proposed_term == term;
-            if !is_committed && let Some(write) = self.writes.waiting.get_mut(&request) {
-                write.resend_if_repeatable();
-            }
-        }
-    }
-
-    /// Starts to transfer leadership to the given voter, and responds to the request immediately.
-    pub(super) fn start_transfer(&mut self, id: RequestId, new_leader: RaftId) {
-        let result = if !self.voters().incoming.contains(&new_leader) {
-            let reason = FailureReason::Refused("only a voter can lead".to_owned());
-            Err(Failure::without_effect(reason))
-        } else if self.leader_id().is_none() {
-            Err(Failure::without_effect(FailureReason::NoLeader))
-        } else {
-            // On a follower, raft-rs forwards the transfer to the leader.
-            self.raw_node.transfer_leader(new_leader.0);
-            Ok(Success::TransferStarted)
-        };
-        self.respond(id, result);
     }
 }

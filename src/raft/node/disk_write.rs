@@ -1,0 +1,46 @@
+//! Data that a node writes to disk.
+
+use bytes::Bytes;
+
+use crate::storage::{Batch, SnapshotMeta};
+
+/// Data that a node needs on disk: an optional snapshot, followed by a batch of log entries.
+#[derive(Clone, Debug)]
+pub struct DiskWrite {
+    /// Sequence number of this write. Reporting a write as durable also covers all lower numbers.
+    pub number: u64,
+    /// Snapshot received from the leader. It must be saved before the log entries of this write.
+    pub snapshot: Option<(SnapshotMeta, Bytes)>,
+    /// New log entries, with the node's term, vote and commit index.
+    pub batch: Batch,
+}
+
+impl DiskWrite {
+    /// Merges the following write into this write, so that one sync makes both durable.
+    ///
+    /// Returns the write that is left over: None after a merge, or `next` if either write contains
+    /// a snapshot, which prevents the merge.
+    #[must_use]
+    pub fn join(&mut self, next: Self) -> Option<Self> {
+        // A write with a snapshot is never merged, to keep snapshots and log entries in order.
+        // The caller then gets `next` back and writes it separately.
+        if self.snapshot.is_some() || next.snapshot.is_some() {
+            return Some(next);
+        }
+        self.merge(next);
+        None
+    }
+
+    fn merge(&mut self, next: Self) {
+        self.number = next.number;
+        self.batch.hard_state = next.batch.hard_state.or(self.batch.hard_state);
+
+        // After a change of leader, the new entries may overwrite the end of the log.
+        let entries = &mut self.batch.entries;
+        if let Some(first_new) = next.batch.entries.first() {
+            let unchanged_count = entries.partition_point(|entry| entry.index < first_new.index);
+            entries.truncate(unchanged_count);
+        }
+        entries.extend(next.batch.entries);
+    }
+}

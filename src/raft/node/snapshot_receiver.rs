@@ -1,0 +1,126 @@
+//! Assembles a snapshot from the chunks that the leader sends.
+//!
+//! The follower accepts chunks in order and acknowledges how many bytes it has. After the last
+//! chunk, the leader sends the Raft message that installs the snapshot.
+//!
+//! Invariants:
+//! 1. A node receives at most one snapshot at a time.
+//! 2. A node uses a snapshot only after it has received all of it, verified the digest and decoded
+//!    it.
+
+use bytes::Bytes;
+use raft::eraftpb::{Message, Snapshot};
+
+use super::Node;
+use crate::raft::message::{Body, SnapshotId};
+use crate::raft::state::SnapshotState;
+use crate::raft::{Now, RaftId};
+
+/// Snapshot data that this node has received from a leader.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotReceiver {
+    partial: Option<PartialSnapshot>,
+    /// Snapshot that has arrived completely, and waits for the Raft message that installs it.
+    complete: Option<ReceivedSnapshot>,
+}
+
+/// Beginning of a snapshot whose other chunks have not arrived yet.
+#[derive(Debug)]
+struct PartialSnapshot {
+    id: SnapshotId,
+    bytes: Vec<u8>,
+}
+
+/// Snapshot from the leader that was received completely and verified.
+#[derive(Debug)]
+pub(super) struct ReceivedSnapshot {
+    pub id: SnapshotId,
+    pub bytes: Bytes,
+    pub state: SnapshotState,
+}
+
+impl SnapshotReceiver {
+    /// Removes and returns the received data of the snapshot that raft-rs has accepted.
+    pub fn take_complete(&mut self, accepted: &Snapshot) -> ReceivedSnapshot {
+        let received = self.complete.take().expect("raft-rs accepts only received snapshots");
+        let accepted_id = SnapshotId::from_raft_snapshot(accepted);
+        assert_eq!(accepted_id, Some(received.id), "raft-rs accepts the last received snapshot");
+        received
+    }
+
+    fn has_complete(&self, id: SnapshotId) -> bool {
+        self.complete.as_ref().is_some_and(|snapshot| snapshot.id == id)
+    }
+}
+
+impl Node {
+    /// Stores a chunk of a snapshot, and acknowledges to the leader how many bytes have arrived.
+    pub(super) fn process_snapshot_chunk(
+        &mut self,
+        leader: RaftId,
+        id: SnapshotId,
+        offset: u64,
+        chunk: &[u8],
+        now: Now,
+    ) {
+        // If this node does not need the data, acknowledge all of it to end the transfer.
+        let is_unneeded = self.snapshot_receiver.has_complete(id) || id.index <= self.commit();
+        let acked_bytes =
+            if is_unneeded { id.snapshot_size() } else { self.store_chunk(id, offset, chunk) };
+        self.transmit(leader, Body::ChunkReceived { snapshot: id, offset: acked_bytes }, now);
+    }
+
+    /// Adds a chunk to the snapshot that is being received. Returns how many bytes of that snapshot
+    /// this node has.
+    fn store_chunk(&mut self, id: SnapshotId, offset: u64, chunk: &[u8]) -> u64 {
+        // A chunk of another snapshot discards the unfinished snapshot.
+        let mut partial = match self.snapshot_receiver.partial.take() {
+            Some(partial) if partial.id == id => partial,
+            _ => PartialSnapshot { id, bytes: Vec::new() },
+        };
+
+        // Ignore chunks that are out of order or exceed the snapshot.
+        let is_in_order = offset == partial.bytes.len() as u64;
+        if is_in_order && offset + chunk.len() as u64 <= id.snapshot_size() {
+            partial.bytes.extend_from_slice(chunk);
+        }
+        let received_bytes = partial.bytes.len() as u64;
+        if received_bytes < id.snapshot_size() {
+            self.snapshot_receiver.partial = Some(partial);
+            return received_bytes;
+        }
+
+        // The snapshot is complete. If it is damaged, report 0 bytes to restart the transfer.
+        self.snapshot_receiver.complete = self.verify_snapshot(id, partial.bytes.into());
+        if self.snapshot_receiver.complete.is_some() { received_bytes } else { 0 }
+    }
+
+    /// Decodes a received snapshot. Returns None if the digest, cluster, index or term is wrong.
+    fn verify_snapshot(&self, id: SnapshotId, bytes: Bytes) -> Option<ReceivedSnapshot> {
+        // The id contains the size and a digest of the bytes.
+        let is_intact = SnapshotId::new(id.index, id.term, &bytes) == id;
+        if !is_intact {
+            return None;
+        }
+        let state = SnapshotState::decode(bytes.clone()).ok()?;
+        if state.index != id.index || state.term != id.term || state.cluster != self.cluster {
+            return None;
+        }
+        Some(ReceivedSnapshot { id, bytes, state })
+    }
+
+    /// Returns true if a Raft message would install a snapshot that this node cannot install yet.
+    pub(super) fn must_drop_snapshot_message(&self, message: &Message) -> bool {
+        // An outdated snapshot is harmless: raft-rs responds without installing it.
+        let snapshot = message.get_snapshot();
+        let is_outdated = snapshot.get_metadata().index <= self.commit();
+        if is_outdated {
+            return false;
+        }
+
+        // The message carries only the snapshot's id. The data must have arrived before, in chunks.
+        let has_data = SnapshotId::from_raft_snapshot(snapshot)
+            .is_some_and(|id| self.snapshot_receiver.has_complete(id));
+        !has_data || self.is_disk_queue_full()
+    }
+}

@@ -1,0 +1,203 @@
+//! Sends a snapshot from the leader to a follower whose missing entries are no longer in the log.
+//!
+//! raft-rs decides which follower needs a snapshot. Its *install message* contains only the
+//! [`SnapshotId`]. The leader holds that message back and first sends the data in chunks, a few at
+//! a time. The follower acknowledges how many bytes it has, so an interrupted transfer continues
+//! where it stopped. An empty chunk, a *probe*, asks for such an acknowledgement.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raft::SnapshotStatus;
+use raft::eraftpb::{ConfState, Message};
+
+use super::Node;
+use super::raft_rs::member_ids;
+use crate::limits::RAFT_CHUNKS_MAX;
+use crate::raft::log::SendableSnapshot;
+use crate::raft::message::{Body, SnapshotId};
+use crate::raft::{Now, RaftId};
+use crate::storage::SnapshotMeta;
+
+/// Number of election timeouts after which the leader stops sending a snapshot to a follower that
+/// does not respond.
+const TRANSFER_ABORT_TIMEOUTS: u64 = 5;
+
+/// Snapshot transfers from this node to its followers.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotSender {
+    /// Newest snapshot, ready to send. A large snapshot is dropped when its transfers have ended.
+    cached: Option<EncodedSnapshot>,
+    /// Running transfers, by follower.
+    transfers: BTreeMap<RaftId, Transfer>,
+}
+
+#[derive(Clone, Debug)]
+struct EncodedSnapshot {
+    id: SnapshotId,
+    bytes: Bytes,
+}
+
+/// Transfer of a snapshot from the leader to one follower.
+#[derive(Debug)]
+struct Transfer {
+    snapshot: EncodedSnapshot,
+    /// Raft message that makes the follower install the snapshot. It is sent after the last chunk.
+    install_message: Message,
+    /// Number of bytes of the snapshot that the follower has acknowledged.
+    acked_bytes: u64,
+    /// Number of bytes of the snapshot that were sent.
+    sent_bytes: u64,
+    /// Monotonic time of the follower's last acknowledgement, in milliseconds.
+    last_ack_ms: u64,
+    /// Monotonic time of the last sent chunk, in milliseconds.
+    last_sent_ms: u64,
+}
+
+impl Transfer {
+    /// Returns an empty chunk, which asks the follower how many bytes of the snapshot it has.
+    fn probe(&self) -> Body {
+        Body::Chunk { snapshot: self.snapshot.id, offset: self.acked_bytes, bytes: Bytes::new() }
+    }
+
+    /// Returns the chunks to send next, and records them as sent.
+    fn next_chunks(&mut self, chunk_size: u64, now: Now) -> Vec<Body> {
+        // Limit the number of unacknowledged chunks.
+        let snapshot_size = self.snapshot.id.snapshot_size();
+        let window_end = snapshot_size.min(self.acked_bytes + RAFT_CHUNKS_MAX * chunk_size);
+
+        let mut chunks = Vec::new();
+        while self.sent_bytes < window_end {
+            let start = self.sent_bytes;
+            let end = snapshot_size.min(start + chunk_size);
+            let bytes = self.snapshot.bytes.slice(start as usize..end as usize);
+            chunks.push(Body::Chunk { snapshot: self.snapshot.id, offset: start, bytes });
+            self.sent_bytes = end;
+            self.last_sent_ms = now.monotonic_ms;
+        }
+        chunks
+    }
+}
+
+impl Node {
+    /// Keeps a new snapshot in memory for followers that are far behind. Without `bytes`, the
+    /// node only drops its previous snapshot.
+    pub(super) fn cache_snapshot_for_followers(
+        &mut self,
+        meta: SnapshotMeta,
+        configuration: ConfState,
+        bytes: Option<Bytes>,
+    ) {
+        let Some(bytes) = bytes else { return self.drop_cached_snapshot() };
+        let id = SnapshotId::new(meta.index, meta.term, &bytes);
+        self.snapshot_sender.cached = Some(EncodedSnapshot { id, bytes });
+
+        // A member rejects a snapshot that does not list it. So let raft-rs send the snapshot only
+        // if no member was added since the snapshot was taken.
+        let current_members = member_ids(self.configuration());
+        let lists_all_members = current_members.is_subset(&member_ids(&configuration));
+        let sendable = lists_all_members.then_some(SendableSnapshot { id, configuration });
+        self.raw_node.mut_store().set_sendable_snapshot(sendable);
+    }
+
+    /// Starts to send a snapshot to a follower. `install_message` is sent after the last chunk.
+    pub(super) fn start_snapshot_transfer(
+        &mut self,
+        follower: RaftId,
+        install_message: Message,
+        now: Now,
+    ) {
+        // If the requested snapshot has left memory, report a failure so that raft-rs retries.
+        let requested_id = SnapshotId::from_raft_snapshot(install_message.get_snapshot());
+        let snapshot = match &self.snapshot_sender.cached {
+            Some(cached) if requested_id == Some(cached.id) => cached.clone(),
+            _ => return self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure),
+        };
+        let transfer = Transfer {
+            snapshot,
+            install_message,
+            acked_bytes: 0,
+            sent_bytes: 0,
+            last_ack_ms: now.monotonic_ms,
+            last_sent_ms: now.monotonic_ms,
+        };
+
+        // First ask how much of the snapshot the follower already has.
+        self.transmit(follower, transfer.probe(), now);
+        self.snapshot_sender.transfers.insert(follower, transfer);
+    }
+
+    /// Handles a follower's acknowledgement of snapshot data: sends the next chunks, or finishes
+    /// the transfer.
+    pub(super) fn process_chunk_ack(
+        &mut self,
+        follower: RaftId,
+        id: SnapshotId,
+        acked_bytes: u64,
+        now: Now,
+    ) {
+        let Some(transfer) = self.snapshot_sender.transfers.get_mut(&follower) else { return };
+        if transfer.snapshot.id != id || acked_bytes > id.snapshot_size() {
+            return;
+        }
+        transfer.last_ack_ms = now.monotonic_ms;
+        transfer.acked_bytes = acked_bytes;
+        transfer.sent_bytes = transfer.sent_bytes.max(acked_bytes);
+
+        if acked_bytes == id.snapshot_size() {
+            return self.finish_snapshot_transfer(follower, now);
+        }
+        for chunk in transfer.next_chunks(self.options.chunk_bytes as u64, now) {
+            self.transmit(follower, chunk, now);
+        }
+    }
+
+    fn finish_snapshot_transfer(&mut self, follower: RaftId, now: Now) {
+        if let Some(transfer) = self.snapshot_sender.transfers.remove(&follower) {
+            self.transmit(follower, Body::Raft(Box::new(transfer.install_message)), now);
+        }
+        self.raw_node.report_snapshot(follower.0, SnapshotStatus::Finish);
+        self.drop_large_snapshot_if_unused();
+    }
+
+    /// Resumes stalled snapshot transfers, and aborts those whose follower no longer responds.
+    pub(super) fn retry_snapshot_transfers(&mut self, now: Now) {
+        let abort_after_ms = TRANSFER_ABORT_TIMEOUTS * self.options.election_ms();
+        let resume_after_ms = self.options.election_ms() / 2;
+        let followers: Vec<_> = self.snapshot_sender.transfers.keys().copied().collect();
+        for follower in followers {
+            let Some(transfer) = self.snapshot_sender.transfers.get_mut(&follower) else {
+                continue;
+            };
+            if now.monotonic_ms - transfer.last_ack_ms >= abort_after_ms {
+                self.snapshot_sender.transfers.remove(&follower);
+                self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure);
+                self.drop_large_snapshot_if_unused();
+            } else if now.monotonic_ms - transfer.last_sent_ms >= resume_after_ms {
+                // Treat unacknowledged chunks as lost, and ask the follower where to resume.
+                transfer.sent_bytes = transfer.acked_bytes;
+                transfer.last_sent_ms = now.monotonic_ms;
+                let probe = transfer.probe();
+                self.transmit(follower, probe, now);
+            }
+        }
+    }
+
+    pub(super) fn stop_snapshot_transfers(&mut self) {
+        self.snapshot_sender.transfers.clear();
+        self.drop_large_snapshot_if_unused();
+    }
+
+    fn drop_large_snapshot_if_unused(&mut self) {
+        let Some(cached) = &self.snapshot_sender.cached else { return };
+        let is_large = cached.id.snapshot_size() > self.options.snapshot_kept_bytes;
+        if is_large && self.snapshot_sender.transfers.is_empty() {
+            self.drop_cached_snapshot();
+        }
+    }
+
+    fn drop_cached_snapshot(&mut self) {
+        self.snapshot_sender.cached = None;
+        self.raw_node.mut_store().set_sendable_snapshot(None);
+    }
+}
