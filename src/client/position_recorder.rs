@@ -41,7 +41,7 @@ impl ClientObserver for PositionRecorder {
     fn applied(&self, command: &Command, applied: &AppliedWrite) {
         // Skip commands that open a session: only these have no session stamp.
         let Some(stamp) = command.session else { return };
-        if applied.reply.is_refused_unexecuted() {
+        if applied.reply.is_session_rejection() {
             return;
         }
 

@@ -134,7 +134,7 @@ impl Replicas {
             ClusterAccess::Node(node) => {
                 let replicas = self.local_replicas_for_write(node)?;
                 let written = replicas.put(self.kind, key, value, ttl, timeout).await?;
-                Ok(replica_requests::to_stamped(&written))
+                Ok(replica_requests::to_client_result(&written))
             }
             ClusterAccess::Client(client) => {
                 client.replica_put(self.kind, key, value, ttl, timeout).await
@@ -152,7 +152,7 @@ impl Replicas {
             ClusterAccess::Node(node) => {
                 let replicas = self.local_replicas_for_write(node)?;
                 let written = replicas.delete(self.kind, key, timeout).await?;
-                Ok(replica_requests::to_stamped(&written))
+                Ok(replica_requests::to_client_result(&written))
             }
             ClusterAccess::Client(client) => client.replica_delete(self.kind, key, timeout).await,
         }

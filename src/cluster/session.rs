@@ -159,7 +159,7 @@ impl ClusterSession {
                 let mut state = self.lock_state();
                 // The cluster has forgotten the replies to the writes of an expired session.
                 state.unresolved.clear();
-                state.client_session.opened(id);
+                state.client_session.mark_opened(id);
                 Ok(())
             }
             Ok(AppliedWrite { reply, .. }) => {
@@ -252,7 +252,7 @@ impl SessionState {
     fn expire(&mut self, session: SessionId) {
         // Another write may have opened a new session already.
         if self.client_session.id() == Some(session) {
-            self.client_session.expired();
+            self.client_session.mark_expired();
         }
     }
 }

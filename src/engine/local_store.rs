@@ -154,7 +154,7 @@ impl LocalKind {
                 let access = session.access().clone();
                 let store = CrdtStore::new(access, keyspace.clone(), *durable);
                 // A replica accepts requests after it has received the data of the other members.
-                store.until_joined(join_wait).await;
+                store.wait_until_ready(join_wait).await;
                 Arc::new(store)
             }
         }

@@ -176,7 +176,7 @@ impl Plimsoll {
     pub fn namespaces(&self) -> Option<Namespaces> {
         let store = self.config().kv()?.store().clone();
         let engine = self.clone();
-        let backend = StoreBackend::acquiring(move || {
+        let backend = StoreBackend::lazy(move || {
             let (engine, store) = (engine.clone(), store.clone());
             Box::pin(async move { engine.store(store.as_str()).await })
         });

@@ -95,7 +95,7 @@ impl Families<'_> {
 /// Returns sum, count and buckets of a histogram. Converts durations from nanoseconds to seconds.
 fn buckets_of(histogram: &Histogram, unit: Option<&Unit>) -> (f64, u64, Vec<(f64, u64)>) {
     let scale = if matches!(unit, Some(Unit::Seconds)) { 1e9 } else { 1.0 };
-    let measured = histogram.measured();
+    let measured = histogram.snapshot();
     let bounds = measured.bounds.iter().map(|bound| *bound as f64 / scale);
     let bounds = bounds.chain([f64::INFINITY]);
     // A separate counter could differ from the buckets while the node adds a measurement.

@@ -132,7 +132,7 @@ impl Service {
 
     /// Returns the state of the node, or the reason why it does not respond.
     async fn figures(&self) -> Result<DetailedStatus, String> {
-        match timeout(PROBE_TIMEOUT, self.node.figures()).await {
+        match timeout(PROBE_TIMEOUT, self.node.detailed_status()).await {
             Ok(Some(figures)) => Ok(figures),
             Ok(None) => Err(format!("the node has stopped: {}", self.node.stopped().await)),
             Err(_) => Err(format!("the node did not respond within {HTTP_PROBE_MS_MAX} ms")),

@@ -140,7 +140,7 @@ impl RaftEvents {
             warn!(target: RAFT, node = self.name, %id, "has been removed from the cluster");
         }
         self.is_removed = status.is_removed;
-        self.report_clock(node.is_clock_refused(now), &status);
+        self.report_clock(node.is_clock_wrong(now), &status);
     }
 
     /// Logs when the wall clock starts or stops disagreeing with the clocks of the other members.

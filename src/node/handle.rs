@@ -164,7 +164,7 @@ impl NodeHandle {
         let (response_sender, response) = oneshot::channel();
         self.inbox.send(Input::Status(response_sender)).await.ok()?;
         let mut details = response.await.ok()?;
-        details.status.crdt = self.crdt.figures().await.map(Box::new);
+        details.status.crdt = self.crdt.status().await.map(Box::new);
         Some(details)
     }
 

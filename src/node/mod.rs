@@ -86,7 +86,7 @@ use raft_driver::Driver;
 use replica_driver::ClusterMembers;
 pub use replica_driver::CrdtHandle;
 #[cfg(feature = "store")]
-pub(crate) use replica_driver::refusal_error;
+pub(crate) use replica_driver::rejection_error;
 pub use saved::{SavedMachine, read_machine, read_replica};
 
 pub use crate::old_names::node::*;

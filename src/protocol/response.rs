@@ -11,8 +11,8 @@ use crate::codec::{Reader, Writer};
 use crate::crdt::VisibleValue;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::kv::wire::{
-    decode_events, decode_key, decode_record, decode_reply, encode_events, encode_key,
-    encode_record, encode_reply,
+    decode_events, decode_key, decode_record, decode_result, encode_events, encode_key,
+    encode_record, encode_result,
 };
 use crate::kv::{CommandResult, KeyPage, MachinePage, QualifiedKey, Record, RevisionChange};
 use crate::raft::{Failure, FailureReason};
@@ -278,7 +278,7 @@ impl ClientResponse {
                 let was_repeated = read_flag(reader)?;
                 let index = reader.unsigned("an index")?;
                 let log_time = UnixMillis(reader.unsigned("a log time")?);
-                let applied = AppliedWrite { index, log_time, reply: decode_reply(reader)? };
+                let applied = AppliedWrite { index, log_time, reply: decode_result(reader)? };
                 Self::Applied { applied, was_repeated }
             }
             type_byte @ (RECORD | HAS_KEY | PAGE) => Self::decode_query_result(type_byte, reader)?,
@@ -343,7 +343,7 @@ fn write_applied(writer: &mut Writer, applied: &AppliedWrite, was_repeated: bool
     writer.byte(u8::from(was_repeated));
     writer.unsigned(applied.index);
     writer.unsigned(applied.log_time.0);
-    encode_reply(writer, &applied.reply);
+    encode_result(writer, &applied.reply);
 }
 
 fn write_read_with_position(

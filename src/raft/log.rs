@@ -133,7 +133,7 @@ impl Log {
         // Membership changes and the empty first entry of a leader have no timestamp.
         for entry in self.entries.iter().rev() {
             if entry.entry_type == EntryType::EntryNormal
-                && let Some(timestamp) = LogEntry::stamp_of(&entry.data)
+                && let Some(timestamp) = LogEntry::peek_stamp(&entry.data)
             {
                 return timestamp;
             }
@@ -193,7 +193,7 @@ impl Log {
 
             // A new leader continues from the latest timestamp, even if its command was removed.
             if entry.entry_type == EntryType::EntryNormal {
-                let timestamp = LogEntry::stamp_of(&entry.data).unwrap_or_default();
+                let timestamp = LogEntry::peek_stamp(&entry.data).unwrap_or_default();
                 self.compacted_timestamp = self.compacted_timestamp.max(timestamp);
             }
         }

@@ -181,7 +181,7 @@ pub fn first_snapshot(
 ) -> (SnapshotMeta, Bytes) {
     assert!(!founders.is_empty(), "a cluster needs at least one founding member");
 
-    let empty_machine = StateMachine::beginning(epoch, start_time);
+    let empty_machine = StateMachine::with_log_time(epoch, start_time);
     let state =
         SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, founders, empty_machine);
     (state.meta(), state.encode())

@@ -173,13 +173,13 @@ impl MemoryStore {
         let now = self.clock.now();
 
         // Check that the new entries fit.
-        match machine.room_for(action.writes(), self.entries_max, now) {
+        match machine.free_space_for(action.writes(), self.entries_max, now) {
             FreeSpace::Enough => {}
             // The entries fit if the action first evicts expired entries.
             FreeSpace::AfterRemovals => action = action.making_room(),
             FreeSpace::None => {
                 // If a conditional write would fail anyway, report that instead of the full store.
-                return Err(match machine.refusal(&action, now) {
+                return Err(match machine.rejection(&action, now) {
                     Some(rejection) => rejection_error(&rejection, &action),
                     None => self.full_error(),
                 });

@@ -11,7 +11,7 @@ use crate::entry::{Entry, Key, ListQuery, Page};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 use crate::kv::{KeyRef, PageQuery, QualifiedKey, StateMachine};
-use crate::node::refusal_error;
+use crate::node::rejection_error;
 use crate::policy::Rights;
 
 /// Read-only copy of a store, loaded from the files of a node.
@@ -32,7 +32,7 @@ impl SavedStore {
             }
             Self::Crdt(replica, keyspace) => {
                 let qualified_key = QualifiedKey::new(keyspace, key);
-                let live_value = replica.shown(&qualified_key, now).map_err(refusal_error)?;
+                let live_value = replica.shown(&qualified_key, now).map_err(rejection_error)?;
                 Ok(live_value.map(|value| crdt::to_entry(key.clone(), &value)))
             }
         }
@@ -54,7 +54,9 @@ impl SavedStore {
                 let rights = rights.clone();
                 let scan = move || {
                     let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-                    replica.page(page_query, now, |key| rights.may_read(key)).map_err(refusal_error)
+                    replica
+                        .page(page_query, now, |key| rights.may_read(key))
+                        .map_err(rejection_error)
                 };
                 // Scanning a large replica would stall other tasks.
                 let page = run_on_blocking_thread(scan).await??;

@@ -39,7 +39,7 @@ fn write(storage: &mut Storage<Lent>, seen: &mut Acknowledged) -> Result<(), Sto
     storage.write(&Batch { hard_state: Some(hard_state), reset: None, entries: vec![entry] })?;
     storage.sync()?;
     seen.entries = index;
-    if let Some(maker) = storage.spare_maker() {
+    if let Some(maker) = storage.spare_segment_writer() {
         maker.make()?;
         storage.adopt_spare();
     }

@@ -132,7 +132,7 @@ async fn write_of_a_client_reaches_every_node() {
 /// Waits until a node disputes with so many others, and gives whether it refuses the namespace.
 async fn disputes(cluster: &Cluster, place: usize, others: usize) -> bool {
     eventually(&format!("{place} disputes with {others}"), async || {
-        let figures = cluster.nodes.handle(place).crdt().figures().await?;
+        let figures = cluster.nodes.handle(place).crdt().status().await?;
         let [dispute] = &figures.disputes[..] else { return None };
         (dispute.others.len() == others).then_some(dispute.is_refused)
     })
@@ -196,7 +196,7 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
         eventually("it serves what the others hold", reads).await;
         for place in 0..says.len() {
             eventually("nothing is disputed", async || {
-                let figures = cluster.nodes.handle(place).crdt().figures().await?;
+                let figures = cluster.nodes.handle(place).crdt().status().await?;
                 figures.disputes.is_empty().then_some(())
             })
             .await;
@@ -261,7 +261,7 @@ async fn joining_node_does_not_change_durable_while_a_member_is_down() {
     cluster.nodes.leader().await;
     cluster.nodes.stop(2).await;
     eventually("it is missed", async || {
-        let figures = cluster.nodes.handle(0).crdt().figures().await?;
+        let figures = cluster.nodes.handle(0).crdt().status().await?;
         figures.sights.iter().any(|sight| !sight.is_up).then_some(())
     })
     .await;

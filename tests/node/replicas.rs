@@ -69,7 +69,7 @@ async fn single_node_serves_at_once_and_reads_its_own_writes() {
         assert!(deleted.was_shown && deleted.stamp > first.stamp);
         assert_eq!(read(crdt, space, "a").await, None);
     }
-    let figures = crdt.figures().await.unwrap();
+    let figures = crdt.status().await.unwrap();
     let status = &figures.spaces[&ReplicaKind::Volatile].status;
     assert!(status.has_joined && status.is_whole && status.blocking.is_empty());
     node.close().await;
@@ -99,7 +99,7 @@ async fn only_durable_writes_survive_a_kill() {
             assert!(*last < Some(written.stamp), "stamps grow over starts");
             *last = Some(written.stamp);
         }
-        let status = crdt.figures().await.unwrap().spaces[&ReplicaKind::Durable].status.clone();
+        let status = crdt.status().await.unwrap().spaces[&ReplicaKind::Durable].status.clone();
         assert_eq!(status.author.incarnation.0, 1, "a restart is a pause");
         drop(node);
     }
@@ -123,7 +123,7 @@ async fn replicas_of_three_nodes_converge() {
         eventually("all hold the same", async || {
             let mut digests = Vec::new();
             for place in 0..3 {
-                let figures = nodes.handle(place).crdt().figures().await?;
+                let figures = nodes.handle(place).crdt().status().await?;
                 digests.push(figures.spaces[&space].digest);
             }
             digests.iter().all(|digest| *digest == digests[0]).then_some(())
@@ -131,10 +131,10 @@ async fn replicas_of_three_nodes_converge() {
         .await;
         assert_eq!(read(nodes.handle(0).crdt(), space, "k0").await, None);
     }
-    let figures = nodes.handle(0).crdt().figures().await.unwrap();
+    let figures = nodes.handle(0).crdt().status().await.unwrap();
     assert_eq!(figures.sights.iter().filter(|sight| sight.is_up).count(), 2);
     eventually("all are whole", async || {
-        let figures = nodes.handle(0).crdt().figures().await?;
+        let figures = nodes.handle(0).crdt().status().await?;
         figures.spaces.values().all(|space| space.status.is_whole).then_some(())
     })
     .await;
@@ -199,7 +199,7 @@ async fn returning_node_receives_missed_writes_with_or_without_its_disk() {
             }
             put(handle.crdt(), space, "own", "v").await.unwrap();
         }
-        let figures = handle.crdt().figures().await.unwrap();
+        let figures = handle.crdt().status().await.unwrap();
         let incarnation = figures.spaces[&ReplicaKind::Durable].status.author.incarnation.0;
         assert_eq!(incarnation, if has_disk { 1 } else { 3 });
     }
@@ -268,7 +268,7 @@ async fn removed_member_rejects_reads_and_writes() {
         shows(nodes.handle((leader + 2) % 3), space, "k", "x").await;
     }
     eventually("nobody is waited for", async || {
-        let figures = nodes.handle(leader).crdt().figures().await?;
+        let figures = nodes.handle(leader).crdt().status().await?;
         figures.spaces.values().all(|space| space.status.blocking.is_empty()).then_some(())
     })
     .await;
@@ -381,7 +381,7 @@ async fn closed_or_dropped_node_releases_its_disks() {
         let error = put(handle.crdt(), ReplicaKind::Durable, "k", "v").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable);
         assert!(handle.crdt().replica(ReplicaKind::Volatile).await.is_err());
-        assert!(handle.crdt().figures().await.is_none());
+        assert!(handle.crdt().status().await.is_none());
     }
 }
 
@@ -423,7 +423,7 @@ async fn added_node_receives_the_data_and_the_member_list() {
         eventually("all have one list", async || {
             let mut epochs = std::collections::BTreeSet::new();
             for place in 0..4 {
-                let figures = nodes.handle(place).crdt().figures().await?;
+                let figures = nodes.handle(place).crdt().status().await?;
                 epochs.insert(figures.spaces[&space].status.epoch);
             }
             (epochs.len() == 1).then_some(())
@@ -438,12 +438,12 @@ async fn added_node_receives_the_data_and_the_member_list() {
         nodes.status(3).await.filter(|status| status.raft.first_index > 20)
     })
     .await;
-    let figures = nodes.handle(3).crdt().figures().await.unwrap();
+    let figures = nodes.handle(3).crdt().status().await.unwrap();
     let before = figures.spaces[&ReplicaKind::Durable].status.epoch;
     nodes.stop(3).await;
     nodes.nodes[3] = Some(open_in(&nodes.data_dir(3), options).await);
     joined(nodes.handle(3)).await;
-    let figures = nodes.handle(3).crdt().figures().await.unwrap();
+    let figures = nodes.handle(3).crdt().status().await.unwrap();
     assert_eq!(figures.spaces[&ReplicaKind::Durable].status.epoch, before);
 }
 
@@ -463,9 +463,9 @@ async fn writes_after_a_pause_wait_for_a_durable_timestamp_range() {
         for write in writes {
             write.await.unwrap().unwrap();
         }
-        let reserved = node.handle().crdt().figures().await.unwrap().reserved;
+        let reserved = node.handle().crdt().status().await.unwrap().reserved;
         tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
-        let figures = node.handle().crdt().figures().await.unwrap();
+        let figures = node.handle().crdt().status().await.unwrap();
         assert!(figures.reserved.0 < reserved.0 + 2_500, "a node without writes syncs nothing");
         assert!(figures.reserved < node.handle().crdt().wall(), "so the next ones have to wait");
         assert_eq!(figures.clock_refusals, 0);
@@ -500,8 +500,7 @@ async fn restart_restores_replicas_from_a_snapshot_and_a_log() {
         assert_eq!(kept, Some(Value::from(large(number).as_str())), "{number}");
     }
     assert_eq!(read(node.handle().crdt(), ReplicaKind::Durable, "last").await, Some("v".into()));
-    let status =
-        node.handle().crdt().figures().await.unwrap().spaces[&ReplicaKind::Durable].clone();
+    let status = node.handle().crdt().status().await.unwrap().spaces[&ReplicaKind::Durable].clone();
     assert_eq!(status.status.author.incarnation.0, 1, "it goes on");
     assert!(snapshots().len() <= 2, "older ones are removed: {:?}", snapshots());
 }

@@ -302,7 +302,7 @@ fn concurrent_requests_are_persisted_together() {
     let requests = writes.chain(reads).zip(1_000..);
     let requests = requests.map(|(request, id)| (RequestId(id), request, now.monotonic_ms + 5_000));
     node.handle_requests(requests.collect::<Vec<_>>(), now);
-    let persists: Vec<_> = std::iter::from_fn(|| node.poll_persist()).collect();
+    let persists: Vec<_> = std::iter::from_fn(|| node.poll_disk_write()).collect();
     let entries: Vec<_> = persists.iter().map(|persist| persist.batch.entries.len()).collect();
     assert_eq!(entries, [10], "ten commands, one batch");
     let sent: Vec<_> = std::iter::from_fn(|| node.poll_transmit()).collect();

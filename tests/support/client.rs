@@ -80,7 +80,7 @@ impl Session {
             panic!("a session")
         };
         let mut numbers = ClientSession::new();
-        numbers.opened(id);
+        numbers.mark_opened(id);
         Self { client: client.clone(), numbers: Mutex::new(numbers) }
     }
 

@@ -438,7 +438,7 @@ fn restart_then_lose_power(
     place: &str,
     draw: &mut Draw,
 ) -> usize {
-    if disk.has_doubtful_names() {
+    if disk.has_folder_sync_failed() {
         return 0;
     }
     disk.fail_operation(u64::MAX);

@@ -8,7 +8,7 @@ use crate::cli::output::{say, table};
 use crate::clock::{Clock as _, UnixMillis};
 use crate::crdt::{MemberId, Status as ReplicaStatus};
 use crate::error::{Error, Result};
-use crate::gossip::DIGEST_MS;
+use crate::gossip::SUMMARY_INTERVAL_MS;
 use crate::protocol::{DurabilityConflict, MemberStatus, NodeStatus, Phase};
 use crate::raft::RaftId;
 use crate::store::SystemClock;
@@ -198,7 +198,7 @@ fn clock_refusals_of(status: &NodeStatus) -> Option<String> {
 fn late_replica_rows(status: &Result<NodeStatus>) -> Vec<Vec<String>> {
     let (Ok(node), Some(member)) = (status, member_of(status)) else { return Vec::new() };
     // Each member reports to the others in turn, so its last report may be older than the latest write.
-    let usual_ms = 2 * DIGEST_MS * member.members.len() as u64;
+    let usual_ms = 2 * SUMMARY_INTERVAL_MS * member.members.len() as u64;
     let mut rows = Vec::new();
     for (space, replica) in node.crdt.iter().flat_map(|crdt| &crdt.spaces) {
         for (id, lag) in replica.lags.iter().filter(|(_, lag)| lag.apart_ms > usual_ms) {

@@ -186,7 +186,7 @@ impl Client {
             let request = Request::Write(Command::new(Action::OpenSession));
             match node.request(request, REQUEST_TIMEOUT).await {
                 Ok(Success::Applied { reply: CommandResult::SessionOpened(id), .. }) => {
-                    self.session.opened(id);
+                    self.session.mark_opened(id);
                 }
                 _ => self.use_next_node(),
             }

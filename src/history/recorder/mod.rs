@@ -137,7 +137,7 @@ impl Recorder {
             }
             return Execution::Other;
         };
-        if applied.outcome.reply.is_refused_unexecuted() {
+        if applied.outcome.reply.is_session_rejection() {
             return Execution::Other;
         }
 

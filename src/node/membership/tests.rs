@@ -337,7 +337,7 @@ proptest! {
 /// Makes all disk writes of a node durable, and returns them.
 fn persist(node: &mut Node, now: Now) -> Vec<DiskWrite> {
     let mut persisted = Vec::new();
-    while let Some(persist) = node.poll_persist() {
+    while let Some(persist) = node.poll_disk_write() {
         node.handle_persisted(persist.number, now);
         persisted.push(persist);
     }
@@ -373,7 +373,7 @@ fn leader_sends_no_removal_notice_before_it_applies_its_log() {
     let mut persisted = persist(&mut node, now);
     let change = Request::Change(vec![AddLearner(member(9))]);
     node.handle_request(RequestId(1), change, u64::MAX, now);
-    persisted.extend(node.poll_persist());
+    persisted.extend(node.poll_disk_write());
     for DiskWrite { batch, .. } in persisted {
         recovered.hard_state = batch.hard_state.unwrap_or(recovered.hard_state);
         recovered.entries.extend(batch.entries);

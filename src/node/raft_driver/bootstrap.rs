@@ -162,7 +162,7 @@ impl Driver {
         }
 
         // A new cluster exists once all expected nodes have agreed to it. Until then, return None.
-        let (identity, snapshot_meta, snapshot) = bootstrap.founded()?;
+        let (identity, snapshot_meta, snapshot) = bootstrap.initial_state()?;
         let cluster = identity.cluster.expect("the node now belongs to a cluster");
         info!(target: NODE, node = self.options.name, %cluster, "has bootstrapped a cluster");
         let snapshot = Some((snapshot_meta, snapshot));

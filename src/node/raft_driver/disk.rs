@@ -182,7 +182,7 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
         if self.background.is_preparing_spare {
             return;
         }
-        if let Some(writer) = self.storage.get().spare_maker() {
+        if let Some(writer) = self.storage.get().spare_segment_writer() {
             self.background.is_preparing_spare = true;
             self.background.start(move || {
                 writer.make()?;
@@ -285,10 +285,10 @@ fn save_snapshot<D: Disk>(
     job: &SnapshotJob,
 ) -> Result<SavedSnapshot, StorageError> {
     let meta = job.meta();
-    let length_bytes = job.measure();
+    let length_bytes = job.encoded_len();
 
     // Encode the snapshot in one piece if the Raft node wants to cache or send it.
-    let needs_copy_in_memory = job.is_wanted(length_bytes);
+    let needs_copy_in_memory = job.needs_bytes(length_bytes);
     if needs_copy_in_memory {
         let bytes = job.encode();
         saver.save(meta, length_bytes, |append| append(&bytes))?;

@@ -17,7 +17,7 @@ impl RunningMember {
     /// Carries out all output of the Raft node: disk writes, messages, snapshots and responses.
     pub(super) fn process_output(&mut self) {
         // Write and send in parallel. Raft withholds any message that needs a durable write first.
-        while let Some(write) = self.node.poll_persist() {
+        while let Some(write) = self.node.poll_disk_write() {
             self.send_to_disk(DiskWork::Write(write));
         }
         while let Some(envelope) = self.node.poll_transmit() {
@@ -28,7 +28,7 @@ impl RunningMember {
         }
 
         // Publish the new state before responding, so that a client can read its own write.
-        while let Some(change) = self.node.poll_progress() {
+        while let Some(change) = self.node.poll_state_change() {
             self.report_state_change(&change);
         }
         self.publish_changes();
@@ -147,7 +147,7 @@ impl RunningMember {
 
     /// Returns the version of the member list: the log index of the last addition or removal.
     fn member_list_epoch(&self) -> u64 {
-        self.node.listed_at()
+        self.node.members_changed_at()
     }
 
     fn send_responses(&mut self) {

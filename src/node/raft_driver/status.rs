@@ -16,7 +16,7 @@ impl RunningMember {
         DetailedStatus {
             status,
             clock_offsets_ms: self.node.clock_offsets(now),
-            is_clock_refused: self.node.is_clock_refused(now),
+            is_clock_refused: self.node.is_clock_wrong(now),
             log_bytes: self.node.log().bytes(),
         }
     }

@@ -109,7 +109,8 @@ impl Node {
             _ => return Err(ForwardRejection::NotLeader(self.leader_id())),
         };
 
-        let timestamped_command = LogEntry::seal(leadership.timestamp(now), command).to_vec();
+        let timestamped_command =
+            LogEntry::prepend_stamp(leadership.timestamp(now), command).to_vec();
         // The entry also records its origin: the node and request that wait for the result.
         let encoded_origin = origin.map_or_else(Vec::new, encode_origin);
         self.raw_node

@@ -80,9 +80,9 @@ pub fn persist_to(storage: &mut Storage<MemDisk>, persist: &DiskWrite) {
 fn save(storage: &mut Storage<MemDisk>, node: &mut Node, job: &SnapshotJob, now: Now) {
     let (meta, bytes) = (job.meta(), job.encode());
     storage.save_snapshot(meta, &bytes).unwrap();
-    let length = job.measure();
+    let length = job.encoded_len();
     assert_eq!(length, bytes.len() as u64);
-    let bytes = Some(bytes).filter(|_| job.is_wanted(length));
+    let bytes = Some(bytes).filter(|_| job.needs_bytes(length));
     let saved = SavedSnapshot { meta, length, bytes };
     if let Some(index) = node.handle_snapshot_saved(saved, now) {
         storage.compact(index).unwrap();
@@ -172,7 +172,7 @@ impl Cluster {
         let host = self.hosts.get_mut(&id).unwrap();
         let Some(node) = host.node.as_mut() else { return };
         loop {
-            host.unsynced.extend(std::iter::from_fn(|| node.poll_persist()));
+            host.unsynced.extend(std::iter::from_fn(|| node.poll_disk_write()));
             host.unsaved = node.poll_snapshot().or(host.unsaved.take());
             if let Some(job) = host.unsaved.take_if(|_| host.saves_at_once) {
                 save(host.storage.as_mut().unwrap(), node, &job, now);
@@ -186,7 +186,7 @@ impl Cluster {
             node.handle_persisted(persist.number, now);
         }
         host.responses.extend(std::iter::from_fn(|| node.poll_response()));
-        host.progress.extend(std::iter::from_fn(|| node.poll_progress()));
+        host.progress.extend(std::iter::from_fn(|| node.poll_state_change()));
         for envelope in std::iter::from_fn(|| node.poll_transmit()) {
             let link = (envelope.from, envelope.to);
             if !self.cut.contains(&link) {

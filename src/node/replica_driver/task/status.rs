@@ -78,12 +78,12 @@ impl ReplicaDriver {
         for kind in REPLICA_KINDS {
             if let Some(replica) = self.gossip.replica(kind) {
                 let replication_lags = self.gossip.lags(kind, now);
-                replicas.insert(kind, ReplicaStatus::of(replica, replication_lags));
+                replicas.insert(kind, ReplicaStatus::from_replica(replica, replication_lags));
             }
         }
 
         let peers =
-            self.gossip.peers().map(|peer| PeerStatus::of(peer, now.monotonic_ms)).collect();
+            self.gossip.peers().map(|peer| PeerStatus::from_peer(peer, now.monotonic_ms)).collect();
         let durability_conflicts = self.durability.conflicts(&self.context.options.namespaces);
         let timestamp_limit = match &self.persister {
             Some(persister) => persister.durable_metadata.reserved_until,
