@@ -1,13 +1,16 @@
 //! Entry: a key with its newest write, as one block of shared memory.
 //!
-//! Memory, messages, records and snapshots use the same bytes: key, stamp, number of the write,
-//! deadline, length and hash of the value, then the value. The part between key and value is called the
-//! *register*. It is all that replicas compare and merge.
+//! Memory, messages, log records and snapshots use the same bytes. An entry begins with a *header*: key,
+//! stamp, sequence number of the write, then the deadline, length and hash of the value. Replicas compare
+//! and merge only headers.
 //!
-//! The bytes after the register show whether the entry contains its value:
-//! - none: the entry is a tombstone, that is, a delete or an expired value;
-//! - a byte 0: the value exists, but this copy does not contain it;
+//! The bytes after the header show whether the entry contains its value:
+//! - no bytes: the entry is a tombstone, that is, a delete or an expired value whose memory was freed;
+//! - a byte 0: the value is *omitted*. The write has a value, but this copy does not contain it;
 //! - a byte 1: the value follows.
+//!
+//! A replica sends an expired value as omitted, not as a tombstone, because each replica decides by its own
+//! clock when a value expires.
 
 use std::fmt;
 
@@ -24,20 +27,21 @@ use crate::kv::{Digest, QualifiedKey};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::value::Encoded;
 
-/// Maximum size in bytes of an entry in a message, without its key and value.
-pub(super) const ENTRY_BYTES: usize = 75;
+/// Maximum size in bytes of an encoded entry, not counting its key and value.
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 75;
 
-/// Size in bytes above which the ordered sets of the map store an entry without its value.
-const INDEXED_BYTES_MAX: usize = 512;
+/// Size in bytes above which an entry counts as large. Indexes store large entries without their values.
+const LARGE_ENTRY_BYTES: usize = 512;
 
-// Byte between the hash of a value and the value itself.
-const VALUE_IS_MISSING: u8 = 0;
+const VALUE_HASH_BYTES: usize = 16;
+
+// Marker byte after the header.
+const VALUE_IS_OMITTED: u8 = 0;
 const VALUE_FOLLOWS: u8 = 1;
 
 /// Deadline, length and hash of a written value.
 ///
-/// Writes of one key normally have different times. If two are equal because of a bug, the greater
-/// content wins on all replicas.
+/// The derived order breaks the tie if a bug gives two writes the same timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ValueMetadata {
     /// Time at which the value expires.
@@ -48,14 +52,12 @@ pub struct ValueMetadata {
     pub digest: Digest,
 }
 
-/// A key and its newest write. Clones share the memory.
+/// A key with its timestamped value or tombstone, encoded in one reference-counted byte buffer.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Entry(ThinArc<(), u8>);
 
 impl Entry {
-    /// Creates the entry for a written value.
-    ///
-    /// `counter` is the number of the write; each author counts its own writes.
+    /// Creates the entry that a put stores. `counter` is the sequence number of the write.
     #[must_use]
     pub fn put(
         key: &QualifiedKey,
@@ -64,27 +66,19 @@ impl Entry {
         value: &Encoded,
         deadline: Option<UnixMillis>,
     ) -> Self {
-        let bytes = key.as_bytes().len() + value.len();
-        let mut writer = Writer::with_capacity(ENTRY_BYTES + bytes);
-
-        // The first part describes the write: key, time, number, and the deadline, length and hash of the
-        // value. Replicas compare only this part.
-        let value_description = ValueMetadata::of(value, deadline);
-        write_all_but_value(&mut writer, key, stamp, counter, value_description);
-
-        // The second part is the value itself.
+        let mut writer =
+            Writer::with_capacity(ENTRY_OVERHEAD_BYTES + key.as_bytes().len() + value.len());
+        encode_header(&mut writer, key, stamp, counter, ValueMetadata::new(value, deadline));
         writer.byte(VALUE_FOLLOWS);
         writer.raw(value.as_bytes());
         Self::from_bytes(writer.as_slice())
     }
 
-    /// Creates the entry for a deleted key.
-    ///
-    /// `counter` is the number of the write; each author counts its own writes.
+    /// Creates the tombstone that a delete stores. `counter` is the sequence number of the write.
     #[must_use]
     pub fn delete(key: &QualifiedKey, stamp: Stamp, counter: u64) -> Self {
-        let mut writer = Writer::with_capacity(ENTRY_BYTES + key.as_bytes().len());
-        write_all_but_value(&mut writer, key, stamp, counter, ValueMetadata::DELETED);
+        let mut writer = Writer::with_capacity(ENTRY_OVERHEAD_BYTES + key.as_bytes().len());
+        encode_header(&mut writer, key, stamp, counter, ValueMetadata::DELETED);
         Self::from_bytes(writer.as_slice())
     }
 
@@ -103,43 +97,42 @@ impl Entry {
     /// Returns the key as bytes; see [`QualifiedKey::as_bytes`].
     #[must_use]
     pub fn key_bytes(&self) -> &[u8] {
-        FieldReader::new(self).key()
+        FieldReader::new(self).read_key()
     }
 
-    /// Returns the unique time and the content of the write, as a last-write-wins
-    /// register of the crate `crdts`.
+    /// Returns the entry's timestamp and value metadata as a last-writer-wins register.
     #[must_use]
     pub fn register(&self) -> LWWReg<ValueMetadata, Stamp> {
-        let Fields { stamp, content, .. } = self.fields();
-        LWWReg { val: content, marker: stamp }
+        let Fields { stamp, metadata, .. } = self.fields();
+        LWWReg { val: metadata, marker: stamp }
     }
 
-    /// Returns the unique time of the write. The write with the greatest time is the newest one of its key.
+    /// Returns the timestamp of the write that created this entry.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
-        FieldReader::after_key(self).stamp()
+        FieldReader::after_key(self).read_stamp()
     }
 
-    /// Returns the identifier of the write: its author and number.
+    /// Returns the unique id of the write that created this entry.
     #[must_use]
     pub fn write_id(&self) -> WriteId {
         let mut reader = FieldReader::after_key(self);
-        WriteId { author: reader.stamp().author, counter: reader.unsigned() }
+        WriteId { author: reader.read_stamp().author, counter: reader.read_varint() }
     }
 
     /// Returns the time at which the value expires, or None if it never does.
     #[must_use]
     pub fn deadline(&self) -> Option<UnixMillis> {
-        self.fields().content.deadline
+        self.fields().metadata.deadline
     }
 
-    /// Returns true if the write was a delete.
+    /// Returns true if a delete created this entry.
     #[must_use]
     pub fn is_delete(&self) -> bool {
-        self.fields().content.length == 0
+        self.fields().metadata.is_delete()
     }
 
-    /// Returns true if the entry is a delete, or an expired value whose bytes were freed.
+    /// Returns true if the entry is a tombstone, left by a delete or by an expired value.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.fields().is_tombstone()
@@ -148,130 +141,119 @@ impl Entry {
     /// Returns the value, or None if this entry does not contain one.
     #[must_use]
     pub fn value(&self) -> Option<Encoded> {
-        let [VALUE_FOLLOWS, value @ ..] = self.fields().value_part else { return None };
-        let start = self.0.slice.len() - value.len();
-        // Sharing avoids a copy of large values and costs no more for small ones.
-        let bytes = Bytes::from_owner(self.clone()).slice(start..);
+        let [VALUE_FOLLOWS, value @ ..] = self.fields().marker_and_value else { return None };
+        // Share the entry's buffer instead of copying the value.
+        let value_start = self.bytes().len() - value.len();
+        let bytes = Bytes::from_owner(self.clone()).slice(value_start..);
         Some(Encoded::from_checked(bytes))
     }
 
     /// Returns true if the entry contains a value that has not expired at the time `now`.
     #[must_use]
-    pub fn is_shown(&self, now: UnixMillis) -> bool {
-        let Fields { content, value_part, .. } = self.fields();
-        let has_value = value_part.first() == Some(&VALUE_FOLLOWS);
-        let has_expired = content.deadline.is_some_and(|deadline| deadline <= now);
+    pub fn is_visible(&self, now: UnixMillis) -> bool {
+        let Fields { metadata, marker_and_value, .. } = self.fields();
+        let has_value = marker_and_value.first() == Some(&VALUE_FOLLOWS);
+        let has_expired = metadata.deadline.is_some_and(|deadline| deadline <= now);
         has_value && !has_expired
     }
 
     /// Returns the approximate size in bytes of the entry in a message, without its key.
     #[must_use]
     pub fn size(&self) -> usize {
-        ENTRY_BYTES + self.fields().value_part.len().saturating_sub(1)
+        let value_bytes = match self.fields().marker_and_value {
+            [_marker, value @ ..] => value.len(),
+            [] => 0,
+        };
+        ENTRY_OVERHEAD_BYTES + value_bytes
     }
 
-    /// Returns true if both entries share the same memory.
+    /// Returns true if both entries share the same buffer, that is, one is a clone of the other.
     pub(super) fn ptr_eq(&self, other: &Self) -> bool {
         self.0.as_ptr() == other.0.as_ptr()
     }
 
-    /// Returns the number of clones that share the memory.
+    /// Returns the number of clones that share the entry's buffer.
     #[cfg(test)]
     pub(super) fn reference_count(&self) -> usize {
         ThinArc::strong_count(&self.0)
     }
 
-    /// Returns a copy of the entry for an ordered set: without its value if that is large.
-    ///
-    /// Such a set may keep removed entries for a while, which would waste memory for large values.
+    /// Returns a copy of the entry that omits the value if it is large.
     pub(super) fn without_large_value(&self) -> Self {
-        let is_large = self.0.slice.len() > INDEXED_BYTES_MAX;
-        if is_large { self.without_value() } else { self.clone() }
+        let is_large = self.bytes().len() > LARGE_ENTRY_BYTES;
+        if is_large { self.with_value_omitted() } else { self.clone() }
     }
 
-    /// Returns true if the write has a value that this entry does not contain.
-    pub(super) fn lacks_value(&self) -> bool {
-        // Reading the last byte is fast, and rules out most entries.
-        let may_lack_value = self.0.slice.last() == Some(&VALUE_IS_MISSING);
-        may_lack_value && self.fields().value_part == [VALUE_IS_MISSING]
+    /// Returns true if this is a header-only copy of an entry, with the value left out.
+    pub(super) fn is_value_omitted(&self) -> bool {
+        // Check the last byte first, to avoid parsing most entries.
+        let ends_with_marker = self.bytes().last() == Some(&VALUE_IS_OMITTED);
+        ends_with_marker && self.fields().marker_and_value == [VALUE_IS_OMITTED]
     }
 
-    /// Returns true if merging `other`, an entry of the same key, would not change this entry.
-    pub(super) fn is_unchanged_by(&self, other: &Self) -> bool {
-        let is_same_write = self.bytes_before_value() == other.bytes_before_value();
-        self.stamp() > other.stamp() || is_same_write && !self.lacks_value()
-    }
-
-    /// Returns the entry without its value, so that the memory of an expired value can be freed.
+    /// Returns a tombstone to replace this entry after its value has expired.
     pub(super) fn to_tombstone(&self) -> Self {
-        Self::from_bytes(self.bytes_before_value())
+        Self::from_bytes(self.header())
     }
 
-    /// Returns the entry in the form that other replicas receive.
-    ///
-    /// Each replica decides by its own clock whether a value has expired. If this one has freed an expired
-    /// value, it sends the entry as one whose value is missing.
+    /// Returns the entry in the form that is sent to other replicas.
     pub(super) fn to_sendable(&self) -> Self {
+        // Do not send an expired value as a tombstone: the receiver expires values by its own clock.
         let is_expired_value = self.is_tombstone() && !self.is_delete();
-        if is_expired_value { self.without_value() } else { self.clone() }
+        if is_expired_value { self.with_value_omitted() } else { self.clone() }
     }
 
-    fn without_value(&self) -> Self {
-        Self::from_bytes(&[self.bytes_before_value(), &[VALUE_IS_MISSING]].concat())
+    fn with_value_omitted(&self) -> Self {
+        Self::from_bytes(&[self.header(), &[VALUE_IS_OMITTED]].concat())
     }
 
-    /// Reads the parts of the entry from its bytes.
-    pub(super) fn fields(&self) -> Fields<'_> {
+    /// Parses the entry's bytes into its fields.
+    fn fields(&self) -> Fields<'_> {
         let mut reader = FieldReader::new(self);
-        let key = reader.key();
+        let key = reader.read_key();
+        let key_end = reader.position;
+        let stamp = reader.read_stamp();
+        let _counter = reader.read_varint();
+        let metadata = reader.read_value_metadata();
 
-        // The next bytes, the *register*, describe the write. They are the same on all replicas.
-        let register_start = reader.position;
-        // Time and author of the write.
-        let stamp = reader.stamp();
-        let _number_of_write = reader.unsigned();
-        // Deadline, length and hash of the value.
-        let content = reader.content();
-        let register = &self.0.slice[register_start..reader.position];
-
-        // The value itself comes last. A delete has none, and a replica may have freed an expired one.
-        let value_part = &self.0.slice[reader.position..];
-        Fields { key, stamp, content, register, value_part }
+        let (header, marker_and_value) = self.bytes().split_at(reader.position);
+        Fields { key, stamp, metadata, header_after_key: &header[key_end..], marker_and_value }
     }
 
-    /// Reads the parts of the entry, and computes the hashes that the indexes of the map need.
+    /// Parses the entry, and computes the hashes of its key and of its whole header.
     pub(super) fn hashed(&self) -> HashedEntry<'_> {
         let fields = self.fields();
         let key_hash = xxh3_64(fields.key);
-        let write_hash = xxh3_128_with_seed(fields.register, key_hash);
-        HashedEntry { entry: self, fields, key_hash, write_hash }
+        let header_hash = xxh3_128_with_seed(fields.header_after_key, key_hash);
+        HashedEntry { entry: self, fields, key_hash, header_hash }
     }
 
-    /// Returns true if `other`, an entry of the same key, replaces this one in a merge.
-    ///
-    /// The later write wins, or the greater content if both have the same time and author. If these are
-    /// equal too, an entry with a value replaces one whose value is missing.
-    pub(super) fn is_replaced_by(&self, other: &Self) -> bool {
-        // Of two writes to a key, the one with the greater stamp wins: the later time, then the greater
-        // author.
-        let (own, new) = (self.fields(), other.fields());
-        if own.stamp != new.stamp {
-            return own.stamp < new.stamp;
+    /// Returns true if `incoming`, an entry with the same key, wins against this entry in a merge.
+    pub(super) fn is_replaced_by(&self, incoming: &Self) -> bool {
+        let ours = self.fields();
+        let theirs = incoming.fields();
+        // The last writer wins.
+        if ours.stamp != theirs.stamp {
+            return ours.stamp < theirs.stamp;
         }
-        // Two writes with the same stamp indicate a bug. All replicas must still keep the same one, so
-        // the order of their contents decides: of their deadlines, lengths and hashes.
-        if own.content != new.content {
-            return own.content < new.content;
+        // Equal stamps with different values indicate a bug. Break the tie the same way on all replicas.
+        if ours.metadata != theirs.metadata {
+            return ours.metadata < theirs.metadata;
         }
-        // Otherwise, this is the same write again. It replaces the entry only to add a missing value. The
-        // bytes before the value must be equal, because they contain the number of the write.
-        self.lacks_value() && self.bytes_before_value() == other.bytes_before_value()
+        // A duplicate of the same write replaces only a copy that was stored without its value.
+        self.is_value_omitted() && self.header() == incoming.header()
     }
 
-    /// Returns true if two different writes have the same time and author. That indicates a bug.
+    /// Returns true if both entries have the same timestamp but different values, which indicates a bug.
     pub(super) fn conflicts_with(&self, other: &Self) -> bool {
-        let (own, new) = (self.fields(), other.fields());
-        own.stamp == new.stamp && own.content != new.content
+        let ours = self.fields();
+        let theirs = other.fields();
+        ours.stamp == theirs.stamp && ours.metadata != theirs.metadata
+    }
+
+    /// Returns true if both entries stem from the same write, even if only one of them contains the value.
+    pub(super) fn is_same_write(&self, other: &Self) -> bool {
+        self.register() == other.register()
     }
 
     /// Returns the hash of the key, which determines where the entry is in the hash trie.
@@ -279,39 +261,22 @@ impl Entry {
         xxh3_64(self.key_bytes())
     }
 
-    /// Appends the entry to a message, record or snapshot.
+    /// Appends the entry to a message, log record or snapshot.
     pub(super) fn encode(&self, writer: &mut Writer) {
-        writer.raw(&self.to_sendable().0.slice);
+        writer.raw(self.to_sendable().bytes());
     }
 
-    /// Reads an entry, and checks the value against its hash.
+    /// Decodes and validates an entry.
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // An entry has the same bytes in memory as in a message. After `reader` has checked them field by
-        // field, this second reader copies them as a whole.
-        let mut copying_reader = reader.clone();
-
-        let key = reader.bytes("a key")?;
-        QualifiedKey::check(&key).ok_or(reader.expected("a key"))?;
-        Stamp::decode(reader)?;
-        WriteId::decode_counter(reader)?;
-        let has_deadline = reader.optional("a deadline")?.is_some();
-        let length = reader.unsigned("a length")?;
-        // Values are never empty, so the length 0 stands for a delete.
-        let is_delete = length == 0;
-        if length > VALUE_BYTES_MAX as u64 || is_delete && has_deadline {
-            return Err(reader.expected("a length within the limit"));
-        }
-        if !is_delete {
-            check_value(reader, length as usize)?;
-        }
-
-        let entry_length = copying_reader.remaining() - reader.remaining();
-        Ok(Self::from_bytes(&copying_reader.raw(entry_length, "an entry")?))
+        // An entry has the same bytes in memory as on the wire, so validate the bytes and then copy them.
+        let mut reader_at_start = reader.clone();
+        validate_entry(reader)?;
+        let entry_length = reader_at_start.remaining() - reader.remaining();
+        let bytes = reader_at_start.raw(entry_length, "an entry")?;
+        Ok(Self::from_bytes(&bytes))
     }
 
-    /// Reads the next entry of a list that is sorted by key. `previous` is the entry before it.
-    ///
-    /// Fails if the keys are not in order, so that each list has only one valid encoding.
+    /// Decodes the next entry of a sorted list. Fails unless its key is greater than the key of `previous`.
     pub(super) fn decode_after(
         reader: &mut Reader,
         previous: Option<&Self>,
@@ -323,9 +288,14 @@ impl Entry {
         Ok(entry)
     }
 
-    /// Returns the bytes that identify the write: key, time, author and number, and the hash of the value.
-    pub(super) fn bytes_before_value(&self) -> &[u8] {
-        &self.0.slice[..self.0.slice.len() - self.fields().value_part.len()]
+    /// Returns the entry's header: all of its bytes before the value.
+    pub(super) fn header(&self) -> &[u8] {
+        let header_length = self.bytes().len() - self.fields().marker_and_value.len();
+        &self.bytes()[..header_length]
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.0.slice
     }
 
     fn from_bytes(bytes: &[u8]) -> Self {
@@ -333,17 +303,56 @@ impl Entry {
     }
 }
 
-/// Reads the hash of a value and, if it follows, the value itself. Fails if they do not match.
-fn check_value(reader: &mut Reader, length: usize) -> Result<(), DecodeError> {
-    // Some copies of an entry contain only the hash of the value, for example after the value has expired.
-    let expected_hash = reader.raw(16, "a digest")?;
+/// Encodes the header of an entry, which is everything except the value.
+fn encode_header(
+    writer: &mut Writer,
+    key: &QualifiedKey,
+    stamp: Stamp,
+    counter: u64,
+    metadata: ValueMetadata,
+) {
+    writer.bytes(key.as_bytes());
+    stamp.encode(writer);
+    writer.unsigned(counter);
+    writer.optional(metadata.deadline.map(|deadline| deadline.0));
+    writer.unsigned(u64::from(metadata.length));
+    // A delete has no value, and therefore no hash.
+    if !metadata.is_delete() {
+        writer.raw(&metadata.digest.0.to_be_bytes());
+    }
+}
+
+/// Reads past an encoded entry, and checks that all of its fields are valid.
+fn validate_entry(reader: &mut Reader) -> Result<(), DecodeError> {
+    let key = reader.bytes("a key")?;
+    QualifiedKey::check(&key).ok_or(reader.expected("a key"))?;
+    let _stamp = Stamp::decode(reader)?;
+    let _counter = WriteId::decode_counter(reader)?;
+    let deadline = reader.optional("a deadline")?;
+    let value_length = reader.unsigned("a length")?;
+
+    // Values are never empty, so the length 0 stands for a delete. A delete cannot have a deadline.
+    let is_delete = value_length == 0;
+    let is_too_long = value_length > VALUE_BYTES_MAX as u64;
+    if is_too_long || (is_delete && deadline.is_some()) {
+        return Err(reader.expected("a length within the limit"));
+    }
+    if !is_delete {
+        validate_value(reader, value_length as usize)?;
+    }
+    Ok(())
+}
+
+/// Reads a value's hash and, unless it is omitted, the value. Fails if the value does not match the hash.
+fn validate_value(reader: &mut Reader, value_length: usize) -> Result<(), DecodeError> {
+    let expected_hash = reader.raw(VALUE_HASH_BYTES, "the hash of a value")?;
     match reader.byte("whether the value follows")? {
-        VALUE_IS_MISSING => Ok(()),
+        VALUE_IS_OMITTED => Ok(()),
         VALUE_FOLLOWS => {
-            let value = Encoded::from_bytes(reader.raw(length, "a value")?)?;
-            let hash = xxh3_128(value.as_bytes());
-            if hash.to_be_bytes() != expected_hash[..] {
-                return Err(reader.expected("a value that matches its register"));
+            let value = Encoded::from_bytes(reader.raw(value_length, "a value")?)?;
+            let actual_hash = xxh3_128(value.as_bytes()).to_be_bytes();
+            if actual_hash != expected_hash[..] {
+                return Err(reader.expected("a value that matches its hash"));
             }
             Ok(())
         }
@@ -351,143 +360,130 @@ fn check_value(reader: &mut Reader, length: usize) -> Result<(), DecodeError> {
     }
 }
 
-/// Parts of an entry, read from its bytes.
+/// Fields of an entry, parsed from its bytes.
 pub(super) struct Fields<'a> {
     key: &'a [u8],
     stamp: Stamp,
-    content: ValueMetadata,
-    /// Bytes that describe the write without its value: time, author and number, and the deadline, length and
-    /// hash of the value.
-    register: &'a [u8],
-    /// Last bytes of the entry: one byte shows whether this copy contains the value, which then follows.
-    ///
-    /// Empty if the key was deleted, or if its value has expired and was freed.
-    value_part: &'a [u8],
+    metadata: ValueMetadata,
+    /// Encoded timestamp, sequence number and value metadata.
+    header_after_key: &'a [u8],
+    /// A marker byte followed by the value, or only the marker if the value is omitted. Empty for a tombstone.
+    marker_and_value: &'a [u8],
 }
 
 impl Fields<'_> {
-    /// Returns true if the entry is a delete, or an expired value whose bytes were freed.
     pub const fn is_tombstone(&self) -> bool {
-        self.value_part.is_empty()
+        self.marker_and_value.is_empty()
     }
 
-    /// Returns true if the write set a value without a deadline, which never expires.
+    /// Returns true if the entry is a put without a deadline, so that its value never expires.
     pub const fn is_permanent_value(&self) -> bool {
-        self.content.length > 0 && self.content.deadline.is_none()
+        !self.metadata.is_delete() && self.metadata.deadline.is_none()
     }
 
-    /// Returns the deadline of a value that was not freed yet, or None if the entry has none.
+    /// Returns the time at which the value expires, or None for a tombstone or a permanent value.
     pub const fn value_deadline(&self) -> Option<UnixMillis> {
-        if self.is_tombstone() { None } else { self.content.deadline }
+        if self.is_tombstone() { None } else { self.metadata.deadline }
     }
 }
 
-/// An entry with the hashes that the map needs to add or remove it.
+/// An entry with its parsed fields and hashes, computed once for all indexes.
 pub(super) struct HashedEntry<'a> {
     pub entry: &'a Entry,
     pub fields: Fields<'a>,
     /// Hash of the key, which determines where the entry is in the hash trie.
     pub key_hash: u64,
-    /// Hash of the key and its newest write: time, author, number and content.
-    pub write_hash: u128,
+    /// Hash of the entry's header: key, timestamp, sequence number and value metadata.
+    pub header_hash: u128,
 }
 
 impl AsRef<[u8]> for Entry {
     fn as_ref(&self) -> &[u8] {
-        &self.0.slice
+        self.bytes()
     }
 }
 
 impl fmt::Debug for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (id, register) = (self.write_id(), self.register());
-        write!(f, "{:?} = {id:?} {register:?} {:?}", self.key(), self.value())
+        write!(
+            f,
+            "{:?} = {:?} {:?} {:?}",
+            self.key(),
+            self.write_id(),
+            self.register(),
+            self.value()
+        )
     }
 }
 
 impl ValueMetadata {
-    /// Content of a write that deletes the key.
+    /// Metadata of a delete, which has no value.
     pub const DELETED: Self = Self { deadline: None, length: 0, digest: Digest(0) };
 
-    fn of(value: &Encoded, deadline: Option<UnixMillis>) -> Self {
-        let length = u32::try_from(value.len()).expect("the limit of values is below 4 GiB");
+    fn new(value: &Encoded, deadline: Option<UnixMillis>) -> Self {
+        let length = u32::try_from(value.len()).expect("values are smaller than 4 GiB");
         Self { deadline, length, digest: Digest(xxh3_128(value.as_bytes())) }
+    }
+
+    const fn is_delete(&self) -> bool {
+        self.length == 0
     }
 }
 
-/// Reads the fields of an entry in order. They need no checks, because the entry was created from
-/// valid fields.
+/// Reads the fields of an entry in order. It returns no errors, because entries are validated on creation.
 struct FieldReader<'a> {
     bytes: &'a [u8],
-    /// Index of the first byte that was not read yet.
+    /// Index of the next byte to read.
     position: usize,
 }
 
 impl<'a> FieldReader<'a> {
     fn new(entry: &'a Entry) -> Self {
-        Self { bytes: &entry.0.slice, position: 0 }
+        Self { bytes: entry.bytes(), position: 0 }
     }
 
     fn after_key(entry: &'a Entry) -> Self {
         let mut reader = Self::new(entry);
-        reader.key();
+        reader.read_key();
         reader
     }
 
-    fn key(&mut self) -> &'a [u8] {
-        let length = self.unsigned();
-        self.raw(length as usize)
+    fn read_key(&mut self) -> &'a [u8] {
+        let length = self.read_varint();
+        self.read_bytes(length as usize)
     }
 
-    fn stamp(&mut self) -> Stamp {
-        let wall = UnixMillis(self.unsigned());
-        let logical = self.unsigned() as u32;
-        let member = self.raw(8).try_into().expect("8 bytes");
-        let member = MemberId(u64::from_be_bytes(member));
-        let incarnation = Incarnation(self.unsigned());
+    fn read_stamp(&mut self) -> Stamp {
+        let wall = UnixMillis(self.read_varint());
+        let logical = self.read_varint() as u32;
+        let member = MemberId(u64::from_be_bytes(self.read_array()));
+        let incarnation = Incarnation(self.read_varint());
         Stamp { time: HybridTime { wall, logical }, author: Author { member, incarnation } }
     }
 
-    fn content(&mut self) -> ValueMetadata {
-        let has_deadline = self.raw(1) != [0];
-        let deadline = has_deadline.then(|| UnixMillis(self.unsigned()));
-        let length = self.unsigned() as u32;
-        // Values are never empty, so the length 0 stands for a delete. It has no hash.
+    fn read_value_metadata(&mut self) -> ValueMetadata {
+        let has_deadline = u8::from_be_bytes(self.read_array()) != 0;
+        let deadline = has_deadline.then(|| UnixMillis(self.read_varint()));
+        let length = self.read_varint() as u32;
+        // Values are never empty, so the length 0 stands for a delete. A delete has no hash.
         if length == 0 {
             return ValueMetadata::DELETED;
         }
-        let digest = self.raw(16).try_into().expect("16 bytes");
-        ValueMetadata { deadline, length, digest: Digest(u128::from_be_bytes(digest)) }
+        let digest = Digest(u128::from_be_bytes(self.read_array()));
+        ValueMetadata { deadline, length, digest }
     }
 
-    fn unsigned(&mut self) -> u64 {
-        varint_at(self.bytes, &mut self.position).expect("a number")
+    fn read_varint(&mut self) -> u64 {
+        varint_at(self.bytes, &mut self.position).expect("an entry contains only valid varints")
     }
 
-    fn raw(&mut self, length: usize) -> &'a [u8] {
+    fn read_array<const LENGTH: usize>(&mut self) -> [u8; LENGTH] {
+        self.read_bytes(LENGTH).try_into().expect("the slice has the length of the array")
+    }
+
+    fn read_bytes(&mut self, length: usize) -> &'a [u8] {
         let start = self.position;
         self.position += length;
         &self.bytes[start..self.position]
-    }
-}
-
-/// Appends the key, and the time, number and content hash of its write, but not the value itself.
-fn write_all_but_value(
-    writer: &mut Writer,
-    key: &QualifiedKey,
-    stamp: Stamp,
-    counter: u64,
-    content: ValueMetadata,
-) {
-    // Each entry begins with this description of a write. Replicas compare only the description, so it
-    // does not include the value, which the caller appends.
-    writer.bytes(key.as_bytes());
-    stamp.encode(writer);
-    writer.unsigned(counter);
-    writer.optional(content.deadline.map(|deadline| deadline.0));
-    writer.unsigned(u64::from(content.length));
-    // The length 0 stands for a delete, which has no hash.
-    if content.length > 0 {
-        writer.raw(&content.digest.0.to_be_bytes());
     }
 }

@@ -1,7 +1,7 @@
-//! The replicated map: the newest write of each key, with the indexes to find it.
+//! The replicated last-writer-wins (LWW) map: the newest write of each key, with the indexes to find it.
 //!
 //! When two writes of a key are merged, the greater stamp wins. Two different writes with the same stamp
-//! indicate a bug: the map counts a fault and keeps the greater value, as every other replica does.
+//! indicate a bug: the map counts a conflict and keeps the greater value, as every other replica does.
 //! Merging is therefore commutative, associative and idempotent in all cases.
 //!
 //! A value with a deadline passes through three states, without any write:
@@ -9,9 +9,11 @@
 //! 2. *expired* while the clock of another node may not have reached the deadline yet;
 //! 3. *tombstone* afterwards. The map then frees the value, and keeps the key with its stamp.
 //!
-//! Whether an entry contains its value has no effect on comparisons, hashes and merges.
+//! The sorted sets of `imbl` may keep a removed element in memory for a while. To waste no memory, they
+//! contain large entries without their values; the hash trie has the full entries. Whether an entry
+//! contains its value has no effect on comparisons, hashes and merges.
 //!
-//! Invariants: all indexes contain the same entries. The time of the map never goes back.
+//! Invariants: all indexes contain the same entries. The expiry clock never goes back.
 
 mod difference;
 
@@ -30,9 +32,7 @@ use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::kv::{KeyRef, QualifiedKey};
 
-/// Minimum size of an encoded entry in bytes.
-///
-/// Before a list is decoded, its length is checked: the rest of the input must have room for so many entries.
+/// Minimum size of an encoded entry in bytes. The decoder uses it to reject impossible list lengths.
 const ENTRY_BYTES_MIN: usize = 2;
 
 /// State of a key: it has a value, or its value has expired or was deleted.
@@ -46,41 +46,35 @@ pub enum KeyState {
     Tombstone,
 }
 
-/// Result of merging an entry.
+/// Result of merging an entry into a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeResult {
-    /// The entry won, and the map has changed.
+    /// The map has changed: the merged entry is the newest write of its key.
     Changed,
-    /// The map already had this write or a later one.
-    ///
-    /// An entry can arrive without its value, if that has expired on the sending replica. If a later copy
-    /// contains the value, it is added to the entry, which does not count as a change.
+    /// The map already had this write, or a newer write of the same key.
     Same,
 }
 
-/// A map from keys to their newest writes. Cloning is O(1).
+/// Last-writer-wins (LWW) map: it keeps the entry with the newest timestamp for each key. Cloning is O(1).
 #[derive(Clone, Debug)]
 pub struct LwwMap {
-    /// All entries, sorted by key. Large values are left out here; only the field `trie` contains them.
-    ///
-    /// An ordered set may keep removed entries in memory for a while, which would waste memory for large
-    /// values.
-    entries: OrdSet<EntryByKey>,
-    /// All entries, by author and number of the write.
-    write_index: WriteIndex,
-    /// Values with a deadline that have not expired yet, earliest deadline first.
-    deadlines: OrdSet<(UnixMillis, EntryByKey)>,
-    /// Values in the state [`KeyState::Expired`], earliest deadline first.
-    expired: OrdSet<(UnixMillis, EntryByKey)>,
-    /// All entries, by hash of the key.
+    /// Hash trie that stores all entries with their full values.
     trie: Trie,
-    /// XOR of the hashes of all values that never expire. Replicas with the same writes have the same one.
+    /// Index of all entries, sorted by key. It omits large values to save memory.
+    by_key: OrdSet<EntryByKey>,
+    /// Index of all entries, sorted by write id.
+    by_write_id: WriteIndex,
+    /// Live entries that have a deadline, earliest deadline first.
+    live_by_deadline: OrdSet<(UnixMillis, EntryByKey)>,
+    /// Expired entries that wait to become tombstones, earliest deadline first.
+    expired_by_deadline: OrdSet<(UnixMillis, EntryByKey)>,
+    /// XOR of the hashes of all values that never expire. Replicas compare it to detect divergence.
     permanent_values_hash: u128,
-    /// Time up to which values have expired in this map. It never goes back.
-    now: UnixMillis,
+    /// Current time for expiring values. It never goes back.
+    expiry_clock: UnixMillis,
     /// Maximum difference between the clocks of two nodes, in milliseconds.
     clock_bound_ms: u64,
-    /// Number of merges of two different writes with the same time and author. More than 0 is a bug.
+    /// Number of times that two different values had the same timestamp, which indicates a bug.
     conflict_count: u64,
 }
 
@@ -88,48 +82,40 @@ impl LwwMap {
     /// Creates an empty map. The clocks of two nodes may differ by up to `clock_bound_ms` milliseconds.
     #[must_use]
     pub fn new(clock_bound_ms: u64) -> Self {
-        // For each key, the map contains an entry with its newest write. Several indexes find the entries: by
-        // key, by write, by deadline (before and after it), and by hash.
         Self {
-            entries: OrdSet::new(),
-            write_index: WriteIndex::default(),
-            deadlines: OrdSet::new(),
-            expired: OrdSet::new(),
             trie: Trie::default(),
-            // Combined hash of all values that never expire.
+            by_key: OrdSet::new(),
+            by_write_id: WriteIndex::default(),
+            live_by_deadline: OrdSet::new(),
+            expired_by_deadline: OrdSet::new(),
             permanent_values_hash: 0,
-            // Values expire by this time. Clocks of other nodes may be behind by up to the bound.
-            now: UnixMillis(0),
+            expiry_clock: UnixMillis(0),
             clock_bound_ms,
             conflict_count: 0,
         }
     }
 
-    /// Merges an entry: it replaces the entry of the same key if its write is later.
+    /// Merges an entry into the map. It replaces the stored entry of its key if its timestamp is newer.
     pub fn merge(&mut self, entry: &Entry) -> MergeResult {
-        // Most keys are new. To save a search, insert the entry before it is known whether it wins. The set
-        // `entries` leaves out large values, which are only in the hash trie.
-        let new_indexed = EntryByKey(entry.without_large_value());
-        let Some(old_indexed) = self.entries.insert(new_indexed) else {
-            self.update_indexes(entry, None);
+        // Insert the entry optimistically: most keys are new, and this saves a lookup.
+        let Some(displaced) = self.insert_into_key_index(entry) else {
+            self.update_other_indexes(None, entry);
             return MergeResult::Changed;
         };
 
-        // The key existed already, and the insertion has replaced its entry. If that one wins, put it back.
-        let old = self.with_value(&old_indexed.0).clone();
+        let old = self.full_entry(&displaced).clone();
         if old.conflicts_with(entry) {
             self.conflict_count += 1;
         }
+        // If the old entry wins, undo the insertion.
         if !old.is_replaced_by(entry) {
-            self.entries.insert(old_indexed);
+            self.by_key.insert(displaced);
             return MergeResult::Same;
         }
+        self.update_other_indexes(Some(&old), entry);
 
-        // The new entry wins. Usually, its write is later. Otherwise it is the same write again, with the
-        // value that was missing in the old entry. That does not count as a change.
-        self.update_indexes(entry, Some(&old));
-        let is_same_write = old.register() == entry.register();
-        if is_same_write { MergeResult::Same } else { MergeResult::Changed }
+        // A duplicate that only fills in an omitted value does not count as a change.
+        if old.is_same_write(entry) { MergeResult::Same } else { MergeResult::Changed }
     }
 
     /// Merges all entries of another map.
@@ -140,166 +126,171 @@ impl LwwMap {
     }
 
     /// Stores an entry, even if the stored entry of the same key is newer.
-    pub(super) fn set(&mut self, entry: &Entry) {
-        let old = self.entries.insert(EntryByKey(entry.without_large_value()));
-        let old = old.map(|old| self.with_value(&old.0).clone());
-        self.update_indexes(entry, old.as_ref());
+    fn overwrite(&mut self, entry: &Entry) {
+        let displaced = self.insert_into_key_index(entry);
+        let old = displaced.map(|displaced| self.full_entry(&displaced).clone());
+        self.update_other_indexes(old.as_ref(), entry);
     }
 
-    /// Removes the entry of a key, even if it marks a delete.
+    /// Removes an entry's key from the map, without leaving a tombstone.
     ///
-    /// Without this mark, an old value could return. The caller has checked that no other replica can send
-    /// one.
+    /// The caller must ensure that no other replica can still send an old value for the key.
     pub(super) fn remove(&mut self, entry: &Entry) {
-        if let Some(old) = self.entries.remove(entry.key_bytes()) {
-            let old = self.with_value(&old.0).clone();
-            let old = old.hashed();
-            self.trie.replace(Some(&old), None);
-            self.remove_from_indexes(&old);
-        }
+        let Some(removed) = self.by_key.remove(entry.key_bytes()) else { return };
+        let old = self.full_entry(&removed).clone();
+        let old = old.hashed();
+        self.trie.replace(Some(&old), None);
+        self.remove_from_secondary_indexes(&old);
     }
 
-    /// Adds an entry to all indexes but `entries`, in place of the old entry of its key.
-    fn update_indexes(&mut self, new: &Entry, old: Option<&Entry>) {
-        // Each index finds the entries by another property. Compute their hashes once, for all indexes.
-        let (new, old) = (new.hashed(), old.map(Entry::hashed));
+    /// Inserts an entry into the index by key, and returns the entry that it displaces, if any.
+    fn insert_into_key_index(&mut self, entry: &Entry) -> Option<EntryByKey> {
+        self.by_key.insert(EntryByKey(entry.without_large_value()))
+    }
+
+    /// Replaces `old` by `new` in the hash trie and in the secondary indexes.
+    fn update_other_indexes(&mut self, old: Option<&Entry>, new: &Entry) {
+        let old = old.map(Entry::hashed);
+        let new = new.hashed();
         self.trie.replace(old.as_ref(), Some(&new));
-        if let Some(old) = old {
-            self.remove_from_indexes(&old);
+        if let Some(old) = &old {
+            self.remove_from_secondary_indexes(old);
         }
-        self.write_index.insert(new.entry.clone());
+        self.add_to_secondary_indexes(&new);
+    }
 
+    /// Adds an entry to the indexes by write id and by deadline.
+    fn add_to_secondary_indexes(&mut self, new: &HashedEntry<'_>) {
+        self.by_write_id.insert(new.entry.clone());
         if new.fields.is_permanent_value() {
-            // Replicas compare this combined hash, to check that they have the same values. XOR gives the
-            // same result in any order, and a second XOR removes a hash again.
-            self.permanent_values_hash ^= new.write_hash;
+            // XOR makes the combined hash independent of the order of writes.
+            self.permanent_values_hash ^= new.header_hash;
         } else if let Some(deadline) = new.fields.value_deadline() {
-            // This set sorts such entries by deadline, and leaves out large values to save memory.
-            self.deadlines.insert((deadline, EntryByKey(new.entry.without_large_value())));
-            // If the deadline has passed already, the value expires at once.
-            self.advance(self.now);
+            self.live_by_deadline.insert((deadline, EntryByKey(new.entry.without_large_value())));
+            // The deadline may have passed already.
+            self.expire_values();
         }
     }
 
-    /// Removes an entry from all indexes but `entries` and the trie.
-    fn remove_from_indexes(&mut self, old: &HashedEntry<'_>) {
-        self.write_index.remove(old.entry);
+    /// Removes an entry from the indexes by write id and by deadline.
+    fn remove_from_secondary_indexes(&mut self, old: &HashedEntry<'_>) {
+        self.by_write_id.remove(old.entry);
         if old.fields.is_permanent_value() {
-            // Replicas compare this combined hash of all values that never expire, to check that they have
-            // the same ones. A second XOR with the hash of an entry removes it.
-            self.permanent_values_hash ^= old.write_hash;
+            // A second XOR removes the entry from the combined hash.
+            self.permanent_values_hash ^= old.header_hash;
         } else if let Some(deadline) = old.fields.value_deadline() {
-            // A value with a deadline is in one of these two sets, depending on whether it has expired.
-            let old = (deadline, EntryByKey(old.entry.clone()));
-            self.deadlines.remove(&old);
-            self.expired.remove(&old);
+            // The entry is either still live or already expired.
+            let element = (deadline, EntryByKey(old.entry.clone()));
+            self.live_by_deadline.remove(&element);
+            self.expired_by_deadline.remove(&element);
         }
     }
 
-    /// Advances the time of the map, so that values expire. An earlier time has no effect.
+    /// Advances the map's clock to `now`, and expires the values that are due. The clock never goes back.
     pub fn advance(&mut self, now: UnixMillis) {
-        self.now = self.now.max(now);
+        self.expiry_clock = self.expiry_clock.max(now);
+        self.expire_values();
+    }
 
-        // Once the deadline has passed on this node's clock, the value is not returned any more.
-        while let Some((deadline, entry)) = self.deadlines.get_min().cloned()
-            && deadline <= self.now
+    fn expire_values(&mut self) {
+        // Mark a value as expired once its deadline has passed on this node's clock.
+        while let Some((deadline, entry)) = self.live_by_deadline.get_min().cloned()
+            && deadline <= self.expiry_clock
         {
-            self.deadlines.remove_min();
-            self.expired.insert((deadline, entry));
+            self.live_by_deadline.remove_min();
+            self.expired_by_deadline.insert((deadline, entry));
         }
 
-        // Once the deadline has passed on the clocks of all nodes, the memory of the value is freed.
-        while let Some((deadline, entry)) = self.expired.get_min()
-            && deadline.after(self.clock_bound_ms) < self.now
+        // Replace the value by a tombstone once its deadline has passed on the clocks of all nodes.
+        while let Some((deadline, EntryByKey(entry))) = self.expired_by_deadline.get_min()
+            && deadline.after(self.clock_bound_ms) < self.expiry_clock
         {
-            // `set` replaces the entry by one without its value, and removes the old one from all sets. The
-            // next entry is then the first one in `expired`.
-            self.set(&entry.0.to_tombstone());
+            // Overwriting also removes the entry from `expired_by_deadline`.
+            self.overwrite(&entry.to_tombstone());
         }
     }
 
-    /// Returns the entry with its value.
-    ///
-    /// `indexed` is the same entry from an ordered set of this map, where large values are left out.
-    fn with_value<'a>(&'a self, indexed: &'a Entry) -> &'a Entry {
-        if !indexed.lacks_value() {
+    /// Returns the full entry for an element of an index, which may omit a large value.
+    fn full_entry<'a>(&'a self, EntryByKey(indexed): &'a EntryByKey) -> &'a Entry {
+        if !indexed.is_value_omitted() {
             return indexed;
         }
-        self.trie.same_key(indexed).expect("the trie contains all entries")
+        self.trie.entry_with_same_key(indexed).expect("the trie contains all entries")
     }
 
     /// Returns the entry of a key, even if it is deleted or expired.
     #[must_use]
     pub fn entry(&self, key: &QualifiedKey) -> Option<&Entry> {
-        self.entries.get(key.as_bytes()).map(|found| self.with_value(&found.0))
+        self.by_key.get(key.as_bytes()).map(|indexed| self.full_entry(indexed))
     }
 
-    /// Returns the entry with the same key as the given one.
-    pub(super) fn same_key(&self, entry: &Entry) -> Option<&Entry> {
-        self.entries.get(entry.key_bytes()).map(|found| self.with_value(&found.0))
+    /// Returns the stored entry that has the same key as `entry`.
+    pub(super) fn entry_with_same_key(&self, entry: &Entry) -> Option<&Entry> {
+        self.by_key.get(entry.key_bytes()).map(|indexed| self.full_entry(indexed))
     }
 
-    /// Returns the entry of a key, or None if the key has no value at the time `now`.
+    /// Returns the entry of a key, or None if the key is absent, deleted or expired.
     #[must_use]
     pub fn get(&self, key: &QualifiedKey, now: UnixMillis) -> Option<&Entry> {
-        self.entry(key).filter(|entry| entry.is_shown(self.now.max(now)))
+        let now = self.expiry_clock.max(now);
+        self.entry(key).filter(|entry| entry.is_visible(now))
     }
 
-    /// Returns the entries that have a value at the time `now`, sorted by key, beginning at `start`.
+    /// Returns the live entries from the key `start` onwards, sorted by key.
     pub fn range(&self, start: Bound<KeyRef<'_>>, now: UnixMillis) -> impl Iterator<Item = &Entry> {
-        let now = self.now.max(now);
-        // The bytes of a key are its keyspace, a NUL byte and the key itself.
+        let now = self.expiry_clock.max(now);
+        // A stored key consists of the keyspace, a NUL byte and the key itself.
         let start = start.map(|key| [key.keyspace.as_bytes(), b"\0", key.key].concat());
         let start = start.as_ref().map(Vec::as_slice);
-        let entries = self.entries.range::<_, [u8]>((start, Bound::Unbounded));
-        entries.map(|found| self.with_value(&found.0)).filter(move |entry| entry.is_shown(now))
+        let indexed_entries = self.by_key.range::<_, [u8]>((start, Bound::Unbounded));
+        indexed_entries
+            .map(|indexed| self.full_entry(indexed))
+            .filter(move |entry| entry.is_visible(now))
     }
 
     /// Returns all entries, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().map(|found| self.with_value(&found.0))
+        self.by_key.iter().map(|indexed| self.full_entry(indexed))
     }
 
-    /// Returns the current state of a key: with a value, expired or deleted.
-    ///
-    /// `entry` determines the key. Returns None if the map does not contain it.
+    /// Returns the current state of an entry's key, or None if the key is not in the map.
     #[must_use]
     pub fn key_state(&self, entry: &Entry) -> Option<KeyState> {
-        let entry = self.same_key(entry)?;
-        if entry.is_tombstone() {
+        let stored = self.entry_with_same_key(entry)?;
+        if stored.is_tombstone() {
             return Some(KeyState::Tombstone);
         }
-        let has_expired = entry.deadline().is_some_and(|deadline| deadline <= self.now);
+        let has_expired = stored.deadline().is_some_and(|deadline| deadline <= self.expiry_clock);
         Some(if has_expired { KeyState::Expired } else { KeyState::Live })
     }
 
-    /// Returns up to `count_max` tombstones (markers of deleted keys), in the order of their key hashes.
-    ///
-    /// The result begins after the given entry. After the greatest hash, it continues with the smallest one.
-    pub fn tombstones_after(&self, entry: Option<&Entry>, count_max: usize) -> Vec<Entry> {
-        // Replicas regularly check whether tombstones may be dropped, but only some of them at a time. Each
-        // search continues after the last entry of the previous one, in the order of the key hashes. After the
-        // greatest hash, or without a previous entry, it continues from 0.
-        let last_hash = entry.map_or(u64::MAX, Entry::key_hash);
-        let mut tombstones = match last_hash.checked_add(1) {
-            Some(next_hash) => self.trie.tombstones(next_hash..=u64::MAX, count_max),
-            None => Vec::new(),
-        };
+    /// Returns up to `count_max` tombstones after `cursor`, in key hash order, wrapping around at the end.
+    pub fn tombstones_after(&self, cursor: Option<&Entry>, count_max: usize) -> Vec<Entry> {
+        let Some(cursor) = cursor else { return self.trie.tombstones(0..=u64::MAX, count_max) };
+
+        // Search from the cursor to the end.
+        let cursor_hash = cursor.key_hash();
+        let mut tombstones = Vec::new();
+        if cursor_hash < u64::MAX {
+            tombstones = self.trie.tombstones(cursor_hash + 1..=u64::MAX, count_max);
+        }
+
+        // Wrap around, and search from the start to the cursor.
         let remaining = count_max - tombstones.len();
-        tombstones.extend(self.trie.tombstones(0..=last_hash, remaining));
+        tombstones.extend(self.trie.tombstones(0..=cursor_hash, remaining));
         tombstones
     }
 
-    /// Returns the number of keys that have no value: deleted and expired ones.
+    /// Returns the number of deleted and expired keys.
     #[must_use]
     pub fn tombstones_len(&self) -> usize {
-        self.trie.tombstones_len() + self.expired.len()
+        self.trie.tombstones_len() + self.expired_by_deadline.len()
     }
 
-    /// Returns true if no two entries belong to the same write.
-    pub(super) fn has_one_key_for_each_write(&self) -> bool {
-        // Of two entries with the same write, this index contains only one.
-        self.write_index.len() == self.entries.len()
+    /// Returns true if no two entries have the same write id.
+    pub(super) fn has_unique_write_ids(&self) -> bool {
+        // The index by write id keeps one entry per id, so duplicates would make it shorter.
+        self.by_write_id.len() == self.by_key.len()
     }
 
     /// Returns the hash trie of all entries.
@@ -311,75 +302,68 @@ impl LwwMap {
     /// Returns a hash of all values that never expire.
     ///
     /// The hash is equal on all replicas that have received the same writes. It does not depend on their
-    /// clocks, nor on which deleted keys they have dropped from memory.
+    /// clocks, nor on which tombstones they have garbage-collected.
     #[must_use]
     pub const fn permanent_values_hash(&self) -> u128 {
         self.permanent_values_hash
     }
 
-    /// Returns the time up to which values have expired in this map. It never goes back.
+    /// Returns the map's current time for expiring values. It never goes back.
     #[must_use]
-    pub const fn now(&self) -> UnixMillis {
-        self.now
+    pub const fn expiry_clock(&self) -> UnixMillis {
+        self.expiry_clock
     }
 
-    /// Returns the number of merges of two different writes with the same time and author.
-    ///
-    /// More than 0 indicates a bug.
+    /// Returns how often two different values had the same timestamp. More than 0 indicates a bug.
     #[must_use]
-    pub const fn faults(&self) -> u64 {
+    pub const fn conflict_count(&self) -> u64 {
         self.conflict_count
     }
 
     /// Returns the number of keys, including deleted and expired ones.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.by_key.len()
     }
 
     /// Returns true if the map contains no key, not even a deleted one.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.by_key.is_empty()
     }
 
-    /// Returns all keys with the time and hash of their newest writes as bytes, without the values.
-    ///
-    /// Two maps contain the same writes if their bytes are equal.
+    /// Serializes all entries without their values. Two maps with equal dumps contain the same writes.
     #[must_use]
     pub fn dump(&self) -> Bytes {
         let mut writer = Writer::new();
-        self.iter().for_each(|entry| writer.raw(entry.bytes_before_value()));
+        self.iter().for_each(|entry| writer.raw(entry.header()));
         writer.finish()
     }
 
-    /// Appends all entries, in the format of a snapshot.
+    /// Encodes all entries into `writer`, for a snapshot.
     pub fn encode_entries(&self, writer: &mut Writer) {
         writer.count(self.len());
         self.iter().for_each(|entry| entry.encode(writer));
     }
 
-    /// Reads a list of entries and stores them, even in place of newer ones.
-    ///
-    /// `coverage` contains all writes that the replica has received.
+    /// Decodes a list of entries from a snapshot or log record, and stores them without merging.
     ///
     /// # Errors
-    /// If the bytes are invalid, or an entry is not in `coverage`. Do not use the map afterwards.
+    /// If the bytes are invalid, or the write id of an entry is not in `received_writes`. Do not use the map
+    /// afterwards.
     pub fn decode_entries(
         &mut self,
         reader: &mut Reader,
-        coverage: &WriteIdSet,
+        received_writes: &WriteIdSet,
     ) -> Result<(), DecodeError> {
-        // The list is sorted by key. `decode_after` fails if an entry does not follow the previous one.
         let mut previous = None;
         for _ in 0..reader.count(ENTRY_BYTES_MIN, "the number of entries")? {
             let entry = Entry::decode_after(reader, previous.as_ref())?;
-            // A replica has only entries of writes that it has received. If this write is not among them
-            // (the *coverage*), the data is corrupt.
-            if !coverage.covers(entry.write_id()) {
-                return Err(reader.expected("an entry that is covered"));
+            // An entry from a write that the replica never received indicates corrupt data.
+            if !received_writes.contains(entry.write_id()) {
+                return Err(reader.expected("an entry from a received write"));
             }
-            self.set(&entry);
+            self.overwrite(&entry);
             previous = Some(entry);
         }
         Ok(())
@@ -390,7 +374,7 @@ impl LwwMap {
 impl PartialEq for LwwMap {
     fn eq(&self, other: &Self) -> bool {
         self.trie == other.trie
-            && self.now == other.now
+            && self.expiry_clock == other.expiry_clock
             && self.clock_bound_ms == other.clock_bound_ms
             && self.conflict_count == other.conflict_count
     }
@@ -400,62 +384,62 @@ impl Eq for LwwMap {}
 
 impl Hash for LwwMap {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { trie, now, clock_bound_ms, conflict_count, .. } = self;
-        (trie, now, clock_bound_ms, conflict_count).hash(state);
+        let Self { trie, expiry_clock, clock_bound_ms, conflict_count, .. } = self;
+        (trie, expiry_clock, clock_bound_ms, conflict_count).hash(state);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crdt::{Author, Incarnation, MemberId, Stamp};
-    use crate::entry::Key;
-    use crate::hlc::HybridTime;
-    use crate::keyspace::Keyspace;
+    use crate::crdt::test_entries::{author, key, stamp};
     use crate::value::{Encoded, Value};
 
-    /// Creates the entry of a write, or of a delete if `value` is None.
-    fn entry(key: u64, counter: u64, value: Option<&Encoded>, deadline: Option<u64>) -> Entry {
-        let keyspace = Keyspace::new("k").unwrap();
-        let key = QualifiedKey::new(&keyspace, &Key::new(&format!("{key:05}")).unwrap());
-        let author = Author { member: MemberId(1), incarnation: Incarnation(1) };
-        // The write with the latest time wins. The numbers of the writes grow, so they also serve as times.
-        let time = HybridTime { wall: UnixMillis(counter), logical: 0 };
-        let stamp = Stamp { time, author };
-        match value {
-            Some(value) => Entry::put(&key, stamp, counter, value, deadline.map(UnixMillis)),
-            None => Entry::delete(&key, stamp, counter),
-        }
-    }
+    const CLOCK_BOUND_MS: u64 = 5_000;
+    const KEY_COUNT: u64 = 3_000;
 
     #[test]
     fn deleted_replaced_and_expired_values_are_freed() {
         let large = Encoded::new(&Value::from("x".repeat(4_000))).unwrap();
         let small = Encoded::new(&Value::from(1)).unwrap();
-        let mut map = LwwMap::new(5_000);
+        let mut map = LwwMap::new(CLOCK_BOUND_MS);
+        // Each write has a sequence number, which also serves as its timestamp.
+        let stamp_at = |counter| stamp(author(1), counter);
 
-        // The map first contains 3,000 large values. A third of them expire, a third are replaced by small
-        // values, and a third are deleted.
-        let mut old_entries = Vec::new();
-        for key in 0..3_000 {
-            let deadline = (key % 3 == 0).then_some(100_000 + key);
-            let entry = entry(key, 1 + key, Some(&large), deadline);
+        // Write large values. Every third value has a deadline.
+        let mut large_entries = Vec::new();
+        for index in 0..KEY_COUNT {
+            let counter = 1 + index;
+            let deadline = (index % 3 == 0).then_some(UnixMillis(100_000 + index));
+            let entry = Entry::put(
+                &key(format!("{index:05}")),
+                stamp_at(counter),
+                counter,
+                &large,
+                deadline,
+            );
             map.merge(&entry);
-            old_entries.push(entry);
+            large_entries.push(entry);
         }
-        for key in 0..3_000 {
-            match key % 3 {
-                0 => {}
-                1 => _ = map.merge(&entry(key, 3_001 + key, Some(&small), None)),
-                _ => _ = map.merge(&entry(key, 3_001 + key, None, None)),
-            }
-        }
-        // By now, a third of the values have expired on the clocks of all nodes. Another third were deleted.
-        map.advance(UnixMillis(200_000));
-        assert_eq!((map.len(), map.tombstones_len()), (3_000, 2_000));
 
-        // Entries share their memory, so the map holds an old one if there is a second reference.
-        let in_memory = old_entries.iter().filter(|entry| entry.reference_count() > 1).count();
-        assert_eq!(in_memory, 0, "old values still in memory");
+        // Let a third of the values expire, overwrite a third, and delete a third.
+        for (index, large_entry) in (0..KEY_COUNT).zip(&large_entries) {
+            let key = large_entry.key();
+            let counter = 1 + KEY_COUNT + index;
+            let replacement = match index % 3 {
+                0 => continue,
+                1 => Entry::put(&key, stamp_at(counter), counter, &small, None),
+                _ => Entry::delete(&key, stamp_at(counter), counter),
+            };
+            map.merge(&replacement);
+        }
+        let long_after_all_deadlines = UnixMillis(200_000);
+        map.advance(long_after_all_deadlines);
+        assert_eq!(map.len(), 3_000);
+        assert_eq!(map.tombstones_len(), 2_000);
+
+        // Only this test still holds references to the large entries.
+        let leaked = large_entries.iter().filter(|entry| entry.reference_count() > 1).count();
+        assert_eq!(leaked, 0, "old values still in memory");
     }
 }

@@ -15,9 +15,9 @@ use crate::kv::QualifiedKey;
 /// A message with its sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
-    /// Id of the sender and its incarnation, which changes when the sender loses data.
+    /// Member id and incarnation of the sender.
     pub from: Author,
-    /// Number of the sender's member list. Members with different lists ignore each other.
+    /// Epoch (version) of the sender's member list. Members in different epochs ignore each other.
     pub epoch: u64,
     /// Id of the member that receives the message.
     pub to: MemberId,
@@ -30,127 +30,117 @@ pub struct Envelope {
 /// Content of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
-    /// New writes.
+    /// New writes, which the sender pushes without a request.
     Push(Vec<PushedWrite>),
-    /// Exact list of the writes that the sender has received.
+    /// Anti-entropy digest: the ids of all writes that the sender has received, without their values.
     Digest(Box<ReplicaReport>),
     /// Hash of the set of writes that the sender has received.
     Summary(Summary),
-    /// Request for the exact list of the receiver's writes, because its hash has shown a difference.
+    /// Asks the receiver to send its [`Body::Digest`], the full list of its write ids.
     WantDigest,
-    /// Request for data that the sender lacks.
+    /// Request for entries that the sender lacks.
     Ask(ExchangeRequest),
-    /// Response to a request for missing data.
+    /// Response to a request for missing entries.
     Answer(Box<ExchangeResponse>),
 }
 
 /// Report of a replica: which writes it has received, and what it knows about the other members.
 ///
-/// A replica sends this report regularly, and with each answer to a replica that fetches missing data.
+/// A replica sends this report regularly, and in each response of an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReplicaReport {
-    /// Id of the sender and its incarnation, which changes when the sender loses data.
+    /// Member id and incarnation of the sender.
     pub from: Author,
-    /// Writes that the sender has received, including those that newer writes replaced.
+    /// Ids of all writes that the sender's state covers: those it has received, even if overwritten since.
     pub coverage: WriteIdSet,
-    /// For each member that the sender knows, a number that increases when the member loses data.
+    /// Newest incarnation of each member, as far as the sender knows.
     pub incarnations: OrdMap<MemberId, Incarnation>,
-    /// True if the sender accepts reads and writes. Before that, it must receive the other members' data.
+    /// True if the sender has joined the cluster, and serves clients.
     pub has_joined: bool,
-    /// True if the sender has fetched missing data from every other member.
-    ///
-    /// If the sender restarts without its data, it must do so again.
+    /// True if the sender's data is whole: it has copied the missing entries from every other member.
     pub is_whole: bool,
-    /// Hash of the sender's values that never expire. It is equal for all replicas with the same writes.
+    /// Hash of the sender's lasting values (those without a TTL), to detect diverged replicas.
     pub lasting: u128,
 }
 
-/// Hash of the writes that a replica has received. It shows whether two replicas have the same writes.
+/// Short form of a [`ReplicaReport`], with a hash in place of the list of received writes.
 ///
-/// A replica without data first fetches that of the others, and sends no summaries until then.
+/// A replica sends summaries only after it has joined the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Summary {
-    /// Hash of the set of received writes. It also changes when a member restarts without its data.
+    /// Hash over the ids of the sender's received writes and the incarnations of all members.
     pub hash: u128,
-    /// True if the sender has fetched missing data from every other member.
-    ///
-    /// If the sender restarts without its data, it must do so again.
+    /// True if the sender's data is whole: it has copied the missing entries from every other member.
     pub is_whole: bool,
-    /// Hash of the sender's values that never expire. It is equal for all replicas with the same writes.
+    /// Hash of the sender's lasting values (those without a TTL), to detect diverged replicas.
     pub lasting: u128,
 }
 
-/// New write that a replica sends to others without a request.
+/// A new write that a replica pushes to other replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PushedWrite {
-    /// Key with its newest write.
+    /// The written key and value, or a tombstone for a delete.
     pub entry: Entry,
-    /// Earlier writes of the key that this one replaced. The receiver counts them as received too.
+    /// Ids of earlier writes to the same key, which the receiver no longer needs to fetch.
     pub superseded: Vec<WriteId>,
 }
 
-/// Identifier of a transfer of missing data. The replica that requests the data chooses it.
+/// Unique id of an exchange, in which one replica copies its missing entries from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExchangeId {
-    /// Number of the requesting member's current start. Each start has a greater number.
+    /// Restart counter of the requesting member, which keeps ids unique across restarts.
     pub start: u64,
-    /// Number of the transfer. The requesting member counts its transfers from 1 after each start.
+    /// Sequence number of the exchange, counted from 1 after each restart.
     pub number: u64,
 }
 
-/// Request for data that the sender lacks. It may be repeated.
+/// Request for entries that the sender lacks. The sender retransmits it until it gets a response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ExchangeRequest {
-    /// Transfer of missing data to which the request belongs.
+    /// Id of the exchange that this request belongs to.
     pub exchange: ExchangeId,
-    /// Number of the request within the transfer.
+    /// Sequence number of the request within its exchange.
     pub step: u64,
-    /// Data that the sender asks for.
+    /// Query for the receiver to answer.
     pub question: ExchangeQuery,
 }
 
-/// Data that a request asks for.
+/// Query that a replica sends to another replica during an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ExchangeQuery {
-    /// Entries of writes that the asking replica lacks, sorted by key.
+    /// Asks for the next chunk of entries that the requester lacks, sorted by key.
     Entries {
-        /// Writes that the answer need not contain.
+        /// Writes that the requester already knows, so that the response can leave them out.
         known: WriteIdSet,
-        /// Key after which the entries start; None for all keys.
+        /// Key after which the chunk starts, or None to start at the first key.
         after: Option<QualifiedKey>,
     },
-    /// Comparison of the two replicas' hash tries, to find the keys in which they differ.
-    ///
-    /// The list contains some nodes of the asking replica's trie, with their hashes. The answer contains
-    /// those nodes that have a different hash in the trie of the answering replica.
+    /// Asks the receiver to compare these node hashes with its own hash trie, and return the nodes that differ.
     Nodes(Vec<(TriePath, u128)>),
 }
 
-/// Response to a request for missing data.
+/// Response to a request for missing entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ExchangeResponse {
-    /// Id and incarnation of the member that sent the request.
-    ///
-    /// The incarnation changes when the member loses data. It then ignores answers to earlier requests.
+    /// Member id and incarnation of the replica that sent the request.
     pub asked_by: Author,
-    /// Transfer of missing data to which the answer belongs.
+    /// Id of the exchange, copied from the request.
     pub exchange: ExchangeId,
-    /// Number of the request within the transfer.
+    /// Sequence number of the request that this response answers.
     pub step: u64,
-    /// Writes that the answering replica has, and what it knows about the other members.
+    /// Report on the responder's state when it sent this response.
     pub image: ReplicaReport,
-    /// Hybrid clock of the answering replica. It is at least as late as every write that this replica has.
+    /// Time on the responder's hybrid logical clock. None of its writes has a later timestamp.
     pub time: HybridTime,
-    /// For each author of writes, the number of its newest delete that members have dropped from memory.
+    /// Highest sequence number among each author's garbage-collected tombstones.
     ///
-    /// Dropped deletes cannot be sent any more. If the requesting replica lacks this write or an earlier one
-    /// of the author, it may have missed a delete.
+    /// A requester that lacks any write up to this number may have missed a delete.
     pub collected: OrdMap<Author, u64>,
-    /// Number of entries that the answering replica has dropped from memory so far.
+    /// Total number of tombstones that the responder has dropped (garbage-collected).
     ///
-    /// If it increases during a transfer, the requesting replica may have to start again.
+    /// An increase during an exchange warns the requester that it may have missed a delete.
     pub dropped: u64,
-    /// Part of the requested data.
+    /// The requested entries or hash trie nodes.
     pub reply: ExchangeData,
 }
 
@@ -164,8 +154,51 @@ pub enum ExchangeData {
         /// True if no more entries follow.
         is_last: bool,
     },
-    /// Response to [`ExchangeQuery::Nodes`]: nodes of the answering replica's hash trie.
-    ///
-    /// It contains only those that have a different hash in the trie of the asking replica.
+    /// Response to [`ExchangeQuery::Nodes`]: the hash trie nodes that differ between the two replicas.
     Nodes(Vec<(TriePath, TrieNode)>),
+}
+
+impl ReplicaReport {
+    pub(super) const fn received_writes(&self) -> &WriteIdSet {
+        &self.coverage
+    }
+
+    pub(super) const fn has_exchanged_with_all(&self) -> bool {
+        self.is_whole
+    }
+
+    pub(super) const fn permanent_values_hash(&self) -> u128 {
+        self.lasting
+    }
+}
+
+impl Summary {
+    /// Rebuilds the sender's full report, given the report of a replica with the same writes.
+    pub(super) fn expand_to_report(
+        self,
+        sender: Author,
+        own_report: ReplicaReport,
+    ) -> ReplicaReport {
+        ReplicaReport { from: sender, is_whole: self.is_whole, lasting: self.lasting, ..own_report }
+    }
+}
+
+impl ExchangeResponse {
+    pub(super) const fn server_report(&self) -> &ReplicaReport {
+        &self.image
+    }
+
+    /// Returns the entries in the response, or an empty slice for other kinds of responses.
+    pub(super) fn entries(&self) -> &[Entry] {
+        match &self.reply {
+            ExchangeData::Entries { entries, .. } => entries,
+            ExchangeData::Nodes(_) => &[],
+        }
+    }
+
+    /// Returns the maximum of the responder's clock and the timestamps of all entries.
+    pub(super) fn latest_time(&self) -> HybridTime {
+        let entry_times = self.entries().iter().map(|entry| entry.stamp().time);
+        entry_times.fold(self.time, HybridTime::max)
+    }
 }

@@ -4,12 +4,16 @@
 //! writes they have, and request missing ones. `docs/design/crdt.md` defines the terms and the rules.
 //!
 //! Terms in this module:
-//! - *Coverage*: the set of writes that a replica has received, including those that were replaced.
-//! - *Digest* and *summary*: messages with the coverage of a replica, or only with its hash.
-//! - *Exchange*: transfer of all writes that one replica lacks from another one, the *server*.
+//! - *Author*: a member in one incarnation. An author and its sequence number form a *write id*.
 //! - *Incarnation*: number that increases each time a member restarts after losing some of its data.
-//! - *Joined*: a replica has joined once it has the other members' data and accepts reads and writes.
-//! - *Tombstone*: marker of a deleted key. It remains until all members know of the delete.
+//! - *Received writes* (*coverage* in messages): the ids of all writes that have reached a replica, even if
+//!   they were overwritten since.
+//! - *Report*: a replica's received writes and its knowledge of the members. A *digest* message contains the
+//!   full report, a *summary* message only a hash.
+//! - *Exchange*: transfer of all writes that one replica, the *requester*, lacks from another, the *server*.
+//! - *Joined*: a replica has joined once it has copied the cluster's data. Only then does it serve clients.
+//! - *Tombstone*: marker of a deleted key. It is *dropped* (garbage-collected) once all members have it.
+//! - *Committed state*: the state that clients and other replicas see. For a durable replica, it is on disk.
 //!
 //! The module does no IO: the caller passes in the time and the received messages, and gets back the
 //! messages to send and the records to save. The volatile and the durable replica of a node are
@@ -32,7 +36,7 @@
 //!    [`Replica::begin`].
 //! 6. **Send messages at once.** The replica has already held back what is not durable. Messages may be
 //!    lost, repeated, reordered and late.
-//! 7. **Synchronize.** Regularly call [`Replica::handle_tick`] and [`Replica::collect`], and send a
+//! 7. **Synchronize.** Regularly call [`Replica::handle_tick`] and [`Replica::drop_tombstones`], and send a
 //!    [`Replica::summary`] or [`Replica::digest`] to some member. Send pushes
 //!    ([`Replica::poll_push`]) to a few members. Start an exchange ([`Replica::start_exchange`]) with
 //!    each member in [`Replica::members_to_ask`] and with members that have more writes
@@ -48,10 +52,10 @@
 //! - **All replicas choose the same winner.** Stamps have a total order, and merging keeps the greater
 //!   one. The order and repetition of messages do not matter.
 //! - **A new write wins over every write that its replica has seen.** Each message advances the clock.
-//! - **Coverage is never ahead of the data.** It grows with each single write, and at the end of an
-//!   exchange by all that the server covered.
+//! - **A write counts as received only when its effect is in the map.** The set grows with each single write,
+//!   and at the end of an exchange by all writes that the server had received.
 //! - **Deleted values do not return.** A tombstone is dropped only by the rules in `rule.rs`.
-//! - **A crash takes back nothing that others have seen.** A durable replica shows and sends only writes
+//! - **A crash takes back nothing that others have seen.** A durable replica serves and sends only writes
 //!   that are on disk.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
@@ -63,7 +67,10 @@ mod message;
 mod order;
 mod replica;
 mod rule;
+mod saved_state;
 mod stamp;
+#[cfg(test)]
+mod test_entries;
 mod trie;
 mod trie_comparison;
 mod trie_node;
@@ -73,7 +80,6 @@ mod write_id_set;
 mod write_index;
 
 pub use entry::{Entry, ValueMetadata};
-pub use journal::SavedState;
 pub use lww::{KeyState, LwwMap, MergeResult};
 pub use message::{
     Body, Envelope, ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse,
@@ -83,6 +89,7 @@ pub use replica::{
     MessageResult, Options, Replica, ReplicaRejection, StartOptions, Status, WriteResult,
 };
 pub use rule::MemberList;
+pub use saved_state::SavedState;
 pub use stamp::{Author, Incarnation, MemberId, Stamp, WriteId};
 pub use trie::{FANOUT, Trie, TrieNode, TriePath};
 pub use trie_comparison::TrieComparison;

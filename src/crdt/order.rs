@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 use super::entry::Entry;
 
-/// An entry that is compared only by its key. An ordered set finds it by the bytes of the key.
+/// Wrapper that orders entries by key only, so that a sorted set can look them up by key.
 #[derive(Clone, Debug)]
 pub(super) struct EntryByKey(pub Entry);
 

@@ -1,22 +1,26 @@
 //! Decides when a replica may drop a tombstone, and from which replicas it accepts data.
 //!
 //! A replica that drops a tombstone too early may bring a deleted value back: another member, or a
-//! delayed message, may still contain the old value. `docs/design/crdt.md` explains the twelve rules
-//! that prevent this. These functions implement them; rule 10 is a duty of the caller:
+//! delayed message, may still contain the old value. The members therefore report to each other which
+//! writes they have received, and drop a tombstone only when all reports contain it. A member that
+//! loses its data begins a new incarnation, which invalidates its earlier reports and messages.
+//!
+//! `docs/design/crdt.md` explains the twelve rules. These functions implement them; rule 10 is a duty of
+//! the caller:
 //!
 //! | rules | functions |
 //! |---|---|
 //! | 1, 4 | `new_incarnation`, `may_join` |
-//! | 2, 3, 5 | `record_incarnations`, `accepts_payload`, `record_joiner` |
+//! | 2, 3, 5 | `record_incarnations`, `accepts_message`, `record_incarnation` |
 //! | 6, 8 | `record_reported_writes`, `drop_tombstones` |
 //! | 7, 9 | `complete_exchange`, `merge_entry` |
-//! | 11, 12 | `accepts_sender`, `set_list` |
+//! | 11, 12 | `accepts_sender`, `set_member_list` |
 //!
 //! The model `collection` searches the same rules exhaustively, for a single key and few writes. Most
-//! methods of [`State`] have a counterpart in `models/src/collection/rule.rs`.
+//! methods of [`ReplicaState`] have a counterpart in `models/src/collection/rule.rs`.
 //!
 //! This module handles no messages. `exchange.rs` decides when an exchange is complete, and
-//! `rule/joining.rs` when a replica without its data may start to accept reads.
+//! `rule/joining.rs` when a replica that started without its data has joined.
 
 mod joining;
 
@@ -26,6 +30,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 use xxhash_rust::xxh3::xxh3_128;
 
+use self::joining::UnjoinedMembers;
 use super::entry::Entry;
 use super::lww::{KeyState, LwwMap, MergeResult};
 use super::message::ReplicaReport;
@@ -33,434 +38,359 @@ use super::stamp::{Author, Incarnation, MemberId, WriteId};
 use super::write_id_set::WriteIdSet;
 use crate::codec::Writer;
 
-/// Maximum number of tombstones (markers of deleted keys) that [`State::blocking_members`] examines.
-const BLOCKING_TOMBSTONES_MAX: usize = 100;
+/// Maximum number of tombstones that a status request examines, so that the request stays cheap.
+const STATUS_TOMBSTONES_MAX: usize = 100;
 
 /// List of the cluster's members.
 ///
 /// The replicas do not decide who is a member: the caller passes in each new list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MemberList {
-    /// Number of the list. Each newer list has a greater one.
+    /// Version of the list. It increases with each membership change.
     pub epoch: u64,
     /// Ids of the members. A removed id never returns in a later list.
     pub members: BTreeSet<MemberId>,
 }
 
-/// State of a replica: its entries, and what it knows about the other members. Cloning is O(1).
+/// A replica's entries, and its knowledge of the other members. Cloning is O(1).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct State {
-    /// Id of this member.
+pub(super) struct ReplicaState {
     pub own_id: MemberId,
     pub member_list: Arc<MemberList>,
-    /// Newest entry of each key, including deleted keys until all members know of the delete.
+    /// Newest entry of each key, including tombstones.
     pub map: LwwMap,
-    /// All writes that this replica has received, including those that newer writes replaced.
+    /// Ids of all writes that this replica has received, even if they were overwritten since.
     pub received_writes: WriteIdSet,
-    /// For each member, a number that increases when the member restarts after losing data.
-    ///
-    /// Messages that a member sent with an earlier number are out of date.
+    /// Newest known incarnation of each member.
     pub incarnations: OrdMap<MemberId, Incarnation>,
-    /// True once this replica has the other members' data, so that it accepts reads and writes.
+    /// True once this replica has copied the cluster's data, and may serve clients.
     pub has_joined: bool,
-    /// Members from which this replica has fetched all missing data, since it last lost its own data.
+    /// Members with which this replica has completed an exchange in its current incarnation.
     pub exchanged_with: OrdSet<MemberId>,
-    /// Members that did not accept reads yet when this replica asked them for data.
-    ///
-    /// For each, the number shows whether it has lost its data since then. Empty once this replica accepts
-    /// reads itself.
-    pub unjoined_members: OrdMap<MemberId, Incarnation>,
-    /// Members that still did not accept reads when this replica asked them for data a second time.
-    ///
-    /// If these are all other members, no member accepts reads yet, as in a new cluster. This replica then has
-    /// the data of all of them, and starts to accept reads.
-    pub confirmed_unjoined: OrdSet<MemberId>,
-    /// For each other member, the writes that it has reported to have received.
-    ///
-    /// If a member loses its data, its earlier reports are deleted.
+    /// Members that have reported that they have not joined. Empty once this replica has joined.
+    pub unjoined_members: UnjoinedMembers,
+    /// Writes that each other member has confirmed in its reports.
     pub reported_writes: OrdMap<MemberId, WriteIdSet>,
-    /// For each author of writes, the number of its newest delete that members have dropped from memory.
-    ///
-    /// Each author numbers its writes. Earlier deletes of the author may have been dropped too, but no later
-    /// ones. Expired values count as deletes.
-    pub last_dropped: OrdMap<Author, u64>,
-    /// Number of entries of deleted keys that this replica has dropped from memory.
-    pub dropped_count: u64,
+    pub dropped_tombstones: DroppedTombstones,
 }
 
-/// Kind of data that a message from another replica contains.
+/// Summary of the tombstones that were garbage-collected, and can no longer be sent to other replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct DroppedTombstones {
+    /// Highest sequence number among each author's dropped tombstones.
+    ///
+    /// This includes tombstones that other replicas have dropped, as far as this replica knows.
+    pub highest_counters: OrdMap<Author, u64>,
+    /// Total number of entries that this replica has garbage-collected.
+    pub count: u64,
+}
+
+/// Kind of a message from another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Payload {
-    /// Single writes.
+pub(super) enum MessageKind {
+    /// New writes, which the sender pushes without a request.
     Push,
-    /// Data that this replica has requested because it lacks it.
-    Sync,
-    /// List of the writes that the sender has received, without their values.
-    Digest,
+    /// Response to this replica's request for missing entries.
+    ExchangeResponse,
+    /// Report on which writes the sender has received.
+    Report,
 }
 
-impl State {
-    /// Returns the state of a member that starts for the first time, or after losing data.
+/// Writes that another member is known to have received.
+struct MemberReport<'a> {
+    member: MemberId,
+    /// None if the member has not sent a usable report.
+    writes: Option<&'a WriteIdSet>,
+}
+
+impl ReplicaState {
+    /// Creates the state of a member that starts for the first time, or after losing data.
     ///
-    /// The member accepts no reads or writes until it has fetched the data of other members.
-    ///
-    /// `saved` may contain older data of this member, but not from before an earlier loss. The incarnation in
-    /// `author` is a new number, which shows other members that this one has lost data.
+    /// `previous` is the saved state of the member's previous incarnation, if that is still on disk.
     pub fn new_incarnation(
         author: Author,
         member_list: Arc<MemberList>,
         clock_bound_ms: u64,
-        saved: Option<Self>,
+        previous: Option<Self>,
     ) -> Self {
-        // A member that starts without all of its data gets a new incarnation number. It must first fetch
-        // the data of the other members.
-        let mut state = Self::empty(author.member, member_list, LwwMap::new(clock_bound_ms));
-        // A cluster of one member has no other data to wait for.
+        let mut state = Self::new(author.member, member_list, LwwMap::new(clock_bound_ms));
+        // A replica joins by copying the data of other members. A sole member has nothing to copy.
         state.has_joined = state.is_only_member();
 
-        // If some older data is still on disk, fewer entries must be fetched from other members.
-        if let Some(saved) = saved {
-            state.map = saved.map;
-            state.received_writes = saved.received_writes;
-            state.incarnations = saved.incarnations;
-            state.last_dropped = saved.last_dropped;
+        // Reuse the data on disk, so that fewer entries must be copied.
+        if let Some(previous) = previous {
+            state.map = previous.map;
+            state.received_writes = previous.received_writes;
+            state.incarnations = previous.incarnations;
+            state.dropped_tombstones.highest_counters =
+                previous.dropped_tombstones.highest_counters;
         }
         state.incarnations.insert(author.member, author.incarnation);
         state
     }
 
-    /// Returns the state of a member that knows nothing about the others, with the entries of `map`.
-    pub fn empty(own_id: MemberId, member_list: Arc<MemberList>, map: LwwMap) -> Self {
+    /// Creates the state of a replica that has not heard from any other member yet.
+    pub fn new(own_id: MemberId, member_list: Arc<MemberList>, map: LwwMap) -> Self {
         Self {
             own_id,
             member_list,
             map,
             received_writes: WriteIdSet::default(),
-            // For each member, a number that increases when it loses its data.
             incarnations: OrdMap::new(),
-            // This replica accepts reads once it has fetched the data of other members. It records the members
-            // that have sent their data, and those that did not accept reads when asked once or twice.
             has_joined: false,
             exchanged_with: OrdSet::new(),
-            unjoined_members: OrdMap::new(),
-            confirmed_unjoined: OrdSet::new(),
-            // Deletes are dropped from memory once all members have reported to have received them.
+            unjoined_members: UnjoinedMembers::default(),
             reported_writes: OrdMap::new(),
-            last_dropped: OrdMap::new(),
-            dropped_count: 0,
+            dropped_tombstones: DroppedTombstones::default(),
         }
     }
 
-    /// Returns the id of this member and its incarnation, which changes when the member loses data.
+    /// Returns the identity under which this replica writes: its member id and incarnation.
     pub fn author(&self) -> Author {
         Author { member: self.own_id, incarnation: self.incarnation_of(self.own_id) }
     }
 
-    /// Changes to a newer member list, or sets the first list after a start.
-    ///
-    /// All members must then report again which writes they have received, because new ones have not done so
-    /// yet.
-    pub fn set_list(&mut self, list: Arc<MemberList>) {
-        // A delete may be dropped from memory once every member has reported to have received it. New
-        // members have not reported yet, so all reports are collected again.
+    /// Switches to a new member list, and discards the reports received under the old list.
+    pub fn set_member_list(&mut self, list: Arc<MemberList>) {
+        // Reports are valid only for one member list, so all members must report again.
         self.reported_writes = OrdMap::new();
-        // Before this replica accepts reads, it may have to ask all members twice whether they do. These
-        // members did not when asked once or twice. As there are new members, it must ask all of them again.
-        self.unjoined_members = OrdMap::new();
-        self.confirmed_unjoined = OrdSet::new();
+        self.unjoined_members = UnjoinedMembers::default();
 
+        // Forget removed members.
         let is_listed = |member: &MemberId| list.members.contains(member);
         self.exchanged_with = self.exchanged_with.iter().copied().filter(is_listed).collect();
         self.member_list = list;
-        // Before a replica accepts reads, it waits for the data of other members. The only member has none
-        // to wait for.
-        self.has_joined |= self.is_only_member();
+
+        // A sole member has no data to wait for, so it joins at once.
+        if self.is_only_member() {
+            self.has_joined = true;
+        }
     }
 
     /// Returns true if the sender is another member and uses the same member list as this replica.
-    ///
-    /// Messages of all other nodes must be ignored. `epoch` is the number of the sender's list.
-    pub fn accepts_sender(&self, from: MemberId, epoch: u64) -> bool {
-        from != self.own_id
+    pub fn accepts_sender(&self, sender: MemberId, sender_epoch: u64) -> bool {
+        sender != self.own_id
             && self.is_member()
-            && self.member_list.members.contains(&from)
-            && epoch == self.member_list.epoch
+            && self.member_list.members.contains(&sender)
+            && sender_epoch == self.member_list.epoch
     }
 
-    /// Returns true if this replica may use a message from another one that contains this kind of data.
-    ///
-    /// A message is out of date if its sender has restarted without its data since then. A replica that does
-    /// not accept reads yet uses only data that it has requested.
-    pub fn accepts_payload(&self, from: Author, payload: Payload) -> bool {
-        // A late message may be from before the sender lost its data.
-        let is_current = from.incarnation >= self.incarnation_of(from.member);
-        // Before this replica accepts reads, it uses only data that it has requested.
-        is_current && (self.has_joined || payload == Payload::Sync)
+    /// Returns true if this replica may process a message of the given kind from `sender`.
+    pub fn accepts_message(&self, sender: Author, kind: MessageKind) -> bool {
+        // Reject delayed messages from an earlier incarnation of the sender.
+        if self.is_outdated(sender) {
+            return false;
+        }
+        // Until this replica has joined, it accepts only responses to its own requests.
+        self.has_joined || kind == MessageKind::ExchangeResponse
     }
 
-    /// Records that a member has lost data, if its incarnation is greater than the known one.
-    ///
-    /// The incarnation is a number that increases with each loss. The member may now lack writes that it had
-    /// reported to have, so its earlier reports are deleted.
+    /// Returns true if the author's member is known to have a newer incarnation.
+    pub fn is_outdated(&self, author: Author) -> bool {
+        author.incarnation < self.incarnation_of(author.member)
+    }
+
+    /// Records a member's incarnation, if it is newer than the known incarnation.
     pub fn record_incarnation(&mut self, Author { member, incarnation }: Author) {
         let is_listed = self.member_list.members.contains(&member);
         if is_listed && incarnation > self.incarnation_of(member) {
             self.incarnations.insert(member, incarnation);
+            // A new incarnation means that the member has lost data, so its old reports are invalid.
             self.reported_writes.remove(&member);
         }
     }
 
-    /// Records which members have lost data, as far as another replica knows.
-    ///
-    /// Its report contains the incarnation of each member, a number that increases when the member loses
-    /// data.
+    /// Records the incarnations of all other members from a replica's report.
     pub fn record_incarnations(&mut self, report: &ReplicaReport) {
-        // Each member has an incarnation: a number that increases when the member restarts without all of
-        // its data. Once this replica knows the new number, it ignores what the member reported before.
         self.record_incarnation(report.from);
         if report.incarnations == self.incarnations {
             return;
         }
-        for (member, incarnation) in &report.incarnations {
-            // This member knows its own number. If another one has seen a greater number, a second process
-            // runs with the id of this member. `check_for_newer_start` detects that.
-            if *member != self.own_id {
-                self.record_incarnation(Author { member: *member, incarnation: *incarnation });
+        for (&member, &incarnation) in &report.incarnations {
+            // Only a restart changes this replica's own incarnation.
+            if member != self.own_id {
+                self.record_incarnation(Author { member, incarnation });
             }
         }
     }
 
-    /// Merges a single write, and records that this replica has received it.
-    ///
-    /// A write that arrives again must not bring a deleted value back.
+    /// Merges an entry into the map, and marks its write as received.
     pub fn merge_entry(&mut self, entry: &Entry) -> MergeResult {
         let is_new = self.received_writes.insert(entry.write_id());
-        if !is_new {
-            // The write arrives again. After the first time, the key had this write or a newer one. If it
-            // now has an older one or none, the key was deleted since, and the delete was dropped from
-            // memory. The value must not come back.
-            let Some(own) = self.map.same_key(entry) else { return MergeResult::Same };
-            let was_deleted = own.stamp() < entry.stamp();
-            if was_deleted || own.is_unchanged_by(entry) {
-                return MergeResult::Same;
-            }
-            // The stored entry is of the same write, but arrived without its value, which had expired on
-            // the sending replica. Merging adds the value.
+        if !is_new && self.ignores_duplicate(entry) {
+            return MergeResult::Same;
         }
         self.map.merge(entry)
     }
 
-    /// Records that a member may have lost its data, because it requests data from this replica.
-    ///
-    /// The incarnation in `joiner` increases with each loss. It must be recorded before this replica reads
-    /// its state for the answer. Otherwise, reports that the member sent before the loss would still count.
-    pub fn record_joiner(&mut self, joiner: Author) {
-        self.record_incarnation(joiner);
+    /// Returns true if a write that arrives a second time must not be merged again.
+    fn ignores_duplicate(&self, duplicate: &Entry) -> bool {
+        // The key was deleted and its tombstone dropped. Merging would resurrect the value.
+        let Some(stored) = self.map.entry_with_same_key(duplicate) else { return true };
+
+        // A different stamp means that the duplicate was overwritten or deleted since.
+        if stored.stamp() != duplicate.stamp() {
+            return true;
+        }
+        // The duplicate is still useful if the first copy arrived without its value.
+        stored.header() == duplicate.header() && !stored.is_value_omitted()
     }
 
-    /// Records that this replica has received everything that it lacked from another replica, the server.
+    /// Updates the state after this replica has copied all missing entries from a server.
     ///
-    /// From now on, the writes of the server count as received, and this replica may start to accept reads.
-    ///
-    /// `report` and `last_dropped` are from the server's first answer; see [`Answer`] for their meaning.
-    /// `deleted_on_server` contains entries of this replica that the server had received but no longer
-    /// stores.
-    ///
-    /// [`Answer`]: super::Answer
+    /// `server_report` and `dropped_on_server` come from the server's first response.
+    /// `deleted_on_server` lists the local entries that the server once received, but no longer stores.
     pub fn complete_exchange(
         &mut self,
-        report: &ReplicaReport,
+        server_report: &ReplicaReport,
+        dropped_on_server: &DroppedTombstones,
         deleted_on_server: &Vector<Entry>,
-        last_dropped: &OrdMap<Author, u64>,
     ) {
-        // This replica has received everything that it lacked from another one, the server. Record that,
-        // and which members have lost data (`incarnations`), even if the server's data cannot be used
-        // because it still waits for data itself.
-        self.record_incarnations(report);
-        self.exchanged_with.insert(report.from.member);
-        if self.ignores_data_of(report) {
+        self.record_incarnations(server_report);
+        self.exchanged_with.insert(server_report.from.member);
+        if self.distrusts_entries_from(server_report) {
             return;
         }
 
-        // The server had these entries, but has deleted them. It could not send the deletes, because it
-        // has dropped them from memory.
+        // Apply the deletes whose tombstones the server has already garbage-collected.
         for entry in deleted_on_server {
-            self.drop_unless_changed(entry);
+            self.drop_unless_overwritten(entry);
         }
-        // All entries were transferred, so the writes of the server now count as received.
-        self.received_writes.unite(&report.coverage);
-        // This replica cannot send the dropped deletes to others either. It remembers the newest one of
-        // each author, to report that.
-        for (author, counter) in last_dropped {
-            self.record_dropped(*author, *counter);
+        for (&author, &counter) in &dropped_on_server.highest_counters {
+            self.dropped_tombstones.record(WriteId { author, counter });
         }
 
-        // With the data of the server, this replica may be able to accept reads.
+        // This replica now has every write that the server had.
+        self.received_writes.insert_all(server_report.received_writes());
         if !self.has_joined {
-            self.try_to_join(report);
+            self.try_to_join(server_report);
         }
-        // This replica may drop a delete once all members have reported to have received it.
-        self.record_reported_writes(report);
+        self.record_reported_writes(server_report);
     }
 
-    /// Returns true if this replica accepts reads, but the replica that sent the report does not yet.
+    /// Returns true if this replica must ignore the entries of the report's sender.
     ///
-    /// The data of the other replica may then contain deleted values, and must not be used.
-    pub fn ignores_data_of(&self, report: &ReplicaReport) -> bool {
+    /// A sender that has not joined yet may still store values that the cluster has deleted.
+    pub fn distrusts_entries_from(&self, report: &ReplicaReport) -> bool {
         self.has_joined && !report.has_joined
     }
 
-    /// Removes an entry that another replica has deleted, unless the key was written again in the meantime.
-    fn drop_unless_changed(&mut self, entry: &Entry) {
-        if self.map.same_key(entry).is_some_and(|own| own.stamp() == entry.stamp()) {
+    /// Removes an entry from the map, unless its key was written again in the meantime.
+    fn drop_unless_overwritten(&mut self, entry: &Entry) {
+        let stored = self.map.entry_with_same_key(entry);
+        if stored.is_some_and(|stored| stored.stamp() == entry.stamp()) {
             self.map.remove(entry);
-            self.dropped_count += 1;
+            self.dropped_tombstones.count += 1;
         }
     }
 
-    /// Records which writes another replica reports to have, to find out which deletes all members know.
-    ///
-    /// The report counts only if that replica has fetched missing data from every other member.
+    /// Records which writes the sender of a report has received.
     pub fn record_reported_writes(&mut self, report: &ReplicaReport) {
-        if report.has_joined && report.is_whole {
+        // Ignore the report while its sender is still catching up after a restart.
+        if report.has_joined && report.has_exchanged_with_all() {
             let reported_writes = self.reported_writes.entry(report.from.member).or_default();
-            reported_writes.unite(&report.coverage);
+            reported_writes.insert_all(report.received_writes());
         }
     }
 
-    /// Returns true if this member may drop tombstones (markers of deleted keys) at all.
+    /// Returns true if this replica may garbage-collect tombstones.
     ///
-    /// It must have fetched the data of all other members. Otherwise, one of them might still send it the old
-    /// value of a deleted key.
+    /// The replica must first copy the data of every other member. Otherwise, one of them might send the
+    /// old value of a deleted key later.
     fn may_drop_tombstones(&self) -> bool {
         self.has_joined && self.is_member() && self.has_exchanged_with_all()
     }
 
-    /// Drops tombstones (markers of deleted keys) that every other member has reported to have received.
+    /// Garbage-collects the tombstones that all members have received.
     ///
-    /// Examines up to `examined_max` tombstones, starting after the given one. Returns the last one examined.
-    pub fn drop_tombstones(&mut self, after: Option<&Entry>, examined_max: usize) -> Option<Entry> {
+    /// Examines up to `examined_max` tombstones after `cursor`, and returns the cursor for the next call.
+    pub fn drop_tombstones(
+        &mut self,
+        cursor: Option<&Entry>,
+        examined_max: usize,
+    ) -> Option<Entry> {
         if !self.may_drop_tombstones() || self.map.tombstones_len() == 0 {
             return None;
         }
 
-        // A tombstone marks a deleted key. A member that lacks it may still have the old value, and would
-        // bring it back. The tombstone is therefore dropped only if the reports of all other members
-        // contain it. A member without a usable report (None) prevents that.
-        let examined = self.map.tombstones_after(after, examined_max);
-        let reports = self.usable_reports();
-        let is_known_to_all = |entry: &&Entry| {
-            reports
-                .iter()
-                .all(|(_, report)| report.is_some_and(|writes| writes.covers(entry.write_id())))
-        };
-        let droppable: Vec<_> = examined.iter().filter(is_known_to_all).collect();
+        // Keep a tombstone until every member has it, or the deleted value could come back.
+        let examined = self.map.tombstones_after(cursor, examined_max);
+        let reports = self.member_reports();
+        let is_received_by_all =
+            |tombstone: &&Entry| reports.iter().all(|report| report.confirms(tombstone));
+        let droppable: Vec<_> = examined.iter().filter(is_received_by_all).collect();
 
-        for entry in droppable {
-            debug_assert_eq!(self.map.key_state(entry), Some(KeyState::Tombstone));
-            self.map.remove(entry);
-            self.dropped_count += 1;
-            let WriteId { author, counter } = entry.write_id();
-            self.record_dropped(author, counter);
+        for tombstone in droppable {
+            debug_assert_eq!(self.map.key_state(tombstone), Some(KeyState::Tombstone));
+            self.map.remove(tombstone);
+            self.dropped_tombstones.count += 1;
+            self.dropped_tombstones.record(tombstone.write_id());
         }
-        // The caller passes in this tombstone next time, to continue after it.
+
+        // The last examined tombstone is the cursor for the next call.
         examined.last().cloned()
     }
 
-    /// Returns the writes that all members have received, as far as this replica knows.
+    /// Returns the writes that all members are known to have received.
     ///
-    /// Deletes among them may be dropped from memory. The result is empty while this member may not drop any.
+    /// The result is empty until this replica is allowed to garbage-collect tombstones.
     pub fn known_to_all(&self) -> WriteIdSet {
-        // Deletes among these writes may be dropped from memory, unless this replica may not drop any yet.
         if !self.may_drop_tombstones() {
             return WriteIdSet::default();
         }
 
-        // Start with the writes of this replica, and remove those that another member has not reported.
-        let no_writes = WriteIdSet::default();
         let mut known_to_all = self.received_writes.clone();
-        for (_, report) in self.usable_reports() {
-            let not_reported = known_to_all.difference(report.unwrap_or(&no_writes));
-            known_to_all = known_to_all.difference(&not_reported);
+        for report in self.member_reports() {
+            let Some(reported_writes) = report.writes else { return WriteIdSet::default() };
+            known_to_all = known_to_all.intersection(reported_writes);
         }
         known_to_all
     }
 
-    /// Returns, for each other member, the writes that it has reported to have received.
-    ///
-    /// None if a member has sent no report, or has reported writes that this replica lacks.
-    fn usable_reports(&self) -> Vec<(MemberId, Option<&WriteIdSet>)> {
-        // If another member has writes that this replica lacks, one of them may be an old value of a
-        // deleted key. If it arrived after the tombstone was dropped, the value would come back.
-        self.others()
-            .map(|member| {
-                let reported_writes = self.reported_writes.get(&member);
-                (member, reported_writes.filter(|writes| writes.is_within(&self.received_writes)))
-            })
-            .collect()
+    /// Returns, for each other member, the writes that the member is known to have received.
+    fn member_reports(&self) -> Vec<MemberReport<'_>> {
+        let mut reports = Vec::new();
+        for member in self.other_members() {
+            // A report is usable only once this replica has all of its writes too. A missing write could
+            // be the old value of a deleted key, and arrive after the tombstone is gone.
+            let reported = self.reported_writes.get(&member);
+            let usable = reported.filter(|writes| writes.is_subset(&self.received_writes));
+            reports.push(MemberReport { member, writes: usable });
+        }
+        reports
     }
 
-    /// Returns the members that prevent this replica from dropping tombstones (markers of deleted keys).
+    /// Returns the members that prevent this replica from garbage-collecting its tombstones.
     ///
-    /// To save time, only the first [`BLOCKING_TOMBSTONES_MAX`] tombstones are examined, so the result may be
-    /// incomplete.
-    pub fn blocking_members(&self) -> Vec<MemberId> {
-        // A tombstone marks a deleted key. It may be dropped once every other member has reported to have
-        // received the delete, and this replica has fetched the data of every member. Otherwise, a member
-        // might still send it an old value of the key.
-        let first_tombstones = self.map.tombstones_after(None, BLOCKING_TOMBSTONES_MAX);
+    /// Only the first [`STATUS_TOMBSTONES_MAX`] tombstones are examined, so the result may be incomplete.
+    pub fn members_blocking_tombstone_removal(&self) -> Vec<MemberId> {
+        let sampled_tombstones = self.map.tombstones_after(None, STATUS_TOMBSTONES_MAX);
         let mut blocking = Vec::new();
-        for (member, report) in self.usable_reports() {
-            let has_exchanged = self.exchanged_with.contains(&member);
-            let has_all_deletes = report.is_some_and(|writes| {
-                first_tombstones.iter().all(|tombstone| writes.covers(tombstone.write_id()))
-            });
-            if !has_exchanged || !has_all_deletes {
-                blocking.push(member);
+        for report in self.member_reports() {
+            let has_exchanged = self.exchanged_with.contains(&report.member);
+            let has_reported = report.writes.is_some();
+            let has_all_tombstones = sampled_tombstones.iter().all(|entry| report.confirms(entry));
+            if !(has_exchanged && has_reported && has_all_tombstones) {
+                blocking.push(report.member);
             }
         }
         blocking
     }
 
-    /// Returns true if this replica may have missed a delete that others have dropped from memory.
-    ///
-    /// `coverage` contains the writes that another replica has received. `last_dropped` contains, for each
-    /// author of writes, the number of its newest dropped delete.
-    pub fn may_have_missed_delete(
-        &self,
-        coverage: &WriteIdSet,
-        last_dropped: &OrdMap<Author, u64>,
-    ) -> bool {
-        // Once all members have received a delete, they drop it from memory, and cannot send it any more.
-        // Each author numbers its writes, and only the number of its last dropped delete is known. If this
-        // replica lacks that write or an earlier one, it may be a dropped delete.
-        let missing = coverage.difference(&self.received_writes);
-        missing.ranges().any(|(author, (first_missing, _))| {
-            last_dropped.get(&author).is_some_and(|last| first_missing <= *last)
-        })
-    }
-
-    /// Returns a report for other members: which writes this replica has, and what it knows of members.
+    /// Returns a report for other members that lists the writes which this replica has received.
     pub fn report(&self) -> ReplicaReport {
         ReplicaReport {
             from: self.author(),
             coverage: self.received_writes.clone(),
-            // For each member, a number that increases when it loses its data.
             incarnations: self.incarnations.clone(),
             has_joined: self.has_joined,
-            // Whether this replica has fetched missing data from every other member.
             is_whole: self.has_exchanged_with_all(),
-            // Hash of all values that never expire.
             lasting: self.map.permanent_values_hash(),
         }
     }
 
-    /// Returns a hash of the set of writes that this replica has received, for [`Summary::hash`].
-    ///
-    /// It also includes the incarnation of each member, a number that increases when the member loses data.
-    ///
-    /// [`Summary::hash`]: super::Summary::hash
-    pub fn coverage_hash(&self) -> u128 {
+    /// Returns a hash over the ids of all received writes and the incarnations of all members.
+    pub fn summary_hash(&self) -> u128 {
         let mut writer = Writer::new();
         self.received_writes.encode(&mut writer);
         for member in &self.member_list.members {
@@ -479,19 +409,34 @@ impl State {
         self.is_member() && self.member_list.members.len() == 1
     }
 
-    /// Returns all members but this one.
-    pub fn others(&self) -> impl Iterator<Item = MemberId> {
+    fn other_members(&self) -> impl Iterator<Item = MemberId> {
         self.member_list.members.iter().copied().filter(|member| *member != self.own_id)
     }
 
-    /// Returns the greatest known incarnation of a member, or 0. It increases when the member loses data.
+    /// Returns the newest known incarnation of a member, or 0 for an unknown member.
     pub fn incarnation_of(&self, member: MemberId) -> Incarnation {
         self.incarnations.get(&member).copied().unwrap_or_default()
     }
+}
 
-    /// Records that members have dropped a delete from memory: the one with this author and number.
-    fn record_dropped(&mut self, author: Author, counter: u64) {
-        let last = self.last_dropped.entry(author).or_default();
-        *last = (*last).max(counter);
+impl DroppedTombstones {
+    fn record(&mut self, tombstone: WriteId) {
+        let highest = self.highest_counters.entry(tombstone.author).or_default();
+        *highest = (*highest).max(tombstone.counter);
+    }
+
+    /// Returns true if any of the given writes could be a dropped tombstone.
+    pub fn may_include_any(&self, writes: &WriteIdSet) -> bool {
+        // Only each author's highest dropped counter is known, so any write up to it may be dropped.
+        writes.ranges().any(|(author, (first_counter, _))| {
+            self.highest_counters.get(&author).is_some_and(|highest| first_counter <= *highest)
+        })
+    }
+}
+
+impl MemberReport<'_> {
+    /// Returns true if the member is known to have received the entry.
+    fn confirms(&self, entry: &Entry) -> bool {
+        self.writes.is_some_and(|writes| writes.contains(entry.write_id()))
     }
 }

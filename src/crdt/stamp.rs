@@ -4,8 +4,8 @@
 //! get new identifiers. An *author* is a member in one incarnation. Each write has two identifiers:
 //! - The *stamp* is the time of the write, followed by its author. Stamps have a total order, and no two
 //!   writes have the same stamp.
-//! - The [`WriteId`] is the author and the number of the write, counted from 1. For each author, a greater
-//!   number has a greater stamp.
+//! - The [`WriteId`] is the author and the sequence number (*counter*) of the write, counted from 1. For each
+//!   author, a greater counter has a greater stamp.
 
 use std::fmt;
 
@@ -24,7 +24,7 @@ pub struct MemberId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
-/// Origin of a write: a member and its incarnation, which changes when the member loses data.
+/// Author of a write: the member that made it, and that member's incarnation at the time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Author {
     /// Id of the member.
@@ -33,22 +33,21 @@ pub struct Author {
     pub incarnation: Incarnation,
 }
 
-/// Unique time of a write, which includes its author. Of several writes to a key, the one with the
-/// greatest stamp wins.
+/// Timestamp of a write, with the author as a tie-breaker. The write with the greatest stamp wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Time of the author's hybrid clock.
+    /// Time on the author's hybrid logical clock.
     pub time: HybridTime,
     /// Author of the write. It decides which of two writes with the same time is greater.
     pub author: Author,
 }
 
-/// Identifier of a write: its author, and a number that is unique for this author.
+/// Identifier of a write: its author, and the author's sequence number for the write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId {
     /// Author of the write.
     pub author: Author,
-    /// Number of the write. Each author counts its own writes from 1.
+    /// Sequence number of the write. Each author counts its own writes from 1.
     pub counter: u64,
 }
 
@@ -66,9 +65,20 @@ impl Author {
 }
 
 impl WriteId {
-    /// Reads the number of a write, which is at least 1.
+    pub(super) fn encode(self, writer: &mut Writer) {
+        self.author.encode(writer);
+        writer.unsigned(self.counter);
+    }
+
+    pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let author = Author::decode(reader)?;
+        let counter = Self::decode_counter(reader)?;
+        Ok(Self { author, counter })
+    }
+
+    /// Decodes the sequence number of a write, which is at least 1.
     ///
-    /// The number `u64::MAX` is an error, so that adding 1 never overflows.
+    /// The value `u64::MAX` is rejected, so that adding 1 never overflows.
     pub(super) fn decode_counter(reader: &mut Reader) -> Result<u64, DecodeError> {
         match reader.unsigned("a counter")? {
             0 | u64::MAX => Err(reader.expected("a counter between 1 and 2^64 - 2")),

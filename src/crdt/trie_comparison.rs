@@ -14,66 +14,68 @@ use crate::kv::QualifiedKey;
 /// It starts at the root and follows the nodes whose hashes differ.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TrieComparison {
-    /// Paths of trie nodes that may differ on the two replicas, and are not compared yet.
-    paths: Vec<TriePath>,
+    /// Stack of the trie nodes that may differ between the two replicas, and must still be compared.
+    pending_paths: Vec<TriePath>,
 }
 
 impl TrieComparison {
     /// Starts to compare the hash tries of two replicas, beginning at the root.
     #[must_use]
     pub fn new() -> Self {
-        Self { paths: vec![TriePath::default()] }
+        Self { pending_paths: vec![TriePath::default()] }
     }
 
     /// Returns the next nodes to compare: their paths, and their hashes on this replica.
     #[must_use]
     pub fn next_nodes(&self, trie: &Trie, count_max: usize) -> Vec<(TriePath, u128)> {
-        let next = self.paths.iter().rev().take(count_max);
-        next.map(|path| (*path, trie.hash(*path))).collect()
+        let next_paths = self.pending_paths.iter().rev().take(count_max);
+        next_paths.map(|path| (*path, trie.hash(*path))).collect()
     }
 
-    /// Continues the comparison with the nodes that the other replica has returned.
+    /// Handles the other replica's response, and returns the keys of its leaves that differ.
     ///
-    /// These are the nodes from the last [`TrieComparison::next_nodes`] that differ; `count_max` must be the
-    /// same. Returns the leaves among them, with the keys that the other replica has there.
+    /// The response lists only the requested nodes that differ. `count_max` must have the same value as in
+    /// the preceding call of [`TrieComparison::next_nodes`].
     pub fn handle_nodes(
         &mut self,
         trie: &Trie,
         count_max: usize,
-        differing: Vec<(TriePath, TrieNode)>,
+        differing_nodes: Vec<(TriePath, TrieNode)>,
     ) -> Vec<(TriePath, Vec<QualifiedKey>)> {
-        // Two replicas compare their hash tries, node by node. `paths` lists the nodes that are still to be
-        // compared. The last `count_max` of them were sent to the other replica with their hashes. It has
-        // returned the nodes that have another hash there, so all others are equal, and leave the list.
-        let requested_start = self.paths.len().saturating_sub(count_max);
-        let requested = self.paths.split_off(requested_start);
-        let mut unanswered: BTreeSet<_> = requested.into_iter().collect();
+        // Requested nodes that are missing from the response are equal, and need no further comparison.
+        let mut requested_paths = self.pop_pending_paths(count_max);
 
-        let mut leaves = Vec::new();
-        for (path, node) in differing {
-            // Ignore nodes that were not sent in this round, or that the answer contains twice.
-            let is_expected = unanswered.remove(&path);
-            if !is_expected {
+        let mut differing_leaves = Vec::new();
+        for (path, node) in differing_nodes {
+            // Ignore unrequested and duplicate nodes.
+            let was_requested = requested_paths.remove(&path);
+            if !was_requested {
                 continue;
             }
             match node {
-                TrieNode::Leaf(keys) => leaves.push((path, keys)),
-                TrieNode::Branch(hashes) => {
-                    // Continue with those children whose hashes differ.
-                    for (child, other_hash) in path.children().into_iter().zip(*hashes) {
-                        if trie.hash(child) != other_hash {
-                            self.paths.push(child);
+                TrieNode::Leaf(remote_keys) => differing_leaves.push((path, remote_keys)),
+                TrieNode::Branch(remote_hashes) => {
+                    // Descend into the children whose hashes differ.
+                    for (child, remote_hash) in path.children().into_iter().zip(*remote_hashes) {
+                        if trie.hash(child) != remote_hash {
+                            self.pending_paths.push(child);
                         }
                     }
                 }
             }
         }
-        leaves
+        differing_leaves
+    }
+
+    /// Removes up to `count_max` paths from the top of the stack, and returns them.
+    fn pop_pending_paths(&mut self, count_max: usize) -> BTreeSet<TriePath> {
+        let remaining = self.pending_paths.len().saturating_sub(count_max);
+        self.pending_paths.drain(remaining..).collect()
     }
 
     /// Returns true if the comparison is complete.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.paths.is_empty()
+        self.pending_paths.is_empty()
     }
 }

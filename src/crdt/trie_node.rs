@@ -1,4 +1,8 @@
 //! Nodes of the hash trie in memory; see `trie.rs`.
+//!
+//! A node is either a *branch* with four children, or a *bucket* with an unsorted list of entries. Each
+//! level of branches consumes two bits of the key hash, beginning with the most significant bits. Clones of
+//! a trie share their nodes, and a change copies only the nodes on its path.
 
 use std::ops::RangeInclusive;
 
@@ -6,58 +10,67 @@ use triomphe::Arc;
 
 use super::entry::{Entry, HashedEntry};
 
-/// Maximum number of entries in a *block*, which is a node of the hash trie without children.
-///
-/// A block can be larger only if all of its keys have the same hash.
-const BLOCK_ENTRIES_MAX: usize = 32;
+/// Number of bits of the key hash that select a child of a branch.
+pub(super) const BITS_PER_LEVEL: u8 = 2;
 
-/// Minimum number of entries below a *branch*, which is a node of the hash trie with children.
-///
-/// If there are fewer, a single list of entries (*block*) replaces the branch.
-const BLOCK_ENTRIES_MIN: u32 = 16;
+const CHILD_COUNT: usize = 1 << BITS_PER_LEVEL;
 
-/// Maximum depth of the hash trie. Each level uses two of the 64 bits in the hash of a key.
-const DEPTH_MAX: u8 = 32;
+/// Depth at which all 64 bits of the key hash are used up, so that a node cannot be split.
+const DEPTH_MAX: u8 = 64 / BITS_PER_LEVEL;
 
-/// Number of entries by which the capacity of a full block (a list of entries) grows.
-const BLOCK_GROWTH: usize = 4;
+/// Maximum number of entries in a bucket (a leaf of the trie). A fuller bucket is split.
+const BUCKET_ENTRIES_MAX: usize = 32;
 
-/// Node of the hash trie: it contains all entries whose key hashes begin with the same bits.
+/// Minimum number of entries in the subtree of a branch. A smaller subtree collapses into one leaf.
+const BRANCH_ENTRIES_MIN: u32 = 16;
+
+/// Number of entries by which the capacity of a full bucket grows.
+const BUCKET_GROWTH: usize = 4;
+
+/// Node of the hash trie. It contains all entries whose key hashes share a prefix.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
-    pub totals: Totals,
+    pub stats: SubtreeStats,
     pub content: Content,
 }
 
-/// Entries of a node, or its children.
+/// Entries of a trie node, or its children.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
-    /// All entries below the node, in any order.
-    Block(Vec<Entry>),
+    /// Leaf with an unsorted list of entries.
+    Bucket(Vec<Entry>),
     /// Child nodes, selected by the next two bits of the key hash.
-    Branch([Arc<Node>; 4]),
+    Branch([Arc<Node>; CHILD_COUNT]),
 }
 
-/// Hash and number of the entries below a node.
+/// Combined hash and counts of all entries in a subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
+pub(super) struct SubtreeStats {
     /// XOR of the hashes of all entries. A `u128` would take more memory because of its alignment.
-    hash: [u64; 2],
-    /// Number of entries, including those of deleted keys.
-    pub entries: u32,
-    /// Number of deleted keys, and of expired values whose memory was freed.
-    pub tombstones: u32,
+    hash_halves: [u64; 2],
+    /// Number of entries, including tombstones.
+    pub entry_count: u32,
+    pub tombstone_count: u32,
+}
+
+/// Differences between an old and a new version of a set of entries.
+#[derive(Default)]
+pub(super) struct Changes<'a> {
+    /// Entries that only the old version has.
+    pub removed: Vec<&'a Entry>,
+    /// Entries that only the new version has.
+    pub added: Vec<&'a Entry>,
 }
 
 impl Node {
-    fn block(entries: Vec<Entry>) -> Self {
-        Self { totals: Totals::of_all(entries.iter()), content: Content::Block(entries) }
+    fn new_bucket(entries: Vec<Entry>) -> Self {
+        Self {
+            stats: SubtreeStats::from_entries(entries.iter()),
+            content: Content::Bucket(entries),
+        }
     }
 
-    /// Replaces the entry `old` of a key below this node by `new`.
-    ///
-    /// If `old` is None, `new` is added. If `new` is None, `old` is removed. `key_hash` is the hash of the
-    /// entry's key, and `depth` the number of branches above this node.
+    /// Replaces the entry of one key in a subtree: removes `old` if given, and inserts `new` if given.
     pub fn replace(
         node: &mut Arc<Self>,
         key_hash: u64,
@@ -65,94 +78,89 @@ impl Node {
         new: Option<&HashedEntry<'_>>,
         depth: u8,
     ) {
-        // A trie stores one entry for each key. This function changes the entry of one key: it adds `new`,
-        // removes `old`, or replaces `old` by `new`. If a clone of the trie shares this node, only the node
-        // is copied, not its children.
+        // Copy the node if a clone of the trie shares it.
         let node = Arc::make_mut(node);
-        // The totals are the number and the common hash of all entries below this node.
-        node.totals = node.totals.plus(Totals::of(new)).minus(Totals::of(old));
+        if let Some(new) = new {
+            node.stats.add(new);
+        }
+        if let Some(old) = old {
+            node.stats.remove(old);
+        }
 
         match &mut node.content {
             Content::Branch(children) => {
                 let child = &mut children[child_index(key_hash, depth)];
                 Self::replace(child, key_hash, old, new, depth + 1);
-                // If only few entries are left, a list of them (a *block*) needs less memory than children.
-                if node.totals.entries < BLOCK_ENTRIES_MIN {
-                    node.content = Content::Block(node.entries().into_iter().cloned().collect());
+                // Collapse a small subtree into one bucket, to save memory.
+                if node.stats.entry_count < BRANCH_ENTRIES_MIN {
+                    node.content = Content::Bucket(node.entries().into_iter().cloned().collect());
                 }
             }
-            Content::Block(entries) => {
-                replace_in_block(entries, old.map(|old| old.entry), new.map(|new| new.entry));
-                if entries.len() > BLOCK_ENTRIES_MAX && depth < DEPTH_MAX {
-                    node.content = split_block(entries, depth);
+            Content::Bucket(entries) => {
+                replace_in_bucket(entries, old.map(|old| old.entry), new.map(|new| new.entry));
+                if entries.len() > BUCKET_ENTRIES_MAX && depth < DEPTH_MAX {
+                    node.content = split_bucket(entries, depth);
                 }
             }
         }
     }
 
-    /// Returns the entry of a key below this node, which has `depth` branches above it.
+    /// Looks up a key in this node's subtree. `depth` is the node's distance from the root.
     pub fn find(&self, key: &[u8], key_hash: u64, depth: u8) -> Option<&Entry> {
         match &self.content {
-            Content::Block(entries) => entries.iter().find(|entry| entry.key_bytes() == key),
+            Content::Bucket(entries) => entries.iter().find(|entry| entry.key_bytes() == key),
             Content::Branch(children) => {
                 children[child_index(key_hash, depth)].find(key, key_hash, depth + 1)
             }
         }
     }
 
-    /// Returns all entries below the node, in any order.
+    /// Returns all entries in this node's subtree, in any order.
     pub fn entries(&self) -> Vec<&Entry> {
-        let mut entries = Vec::with_capacity(self.totals.entries as usize);
+        let mut entries = Vec::with_capacity(self.stats.entry_count as usize);
         self.collect_entries(&mut entries);
         entries
     }
 
     fn collect_entries<'a>(&'a self, found: &mut Vec<&'a Entry>) {
         match &self.content {
-            Content::Block(entries) => found.extend(entries),
+            Content::Bucket(entries) => found.extend(entries),
             Content::Branch(children) => {
                 children.iter().for_each(|child| child.collect_entries(found));
             }
         }
     }
 
-    /// Appends the tombstones (markers of deleted keys) whose key hashes are in the range `wanted`.
+    /// Appends the tombstones with key hashes in `search_range` to `found`, sorted by key hash.
     ///
-    /// They are sorted by key hash. `node_hashes` is the range of all key hashes that belong below this node.
-    /// The search ends at `count_max` entries or slightly more, because it appends whole blocks of entries.
-    pub fn find_tombstones(
+    /// `node_range` is the range of hashes that this node is responsible for. The search stops once `found`
+    /// has at least `count_max` entries.
+    pub fn collect_tombstones(
         &self,
-        wanted: &RangeInclusive<u64>,
-        node_hashes: RangeInclusive<u64>,
+        search_range: &RangeInclusive<u64>,
+        node_range: RangeInclusive<u64>,
         count_max: usize,
         found: &mut Vec<Entry>,
     ) {
-        // A tombstone marks a deleted key, until all members of the cluster know of the delete. The search
-        // follows the hashes of the keys, by which the trie is sorted. Skip this node if it has no tombstones,
-        // or only keys with other hashes.
-        let (first, last) = node_hashes.into_inner();
-        let is_outside = last < *wanted.start() || first > *wanted.end();
-        if is_outside || self.totals.tombstones == 0 || found.len() >= count_max {
+        let is_outside_search =
+            node_range.end() < search_range.start() || node_range.start() > search_range.end();
+        if is_outside_search || self.stats.tombstone_count == 0 || found.len() >= count_max {
             return;
         }
 
         match &self.content {
             Content::Branch(children) => {
-                // Each child has a quarter of the hashes. For example, of the hashes 0 to 15, the first
-                // child has 0 to 3: its last hash is 15 / 4 = 3 greater than its first one.
-                let last_minus_first = (last - first) / 4;
-                let mut child_first = first;
-                for child in children {
-                    let child_last = child_first + last_minus_first;
-                    child.find_tombstones(wanted, child_first..=child_last, count_max, found);
-                    // After the last child, the sum may be too large for a `u64`, but it is not used.
-                    child_first = child_last.wrapping_add(1);
+                for (index, child) in children.iter().enumerate() {
+                    let child_range = child_hash_range(&node_range, index);
+                    child.collect_tombstones(search_range, child_range, count_max, found);
                 }
             }
-            Content::Block(entries) => {
+            Content::Bucket(entries) => {
                 let mut tombstones: Vec<_> = entries
                     .iter()
-                    .filter(|entry| entry.is_tombstone() && wanted.contains(&entry.key_hash()))
+                    .filter(|entry| {
+                        entry.is_tombstone() && search_range.contains(&entry.key_hash())
+                    })
                     .collect();
                 tombstones.sort_by_cached_key(|entry| entry.key_hash());
                 found.extend(tombstones.into_iter().cloned());
@@ -160,35 +168,36 @@ impl Node {
         }
     }
 
-    /// Compares two versions of a node, and appends the entries that only one of them has.
-    ///
-    /// Both nodes are at the same position in two versions of the hash trie.
-    pub fn difference<'a>(
+    /// Compares the old and the new version of a node, and appends their differences to `changes`.
+    pub fn collect_changes<'a>(
         old: &'a Arc<Self>,
         new: &'a Arc<Self>,
         depth: u8,
-        only_in_old: &mut Vec<&'a Entry>,
-        only_in_new: &mut Vec<&'a Entry>,
+        changes: &mut Changes<'a>,
     ) {
-        // Both versions share the nodes that have not changed, so most of the trie is skipped.
+        // Skip unchanged subtrees, which both versions share.
         if Arc::ptr_eq(old, new) {
             return;
         }
-        if let (Content::Branch(old), Content::Branch(new)) = (&old.content, &new.content) {
-            for (old_child, new_child) in old.iter().zip(new) {
-                Self::difference(old_child, new_child, depth + 1, only_in_old, only_in_new);
+        if let (Content::Branch(old_children), Content::Branch(new_children)) =
+            (&old.content, &new.content)
+        {
+            for (old_child, new_child) in old_children.iter().zip(new_children) {
+                Self::collect_changes(old_child, new_child, depth + 1, changes);
             }
             return;
         }
-        // At least one of the nodes has no children, only a list of entries. Compare the entries themselves.
-        only_in_old.extend(old.entries().into_iter().filter(|entry| !new.contains(entry, depth)));
-        only_in_new.extend(new.entries().into_iter().filter(|entry| !old.contains(entry, depth)));
+        // At least one of the nodes is a leaf, so compare the entries one by one.
+        changes
+            .removed
+            .extend(old.entries().into_iter().filter(|entry| !new.contains(entry, depth)));
+        changes.added.extend(new.entries().into_iter().filter(|entry| !old.contains(entry, depth)));
     }
 
-    /// Returns true if the node contains this entry itself, not only an equal one.
+    /// Returns true if this node's subtree contains the entry, compared by pointer.
     fn contains(&self, entry: &Entry, depth: u8) -> bool {
         match &self.content {
-            Content::Block(entries) => entries.iter().any(|own| own.ptr_eq(entry)),
+            Content::Bucket(entries) => entries.iter().any(|stored| stored.ptr_eq(entry)),
             Content::Branch(children) => {
                 children[child_index(entry.key_hash(), depth)].contains(entry, depth + 1)
             }
@@ -198,62 +207,56 @@ impl Node {
 
 impl Default for Content {
     fn default() -> Self {
-        Self::Block(Vec::new())
+        Self::Bucket(Vec::new())
     }
 }
 
-impl Totals {
-    /// Returns the totals of a single entry, or zeros if `entry` is None.
-    fn of(entry: Option<&HashedEntry<'_>>) -> Self {
-        let Some(HashedEntry { fields, write_hash, .. }) = entry else { return Self::default() };
-        let hash = [(write_hash >> 64) as u64, *write_hash as u64];
-        Self { hash, entries: 1, tombstones: fields.is_tombstone().into() }
-    }
-
-    pub fn of_all<'a>(entries: impl Iterator<Item = &'a Entry>) -> Self {
-        let totals = entries.map(|entry| Self::of(Some(&entry.hashed())));
-        totals.fold(Self::default(), Self::plus)
+impl SubtreeStats {
+    pub fn from_entries<'a>(entries: impl Iterator<Item = &'a Entry>) -> Self {
+        let mut stats = Self::default();
+        entries.for_each(|entry| stats.add(&entry.hashed()));
+        stats
     }
 
     pub const fn hash(self) -> u128 {
-        (self.hash[0] as u128) << 64 | self.hash[1] as u128
+        let [high, low] = self.hash_halves;
+        ((high as u128) << 64) | low as u128
     }
 
-    const fn plus(self, other: Self) -> Self {
-        Self {
-            hash: [self.hash[0] ^ other.hash[0], self.hash[1] ^ other.hash[1]],
-            entries: self.entries + other.entries,
-            tombstones: self.tombstones + other.tombstones,
-        }
+    fn add(&mut self, entry: &HashedEntry<'_>) {
+        self.xor_hash(entry.header_hash);
+        self.entry_count += 1;
+        self.tombstone_count += u32::from(entry.fields.is_tombstone());
     }
 
-    const fn minus(self, other: Self) -> Self {
-        Self {
-            // A second XOR with the same hash removes it.
-            hash: [self.hash[0] ^ other.hash[0], self.hash[1] ^ other.hash[1]],
-            entries: self.entries - other.entries,
-            tombstones: self.tombstones - other.tombstones,
-        }
+    fn remove(&mut self, entry: &HashedEntry<'_>) {
+        // A second XOR removes the entry from the combined hash.
+        self.xor_hash(entry.header_hash);
+        self.entry_count -= 1;
+        self.tombstone_count -= u32::from(entry.fields.is_tombstone());
+    }
+
+    const fn xor_hash(&mut self, entry_hash: u128) {
+        let combined = self.hash() ^ entry_hash;
+        self.hash_halves = [(combined >> 64) as u64, combined as u64];
     }
 }
 
-/// Replaces the entry `old` in a list of entries by `new`.
-///
-/// If `old` is None, `new` is added. If `new` is None, `old` is removed.
-fn replace_in_block(entries: &mut Vec<Entry>, old: Option<&Entry>, new: Option<&Entry>) {
-    // The list is in no order. It contains `old` itself, so comparing the addresses in memory is sufficient.
+/// Removes `old` from an unsorted list of entries if given, and inserts `new` if given.
+fn replace_in_bucket(entries: &mut Vec<Entry>, old: Option<&Entry>, new: Option<&Entry>) {
     let old_index = old.map(|old| {
         let index = entries.iter().position(|entry| entry.ptr_eq(old));
         index.expect("the trie contains all entries of the map")
     });
     match (old_index, new) {
         (Some(index), Some(new)) => entries[index] = new.clone(),
-        (Some(index), None) => _ = entries.swap_remove(index),
+        (Some(index), None) => {
+            entries.swap_remove(index);
+        }
         (None, Some(new)) => {
-            // Reserve memory for a few more entries. By default, the capacity of a vector would double, and a
-            // third of the memory of all lists would be unused on average.
+            // Grow in small steps: doubling the capacity would waste a third of the memory on average.
             if entries.len() == entries.capacity() {
-                entries.reserve_exact(BLOCK_GROWTH);
+                entries.reserve_exact(BUCKET_GROWTH);
             }
             entries.push(new.clone());
         }
@@ -261,18 +264,26 @@ fn replace_in_block(entries: &mut Vec<Entry>, old: Option<&Entry>, new: Option<&
     }
 }
 
-/// Distributes the entries of a full block among the four children of a branch.
-fn split_block(entries: &mut Vec<Entry>, depth: u8) -> Content {
-    let mut parts: [Vec<Entry>; 4] = Default::default();
+/// Splits an overfull leaf: distributes its entries among the children of a new branch.
+fn split_bucket(entries: &mut Vec<Entry>, depth: u8) -> Content {
+    let mut child_entries: [Vec<Entry>; CHILD_COUNT] = Default::default();
     for entry in entries.drain(..) {
-        parts[child_index(entry.key_hash(), depth)].push(entry);
+        child_entries[child_index(entry.key_hash(), depth)].push(entry);
     }
-    Content::Branch(parts.map(|part| Arc::new(Node::block(part))))
+    Content::Branch(child_entries.map(|entries| Arc::new(Node::new_bucket(entries))))
 }
 
-/// Returns the index of the child that contains a key: two bits of the key's hash.
-///
-/// `depth` is the number of branches above the parent node.
+/// Returns the index of the child that a branch at `depth` selects for a key hash. The root has depth 0.
 pub(super) const fn child_index(key_hash: u64, depth: u8) -> usize {
-    (key_hash >> (62 - 2 * depth) & 3) as usize
+    // Each level consumes the next bits of the hash, beginning with the most significant bits.
+    let remaining_bits = 64 - BITS_PER_LEVEL * (depth + 1);
+    (key_hash >> remaining_bits) as usize % CHILD_COUNT
+}
+
+/// Returns the range of key hashes that belongs to one child of a branch.
+fn child_hash_range(parent_range: &RangeInclusive<u64>, child_index: usize) -> RangeInclusive<u64> {
+    // The children divide the parent's range into equal parts. Rounding up accounts for the inclusive end.
+    let child_size = (parent_range.end() - parent_range.start()).div_ceil(CHILD_COUNT as u64);
+    let first = parent_range.start() + child_size * child_index as u64;
+    first..=first + (child_size - 1)
 }

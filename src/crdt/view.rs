@@ -14,58 +14,54 @@ use crate::value::Encoded;
 pub struct VisibleValue {
     /// Encoded value.
     pub value: Encoded,
-    /// Unique time of the write. It is also the version of the entry.
+    /// Timestamp of the write. It is also the version of the entry.
     pub stamp: Stamp,
     /// Time at which the value expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
 }
 
 impl Replica {
-    /// Returns the value of a key at the time `wall`, or None if it is absent or expired.
+    /// Returns the value of a key, or None if the key is absent, deleted or expired.
     ///
     /// # Errors
     /// If the replica does not accept reads.
-    pub fn shown(
+    pub fn visible_value(
         &self,
         key: &QualifiedKey,
-        wall: UnixMillis,
+        now: UnixMillis,
     ) -> Result<Option<VisibleValue>, ReplicaRejection> {
-        Ok(self.get(key, wall)?.and_then(VisibleValue::new))
+        Ok(self.get(key, now)?.and_then(VisibleValue::from_entry))
     }
 
-    /// Returns a page of the values at the time `wall`. It contains only keys that `is_visible` accepts.
+    /// Returns a page of live values. It contains only keys that pass the filter `may_read_key`.
     ///
     /// # Errors
     /// If the replica does not accept reads.
     pub fn page(
         &self,
         query: PageQuery<'_>,
-        wall: UnixMillis,
-        is_visible: impl Fn(&str) -> bool,
+        now: UnixMillis,
+        may_read_key: impl Fn(&str) -> bool,
     ) -> Result<KeyPage<VisibleValue>, ReplicaRejection> {
-        // `fill` collects a page of the entries that the client may see. Stores of other kinds also pass in
-        // expired ones, as None, but this range contains only entries with a value.
-        let entries = self.range(query.start(), wall)?;
-        let entries_by_key = entries.map(|entry| (entry.key_str(), Some(entry)));
+        let live_entries = self.range(query.start(), now)?;
+        let entries_by_key = live_entries.map(|entry| (entry.key_str(), Some(entry)));
 
-        // Converts a selected entry to its key, the item for the page, and the size of its value.
-        let to_item = |entry: &Entry| {
-            let shown =
-                VisibleValue::new(entry).expect("the range contains only entries with a value");
-            let bytes = shown.value.len();
-            (entry.key(), shown, bytes)
+        let to_page_item = |entry: &Entry| {
+            let item = VisibleValue::from_entry(entry).expect("a live entry has a value");
+            let value_bytes = item.value.len();
+            (entry.key(), item, value_bytes)
         };
-        Ok(query.fill(entries_by_key, is_visible, to_item))
+        Ok(query.fill(entries_by_key, may_read_key, to_page_item))
     }
 }
 
 impl VisibleValue {
-    /// Returns the value of an entry, or None if the entry contains none.
-    fn new(entry: &Entry) -> Option<Self> {
+    /// Converts an entry to the form that clients receive, or returns None if the entry has no value.
+    fn from_entry(entry: &Entry) -> Option<Self> {
         Some(Self { value: entry.value()?, stamp: entry.stamp(), deadline: entry.deadline() })
     }
 
-    /// Appends the value, its unique time (stamp) and its deadline to `writer`.
+    /// Appends the value, its timestamp and its deadline to `writer`.
     pub fn encode(&self, writer: &mut Writer) {
         writer.bytes(self.value.as_bytes());
         self.stamp.encode(writer);

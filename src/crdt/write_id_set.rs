@@ -1,13 +1,17 @@
-//! Coverage: the exact set of writes that a replica has taken into account.
+//! The exact set of writes that a replica has received, also called its *coverage*.
 //!
-//! Each author numbers its writes from 1. For each author, the set contains ranges of consecutive numbers.
+//! Each author numbers its writes from 1. For each author, the set contains ranges of consecutive counters.
 //! Usually there is one range that starts at 1; writes that have not arrived yet leave gaps between ranges.
 //!
 //! Authors remain in the set forever, also those of removed members. Each start of a volatile replica
 //! that makes a write therefore adds at least 12 bytes to the encoded set.
 //!
+//! Ranges are delta-encoded: the distance from the earliest possible start, then the distance from the first
+//! to the last counter. The first range can start at 1, and each further range 2 after the end of the
+//! previous one. For example, `0, 2` and `2, 0` encode the counters 1 to 3 and 7.
+//!
 //! Invariants: each author has at least one range, and ranges neither overlap nor touch. Equal sets therefore
-//! have equal bytes. Decoding rejects the number `u64::MAX`, so adding 1 never overflows.
+//! have equal bytes. Decoding rejects the counter `u64::MAX`, so adding 1 never overflows.
 
 use std::fmt;
 
@@ -17,159 +21,167 @@ use imbl::ordmap::DiffItem;
 use super::stamp::{Author, WriteId};
 use crate::codec::{DecodeError, Reader, Writer};
 
-// Minimum encoded sizes in bytes: of an author with one range of write numbers, and of a range. Before a list
-// is decoded, its length is checked: the rest of the input must have room for so many elements.
-const AUTHOR_BYTES_MIN: usize = 12;
+/// Sequence number of an author's first write.
+const FIRST_COUNTER: u64 = 1;
+
+// Minimum encoded sizes in bytes. The decoder rejects a list that cannot fit into the remaining input.
+const AUTHOR_WITH_RANGE_BYTES_MIN: usize = 12;
 const RANGE_BYTES_MIN: usize = 2;
 
-/// Set of writes that a replica has received, including those that newer writes replaced.
+/// Compact set of write ids, stored as ranges of sequence numbers for each author.
 ///
-/// Each author numbers its writes, so the set is stored as ranges of numbers for each author. Comparing two
-/// sets skips the parts that they share in memory, as clones do.
+/// It resembles a version vector, but can also represent gaps. Cloning is O(1).
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct WriteIdSet {
-    authors: OrdMap<Author, Counters>,
+    by_author: OrdMap<Author, CounterSet>,
 }
 
-/// Numbers of an author's writes, as sorted ranges of consecutive numbers.
-///
-/// Each range consists of its first and its last number. There is a gap between two ranges.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Counters(Vec<(u64, u64)>);
+/// Set of sequence numbers, stored as sorted ranges that neither overlap nor touch.
+#[derive(Clone, PartialEq, Eq, Hash, Default)]
+struct CounterSet {
+    ranges: Vec<CounterRange>,
+}
+
+/// Inclusive range of sequence numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct CounterRange {
+    first: u64,
+    last: u64,
+}
 
 impl WriteIdSet {
-    /// Adds a write. Returns false if the set already contains it.
+    /// Adds a write id. Returns false if the set already contains it.
     pub fn insert(&mut self, write: WriteId) -> bool {
-        debug_assert!(write.counter > 0, "writes are numbered from 1");
-        if self.covers(write) {
+        debug_assert!(write.counter >= FIRST_COUNTER, "writes are numbered from 1");
+        if self.contains(write) {
             return false;
         }
-        let counters = self.authors.entry(write.author).or_default();
-        counters.insert_range((write.counter, write.counter));
+        let counters = self.by_author.entry(write.author).or_default();
+        counters.insert_range(CounterRange { first: write.counter, last: write.counter });
         true
     }
 
-    /// Adds all writes of another set.
-    pub fn unite(&mut self, other: &Self) {
-        if self.is_within(other) {
-            // A clone shares memory with the other set, which saves memory and makes comparisons fast.
+    /// Adds all write ids of another set.
+    pub fn insert_all(&mut self, other: &Self) {
+        if self.is_subset(other) {
+            // A clone shares memory with the other set, which also makes later comparisons fast.
             self.clone_from(other);
             return;
         }
-        // Each set contains the numbers of each author's writes, as ranges.
-        for (author, new) in &other.authors {
-            match self.authors.get_mut(author) {
-                Some(counters) => new.0.iter().for_each(|range| counters.insert_range(*range)),
-                None => _ = self.authors.insert(*author, new.clone()),
+        for (author, other_counters) in &other.by_author {
+            if let Some(own_counters) = self.by_author.get_mut(author) {
+                other_counters.ranges.iter().for_each(|range| own_counters.insert_range(*range));
+            } else {
+                self.by_author.insert(*author, other_counters.clone());
             }
         }
     }
 
-    /// Returns true if the set contains the write.
+    /// Returns true if the set contains the write id.
     #[must_use]
-    pub fn covers(&self, write: WriteId) -> bool {
-        self.authors.get(&write.author).is_some_and(|counters| counters.contains(write.counter))
+    pub fn contains(&self, write: WriteId) -> bool {
+        let Some(counters) = self.by_author.get(&write.author) else { return false };
+        counters.range_containing(write.counter).is_some()
     }
 
-    /// Returns true if the other set contains all writes of this one.
+    /// Returns true if `other` contains every write id in this set.
     #[must_use]
-    pub fn is_within(&self, other: &Self) -> bool {
-        // `diff` returns the authors whose writes differ. `Add` means that only `other` has the author.
-        self.authors.diff(&other.authors).all(|item| match item {
-            DiffItem::Add(..) => true,
-            DiffItem::Remove(..) => false,
-            DiffItem::Update { old: (_, own), new: (_, other) } => own.is_within(other),
+    pub fn is_subset(&self, other: &Self) -> bool {
+        self.differing_authors(other).all(|(_, own_counters, other_counters)| {
+            other_counters.is_some_and(|other_counters| own_counters.is_subset(other_counters))
         })
     }
 
-    /// Returns the writes of this set that the other one lacks.
+    /// Returns the write ids that are in this set, but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        // The sets contain the numbers of each author's writes.
-        let mut authors = OrdMap::new();
-        // `diff` skips authors with the same writes in both sets.
-        for item in self.authors.diff(&other.authors) {
-            let (author, missing) = match item {
-                // Only the other set has writes of this author.
-                DiffItem::Add(..) => continue,
-                // Only this set has writes of this author.
-                DiffItem::Remove(author, own) => (*author, own.clone()),
-                DiffItem::Update { old: (author, own), new: (_, other) } => {
-                    (*author, own.without(other))
-                }
+        let mut by_author = OrdMap::new();
+        for (author, own_counters, other_counters) in self.differing_authors(other) {
+            let remaining = match other_counters {
+                Some(other_counters) => own_counters.difference(other_counters),
+                None => own_counters.clone(),
             };
-            if !missing.0.is_empty() {
-                authors.insert(author, missing);
+            if !remaining.ranges.is_empty() {
+                by_author.insert(author, remaining);
             }
         }
-        Self { authors }
+        Self { by_author }
     }
 
-    /// Returns, for each author, the writes before the first one that this set lacks.
+    /// Returns the write ids that are in both sets.
+    pub(super) fn intersection(&self, other: &Self) -> Self {
+        let only_in_self = self.difference(other);
+        self.difference(&only_in_self)
+    }
+
+    /// Returns true if both sets have a write id in common.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.difference(other) != *self
+    }
+
+    /// Returns each author in this set whose counters differ in `other`, with the counters from both sets.
+    fn differing_authors<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = (Author, &'a CounterSet, Option<&'a CounterSet>)> {
+        // `diff` lists the edits that would turn this map into the other map. It skips shared subtrees.
+        self.by_author.diff(&other.by_author).filter_map(|edit| match edit {
+            DiffItem::Update { old: (author, ours), new: (_, theirs) } => {
+                Some((*author, ours, Some(theirs)))
+            }
+            // Only this set has the author.
+            DiffItem::Remove(author, ours) => Some((*author, ours, None)),
+            // Only the other set has the author.
+            DiffItem::Add(..) => None,
+        })
+    }
+
+    /// Returns the gapless prefix of each author's writes: sequence numbers 1, 2, 3, up to the first gap.
     #[must_use]
     pub fn prefix(&self) -> Self {
-        // The prefix of an author's writes ends before the first missing one. The writes are numbered from
-        // 1, and stored as sorted ranges of numbers, so the prefix is the first range.
-        let mut authors = OrdMap::new();
-        for (author, counters) in &self.authors {
-            // If this range starts later, the very first write is missing, and the prefix is empty.
-            if let Some((1, last)) = counters.0.first() {
-                authors.insert(*author, Counters(vec![(1, *last)]));
+        let mut by_author = OrdMap::new();
+        for (author, counters) in &self.by_author {
+            // The gapless prefix is the range that contains the author's very first write.
+            if let Some(range) = counters.range_containing(FIRST_COUNTER) {
+                by_author.insert(*author, CounterSet { ranges: vec![range] });
             }
         }
-        Self { authors }
+        Self { by_author }
     }
 
-    /// Returns the number of writes, or `u64::MAX` if there are more.
+    /// Returns the number of write ids in the set, saturating at `u64::MAX`.
     #[must_use]
     pub fn len(&self) -> u64 {
         let lengths = self.ranges().map(|(_, (first, last))| (last - first).saturating_add(1));
         lengths.fold(0, u64::saturating_add)
     }
 
-    /// Returns true if the set contains no writes.
+    /// Returns true if the set contains no write ids.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.authors.is_empty()
+        self.by_author.is_empty()
     }
 
-    /// Returns the number of an author's newest write in the set, or 0 if the set contains none.
-    ///
-    /// Each author numbers its writes from 1.
+    /// Returns an author's highest sequence number in the set, or 0 if the author is not in the set.
     #[must_use]
     pub fn last(&self, author: Author) -> u64 {
-        let Some(counters) = self.authors.get(&author) else { return 0 };
-        counters.0.last().map_or(0, |(_, last)| *last)
+        let Some(counters) = self.by_author.get(&author) else { return 0 };
+        counters.ranges.last().map_or(0, |range| range.last)
     }
 
-    /// Returns the writes as ranges of consecutive numbers: the author, and the first and last number.
-    ///
-    /// Each author numbers its writes from 1.
+    /// Returns the set as inclusive ranges of sequence numbers, in the form `(author, (first, last))`.
     pub fn ranges(&self) -> impl Iterator<Item = (Author, (u64, u64))> {
-        self.authors
-            .iter()
-            .flat_map(|(author, counters)| counters.0.iter().map(|range| (*author, *range)))
+        self.by_author.iter().flat_map(|(author, counters)| {
+            counters.ranges.iter().map(|range| (*author, (range.first, range.last)))
+        })
     }
 
-    /// Appends the set to `writer`.
-    ///
-    /// For each range of consecutive write numbers, it writes how many numbers are missing before the range,
-    /// and how many follow its first number. Between two ranges, at least one number is missing, which is
-    /// not counted.
+    /// Appends the set to `writer`, as delta-encoded ranges for each author.
     pub fn encode(&self, writer: &mut Writer) {
-        // Each author numbers its writes from 1. The set contains these numbers as ranges.
-        writer.count(self.authors.len());
-        for (author, Counters(ranges)) in &self.authors {
+        writer.count(self.by_author.len());
+        for (author, counters) in &self.by_author {
             author.encode(writer);
-            writer.count(ranges.len());
-            // Least number at which the next range can start.
-            let mut least_start = 1;
-            for (first, last) in ranges {
-                writer.unsigned(first - least_start);
-                writer.unsigned(last - first);
-                // There is a gap of at least one number before the next range.
-                least_start = last.saturating_add(2);
-            }
+            counters.encode(writer);
         }
     }
 
@@ -178,118 +190,131 @@ impl WriteIdSet {
     /// # Errors
     /// If the bytes are invalid.
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let mut authors = OrdMap::new();
-        for _ in 0..reader.count(AUTHOR_BYTES_MIN, "the number of authors")? {
+        let mut by_author = OrdMap::new();
+        for _ in 0..reader.count(AUTHOR_WITH_RANGE_BYTES_MIN, "the number of authors")? {
             let author = Author::decode(reader)?;
-            // The authors are sorted, so that each set has exactly one encoding.
-            if authors.get_max().is_some_and(|(previous, _)| *previous >= author) {
+            // Require sorted authors, so that each set has exactly one encoding.
+            if by_author.get_max().is_some_and(|(previous, _)| *previous >= author) {
                 return Err(reader.expected("authors in order"));
             }
-            // Numbers of the author's writes.
-            let counters = Counters::decode(reader)?;
-            authors.insert(author, counters);
+            by_author.insert(author, CounterSet::decode(reader)?);
         }
-        Ok(Self { authors })
+        Ok(Self { by_author })
     }
 }
 
-impl Counters {
-    fn contains(&self, counter: u64) -> bool {
-        self.range_with(counter).is_some()
-    }
-
-    fn is_within(&self, other: &Self) -> bool {
-        self.0.iter().all(|(first, last)| {
-            let range = other.range_with(*first);
-            range.is_some_and(|(_, other_last)| *last <= other_last)
+impl CounterSet {
+    fn is_subset(&self, other: &Self) -> bool {
+        self.ranges.iter().all(|range| {
+            let enclosing = other.range_containing(range.first);
+            enclosing.is_some_and(|enclosing| range.last <= enclosing.last)
         })
     }
 
-    /// Returns the range of consecutive write numbers that contains the given one, or None if it is missing.
-    fn range_with(&self, counter: u64) -> Option<(u64, u64)> {
-        let index = self.0.partition_point(|(_, last)| *last < counter);
-        self.0.get(index).copied().filter(|(first, _)| *first <= counter)
+    fn range_containing(&self, counter: u64) -> Option<CounterRange> {
+        let index = self.ranges.partition_point(|range| range.last < counter);
+        self.ranges.get(index).copied().filter(|range| range.first <= counter)
     }
 
-    /// Adds a range of numbers, and joins it with all ranges that it overlaps or touches.
-    fn insert_range(&mut self, (first, last): (u64, u64)) {
-        // The numbers of an author's writes are stored as sorted ranges, with gaps between them. Find those
-        // that end at `first - 1` or later, and start at `last + 1` or earlier.
-        let start = self.0.partition_point(|(_, old_last)| old_last.saturating_add(1) < first);
-        let end = self.0.partition_point(|(old_first, _)| *old_first <= last.saturating_add(1));
+    /// Adds a range, and merges it with all ranges that it overlaps or touches.
+    fn insert_range(&mut self, new: CounterRange) {
+        // Find the existing ranges that overlap or touch the new range.
+        let start = self.ranges.partition_point(|old| old.last.saturating_add(1) < new.first);
+        let end = self.ranges.partition_point(|old| old.first <= new.last.saturating_add(1));
 
-        let mut joined = (first, last);
-        for (old_first, old_last) in &self.0[start..end] {
-            joined = (joined.0.min(*old_first), joined.1.max(*old_last));
+        // Replace those ranges by one merged range.
+        let mut merged = new;
+        for old in &self.ranges[start..end] {
+            merged.first = merged.first.min(old.first);
+            merged.last = merged.last.max(old.last);
         }
-        self.0.splice(start..end, [joined]);
+        self.ranges.splice(start..end, [merged]);
     }
 
-    /// Returns the numbers that the other set lacks.
-    fn without(&self, other: &Self) -> Self {
-        // Both sets consist of sorted ranges of write numbers. Examine one range of this set after the other.
-        let mut missing = Vec::new();
-        for (first, last) in &self.0 {
-            let start = other.0.partition_point(|(_, other_last)| other_last < first);
-            let overlapping = other.0[start..].iter().take_while(|range| range.0 <= *last);
+    /// Returns the counters that are in this set, but not in `excluded`.
+    fn difference(&self, excluded: &Self) -> Self {
+        let mut remaining = Vec::new();
+        for range in &self.ranges {
+            // Each excluded range that overlaps this range cuts a hole into it.
+            let first_hole = excluded.ranges.partition_point(|hole| hole.last < range.first);
+            let holes =
+                excluded.ranges[first_hole..].iter().take_while(|hole| hole.first <= range.last);
 
-            // The numbers before each overlapping range of the other set are missing there.
-            let mut next = *first;
-            for (other_first, other_last) in overlapping {
-                if next < *other_first {
-                    missing.push((next, other_first - 1));
+            // Keep the piece before each hole, and the piece after the last hole.
+            let mut piece_start = range.first;
+            for hole in holes {
+                if piece_start < hole.first {
+                    remaining.push(CounterRange { first: piece_start, last: hole.first - 1 });
                 }
-                next = other_last.saturating_add(1).max(next);
+                piece_start = piece_start.max(hole.last.saturating_add(1));
             }
-            if next <= *last {
-                missing.push((next, *last));
+            if piece_start <= range.last {
+                remaining.push(CounterRange { first: piece_start, last: range.last });
             }
         }
-        Self(missing)
+        Self { ranges: remaining }
     }
 
-    /// Reads the numbers of an author's writes, which [`WriteIdSet::encode`] wrote as ranges.
+    fn encode(&self, writer: &mut Writer) {
+        writer.count(self.ranges.len());
+        // Delta-encode each range: its start relative to the earliest possible start, then its span.
+        let mut earliest_start = FIRST_COUNTER;
+        for range in &self.ranges {
+            writer.unsigned(range.first - earliest_start);
+            writer.unsigned(range.last - range.first);
+            earliest_start = range.earliest_start_of_next_range();
+        }
+    }
+
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // An author numbers its writes from 1. The set of numbers is encoded as ranges: for each one, how
-        // many numbers are missing before it, and how many follow its first number. At least one number is
-        // missing between two ranges, so that one is not counted. For example, 0, 2 and 2, 0 stand for the
-        // numbers 1 to 3 and 7.
+        // Each range is delta-encoded: its start relative to the earliest possible start, then its span.
         let mut ranges = Vec::new();
-        // Least number at which the next range can start.
-        let mut least_start = 1_u64;
-        for _ in 0..reader.count(RANGE_BYTES_MIN, "the number of runs")? {
-            let missing_before = reader.unsigned("a gap")?;
-            let following = reader.unsigned("a run")?;
-            let first = least_start.saturating_add(missing_before);
-            let last = first.saturating_add(following);
-            // Valid numbers are smaller than `u64::MAX`, which `saturating_add` returns for larger sums.
+        let mut earliest_start = FIRST_COUNTER;
+        for _ in 0..reader.count(RANGE_BYTES_MIN, "the number of ranges")? {
+            let first = earliest_start.saturating_add(reader.unsigned("the start of a range")?);
+            let last = first.saturating_add(reader.unsigned("the span of a range")?);
+            // Reject overflows, which saturate at `u64::MAX`.
             if last == u64::MAX {
-                return Err(reader.expected("a run of counters"));
+                return Err(reader.expected("a range of valid counters"));
             }
-            ranges.push((first, last));
-            least_start = last.saturating_add(2);
+            let range = CounterRange { first, last };
+            ranges.push(range);
+            earliest_start = range.earliest_start_of_next_range();
         }
         if ranges.is_empty() {
-            return Err(reader.expected("at least one run of writes"));
+            return Err(reader.expected("at least one range of writes"));
         }
-        Ok(Self(ranges))
+        Ok(Self { ranges })
+    }
+}
+
+impl CounterRange {
+    const fn earliest_start_of_next_range(self) -> u64 {
+        // Ranges never touch, so at least one counter lies between them.
+        self.last.saturating_add(2)
     }
 }
 
 impl FromIterator<WriteId> for WriteIdSet {
     fn from_iter<I: IntoIterator<Item = WriteId>>(writes: I) -> Self {
-        let mut coverage = Self::default();
+        let mut set = Self::default();
         for write in writes {
-            coverage.insert(write);
+            set.insert(write);
         }
-        coverage
+        set
     }
 }
 
 impl fmt::Debug for WriteIdSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map()
-            .entries(self.authors.iter().map(|(author, counters)| (author, &counters.0)))
-            .finish()
+        let ranges_by_author =
+            self.by_author.iter().map(|(author, counters)| (author, &counters.ranges));
+        f.debug_map().entries(ranges_by_author).finish()
+    }
+}
+
+impl fmt::Debug for CounterRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (self.first, self.last).fmt(f)
     }
 }

@@ -1,7 +1,8 @@
-//! Index that finds entries by the ids of their writes: the author and the number of each write.
+//! Index that finds entries by their write ids.
 //!
-//! The index stores entries in blocks, sorted by author and number. Writes that an author made one after
-//! the other are therefore together, and each costs little more than a pointer.
+//! The index stores entries in sorted *blocks*, like the leaves of a B-tree, so that each entry costs little
+//! more than a pointer. A block contains consecutive entries of one author. It is stored under its *start*:
+//! the lowest write id that belongs into the block. Its range ends before the start of the next block.
 
 use imbl::OrdMap;
 use triomphe::Arc;
@@ -15,101 +16,91 @@ const BLOCK_ENTRIES_MAX: usize = 32;
 /// Number of entries below which a block is merged into the previous one.
 const BLOCK_ENTRIES_MIN: usize = 8;
 
-/// Entries of the map, sorted by the author and number of their writes. Cloning is O(1).
+/// Index of a map's entries, sorted by write id. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(super) struct WriteIndex {
-    /// Blocks of entries. Each block contains the entries of one author in a range of write numbers.
-    ///
-    /// The key of a block is the author and the start of the range, which ends before the next block.
+    /// Sorted blocks of entries, keyed by the write id at which each block starts.
     blocks: OrdMap<WriteId, Arc<Vec<Entry>>>,
-    /// Number of entries.
+    /// Total number of entries in all blocks.
     len: usize,
 }
 
 impl WriteIndex {
-    /// Adds an entry. It replaces an old entry with the same author and number.
+    /// Adds an entry, or replaces the entry with the same write id.
     pub fn insert(&mut self, entry: Entry) {
-        // The entries are stored in sorted blocks, each with the writes of one author. A block is found
-        // by its start: the author and the least write number that belongs into it.
         let id = entry.write_id();
-        let Some((_, block)) = self.block_mut(id) else {
-            // This is the author's first block. It starts at number 0, because the author's earlier
-            // writes may still arrive.
+        let Some((_, block)) = self.block_for(id) else {
+            // Start the author's first block at counter 0, because earlier writes may still arrive.
             self.blocks.insert(WriteId { counter: 0, ..id }, Arc::new(vec![entry]));
             self.len += 1;
             return;
         };
 
-        // Authors usually write in order, so most entries belong at the end and need no search.
-        let is_last = block.last().is_none_or(|last| last.write_id() < id);
-        let index =
-            if is_last { block.len() } else { block.partition_point(|old| old.write_id() < id) };
+        // Writes usually arrive in order, so most entries are appended without a search.
+        let is_append = block.last().is_none_or(|last| last.write_id() < id);
+        let position =
+            if is_append { block.len() } else { block.partition_point(|old| old.write_id() < id) };
 
-        if let Some(old) = block.get_mut(index)
+        if let Some(old) = block.get_mut(position)
             && old.write_id() == id
         {
             *old = entry;
         } else if block.len() < BLOCK_ENTRIES_MAX {
-            block.insert(index, entry);
+            block.insert(position, entry);
             self.len += 1;
-        } else if is_last {
-            // The full block stays as it is.
-            self.insert_into_next_block(entry);
+        } else if is_append {
+            // Avoid a split, so that sequential writes produce full blocks.
+            self.prepend_to_next_block(entry);
         } else {
-            // Split the full block, then insert the entry into one of its halves.
+            // Split the full block, and try again.
             let second_half = block.split_off(BLOCK_ENTRIES_MAX / 2);
             self.blocks.insert(second_half[0].write_id(), Arc::new(second_half));
             self.insert(entry);
         }
     }
 
-    /// Adds an entry after the last one of a full block: to the next block if it has room, or else to a
-    /// new one. Blocks that are written in order therefore stay full.
-    fn insert_into_next_block(&mut self, entry: Entry) {
-        // The entries of each author are stored in sorted blocks. This entry follows a full block, so it
-        // becomes the first one of the author's next block. If that is full too, or does not exist, it gets
-        // a new block.
+    /// Inserts an entry at the front of the next block, or into a new block if the next block has no room.
+    fn prepend_to_next_block(&mut self, entry: Entry) {
         let id = entry.write_id();
-        let mut block: Arc<Vec<Entry>> = Arc::default();
-        if let Some((next_start, next_block)) = self.blocks.get_next(&id)
-            && next_start.author == id.author
-            && next_block.len() < BLOCK_ENTRIES_MAX
-        {
-            // The key of a block is the least id that belongs into it, which changes here. Remove the block
-            // under the old key, to insert it below under the new one.
-            let old_key = *next_start;
-            block = self.blocks.remove(&old_key).expect("the block was just found");
-        }
+        let mut block = self.take_next_block_with_room(id).unwrap_or_default();
         Arc::make_mut(&mut block).insert(0, entry);
+        // Blocks are keyed by their start, which is now the id of the new entry.
         self.blocks.insert(id, block);
         self.len += 1;
     }
 
-    /// Removes an entry, unless another one with the same author and number has replaced it.
+    /// Removes and returns the block that follows `id`, if it has the same author and is not full.
+    fn take_next_block_with_room(&mut self, id: WriteId) -> Option<Arc<Vec<Entry>>> {
+        let (&next_start, next_block) = self.blocks.get_next(&id)?;
+        if next_start.author != id.author || next_block.len() >= BLOCK_ENTRIES_MAX {
+            return None;
+        }
+        self.blocks.remove(&next_start)
+    }
+
+    /// Removes an entry, unless another entry with the same write id has replaced it.
     pub fn remove(&mut self, entry: &Entry) {
-        // Entries are stored in sorted blocks. Find the one that contains the given entry.
-        let Some((start, block)) = self.block_mut(entry.write_id()) else { return };
-        // Corrupt data may contain two entries with the same id. The index has only the later one, which
-        // must stay when the other one is removed. `ptr_eq` tells them apart by their addresses in memory.
-        let Some(index) = block.iter().position(|old| old.ptr_eq(entry)) else { return };
-        block.remove(index);
+        let Some((block_start, block)) = self.block_for(entry.write_id()) else { return };
+        // Compare by pointer, because corrupt data may contain two entries with the same write id.
+        let Some(position) = block.iter().position(|stored| stored.ptr_eq(entry)) else { return };
+        block.remove(position);
+        let is_block_small = block.len() < BLOCK_ENTRIES_MIN;
+        self.len -= 1;
 
         // Many small blocks would waste memory.
-        let is_small = block.len() < BLOCK_ENTRIES_MIN;
-        self.len -= 1;
-        if is_small {
-            self.merge_into_previous(start);
+        if is_block_small {
+            self.merge_into_previous_block(block_start);
         }
     }
 
-    /// Returns the entries of an author whose numbers are between `first` and `last`, inclusive.
+    /// Returns an author's entries with sequence numbers from `first` to `last`, inclusive.
     pub fn range(&self, author: Author, (first, last): (u64, u64)) -> impl Iterator<Item = &Entry> {
-        let first = WriteId { author, counter: first };
-        let last = WriteId { author, counter: last };
-        // The block that contains the first entry usually starts before it.
-        let start = self.blocks.get_prev(&first).map_or(first, |(start, _)| *start);
-        let entries = self.blocks.range(start..=last).flat_map(|(_, block)| block.iter());
-        entries.filter(move |entry| (first..=last).contains(&entry.write_id()))
+        let first_id = WriteId { author, counter: first };
+        let last_id = WriteId { author, counter: last };
+        // The block that contains the first entry usually starts before that entry.
+        let scan_start = self.blocks.get_prev(&first_id).map_or(first_id, |(start, _)| *start);
+        let entries = self.blocks.range(scan_start..=last_id).flat_map(|(_, block)| block.iter());
+        entries.filter(move |entry| (first_id..=last_id).contains(&entry.write_id()))
     }
 
     /// Returns the number of entries.
@@ -117,30 +108,26 @@ impl WriteIndex {
         self.len
     }
 
-    /// Returns the block for the entry of this write, and the key of the block.
-    ///
-    /// Returns None if the author has no block.
-    fn block_mut(&mut self, id: WriteId) -> Option<(WriteId, &mut Vec<Entry>)> {
+    /// Returns the block that is responsible for a write id, together with the block's start.
+    fn block_for(&mut self, id: WriteId) -> Option<(WriteId, &mut Vec<Entry>)> {
         let (start, block) = self.blocks.get_prev_mut(&id)?;
+        // Each block contains the entries of only one author.
         if start.author != id.author {
             return None;
         }
         Some((*start, Arc::make_mut(block)))
     }
 
-    /// Merges a small block of entries into the previous one if there is room, and removes an empty block.
-    ///
-    /// `start` is the key under which the index stores the small block.
-    fn merge_into_previous(&mut self, start: WriteId) {
-        // The entries are stored in sorted blocks. Remove the small one, which begins at `start`.
+    /// Merges the block at `start` into its predecessor, if the predecessor has room.
+    fn merge_into_previous_block(&mut self, start: WriteId) {
+        // Removing the block makes the previous block responsible for its range.
         let Some(block) = self.blocks.remove(&start) else { return };
-        // The small block is no longer in the index, so this search finds the block before it.
-        if let Some((_, previous)) = self.block_mut(start)
+        if let Some((_, previous)) = self.block_for(start)
             && previous.len() + block.len() <= BLOCK_ENTRIES_MAX
         {
             previous.extend(block.iter().cloned());
         } else if !block.is_empty() {
-            // The previous block has no room, so the small one returns to its old position.
+            // The entries fit nowhere else, so put the block back.
             self.blocks.insert(start, block);
         }
     }
@@ -151,90 +138,100 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::clock::UnixMillis;
-    use crate::crdt::{Incarnation, MemberId, Stamp};
-    use crate::entry::Key;
-    use crate::hlc::HybridTime;
-    use crate::keyspace::Keyspace;
-    use crate::kv::QualifiedKey;
+    use crate::crdt::test_entries::{author, key, stamp};
+
+    const WRITES_PER_AUTHOR: u64 = 700;
 
     fn entry(author: Author, counter: u64) -> Entry {
-        let key = Key::new(&format!("{author}/{counter}")).unwrap();
-        let time = HybridTime { wall: UnixMillis(counter), logical: 0 };
-        let key = QualifiedKey::new(&Keyspace::new("k").unwrap(), &key);
-        Entry::delete(&key, Stamp { time, author }, counter)
+        Entry::delete(&key(format!("{author}/{counter}")), stamp(author, counter), counter)
+    }
+
+    fn authors() -> [Author; 2] {
+        [author(1), author(2)]
+    }
+
+    /// Returns several permutations of the sequence numbers of one author.
+    fn insertion_orders() -> [Vec<u64>; 4] {
+        let ascending = (1..=WRITES_PER_AUTHOR).collect();
+        let descending = (1..=WRITES_PER_AUTHOR).rev().collect();
+
+        // A stride that is coprime to the count visits each number once.
+        let stride = 331;
+        let shuffled = (0..WRITES_PER_AUTHOR).map(|n| 1 + n * stride % WRITES_PER_AUTHOR).collect();
+
+        // Fill the first block, then insert the rest backwards, always directly behind that block.
+        let block_size = BLOCK_ENTRIES_MAX as u64;
+        let behind_full_block =
+            (1..=block_size).chain((block_size + 1..=WRITES_PER_AUTHOR).rev()).collect();
+        [ascending, descending, shuffled, behind_full_block]
     }
 
     #[test]
     fn entries_are_found_by_write_after_any_order_of_changes() {
-        // The index sorts entries by author and write number, and stores them in blocks of up to 32. Each
-        // author makes 700 writes, which arrive in one of these orders.
-        let ascending: Vec<u64> = (1..=700).collect();
-        let descending: Vec<u64> = (1..=700).rev().collect();
-        // 331 and 700 have no common divisor, so each write number appears once.
-        let mixed: Vec<u64> = (0..700).map(|n| 1 + n * 331 % 700).collect();
-        // The first 32 writes fill a block. Each further one belongs directly after this block.
-        let after_full_block: Vec<u64> = (1..=32).chain((33..=700).rev()).collect();
-
-        for counters in [ascending, descending, mixed, after_full_block] {
-            // Insert the writes of two authors. A sorted map contains the expected entries.
-            let (mut index, mut expected) = (WriteIndex::default(), BTreeMap::new());
+        for counters in insertion_orders() {
+            // Insert the same entries into the index and into a reference map.
+            let mut index = WriteIndex::default();
+            let mut expected = BTreeMap::new();
             for counter in counters {
-                for member in [1, 2] {
-                    let entry = entry(author(member), counter);
+                for author in authors() {
+                    let entry = entry(author, counter);
                     expected.insert(entry.write_id(), entry.clone());
                     index.insert(entry);
                 }
             }
-            check(&index, &expected);
+            assert_index_matches(&index, &expected);
 
-            // Remove two thirds of the entries, then the rest.
-            for is_removed in [|counter| counter % 3 != 0, |_| true] {
-                let removed = expected.extract_if(.., |id, _| is_removed(id.counter));
-                removed.for_each(|(_, entry)| index.remove(&entry));
-                check(&index, &expected);
+            // Remove two thirds of the entries.
+            for (_, entry) in expected.extract_if(.., |id, _| id.counter % 3 != 0) {
+                index.remove(&entry);
             }
+            assert_index_matches(&index, &expected);
+
+            // Remove the rest.
+            expected.values().for_each(|entry| index.remove(entry));
+            assert_index_matches(&index, &BTreeMap::new());
             assert!(index.blocks.is_empty());
         }
     }
 
-    /// Checks that the index contains exactly the expected entries, in few blocks.
-    fn check(index: &WriteIndex, expected: &BTreeMap<WriteId, Entry>) {
-        // The index stores the entries of each author in blocks, and merges small ones. On average, each
-        // block therefore contains at least the minimum number of entries. Only the first block of each of
-        // the two authors may be smaller.
+    /// Asserts that the index contains exactly the expected entries, in few blocks.
+    fn assert_index_matches(index: &WriteIndex, expected: &BTreeMap<WriteId, Entry>) {
         assert_eq!(index.len(), expected.len());
-        let blocks = index.blocks.len();
-        let blocks_max = 2 + expected.len() / BLOCK_ENTRIES_MIN;
-        assert!(blocks <= blocks_max, "{blocks} blocks of {} entries", expected.len());
 
-        for author in [author(1), author(2)] {
-            for (first, last) in [(1, 700), (5, 5), (100, 230), (700, u64::MAX)] {
-                let range = [first, last].map(|counter| WriteId { author, counter });
-                let entries = expected.range(range[0]..=range[1]).map(|(_, entry)| entry);
+        // Small blocks are merged, which limits the number of blocks. Allow one small block per author.
+        let block_count = index.blocks.len();
+        let block_count_max = expected.len() / BLOCK_ENTRIES_MIN + authors().len();
+        assert!(
+            block_count <= block_count_max,
+            "{block_count} blocks of {} entries",
+            expected.len()
+        );
+
+        // Range queries return the same entries as in the reference map.
+        let ranges = [(1, WRITES_PER_AUTHOR), (5, 5), (100, 230), (WRITES_PER_AUTHOR, u64::MAX)];
+        for author in authors() {
+            for (first, last) in ranges {
+                let ids = WriteId { author, counter: first }..=WriteId { author, counter: last };
+                let expected_entries = expected.range(ids).map(|(_, entry)| entry);
                 let found = index.range(author, (first, last));
-                assert!(found.eq(entries), "{first} to {last} of {author}");
+                assert!(found.eq(expected_entries), "{first} to {last} of {author}");
             }
         }
     }
 
-    fn author(member: u64) -> Author {
-        Author { member: MemberId(member), incarnation: Incarnation(1) }
-    }
-
     #[test]
     fn new_entry_replaces_old_entry_of_the_same_write() {
-        // `WriteIndex` is an index of entries by the author and number of their writes. Both entries here
-        // are of the same write. They are equal, but `remove` distinguishes them by their addresses in
-        // memory. A clone of an entry shares its memory, and therefore has the same address.
-        let write_number = 1;
-        let old = entry(author(1), write_number);
-        let new = entry(author(1), write_number);
+        // Create two separate entries with the same write id.
+        let counter = 1;
+        let old = entry(author(1), counter);
+        let new = entry(author(1), counter);
 
         let mut index = WriteIndex::default();
         index.insert(old.clone());
         index.insert(new.clone());
         assert_eq!(index.len(), 1);
+
+        // Removal compares entries by pointer, so only the new entry can be removed.
         index.remove(&old);
         assert_eq!(index.len(), 1, "the old entry was already replaced");
         index.remove(&new);

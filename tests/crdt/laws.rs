@@ -198,7 +198,7 @@ fn coverage_of_maximum_size_is_counted_and_larger_ones_are_rejected() {
     };
     assert_eq!(decode(u64::MAX - 1).unwrap().len(), u64::MAX, "and no more");
     assert_eq!(decode(7).unwrap().len(), 21);
-    assert_eq!(decode(u64::MAX).unwrap_err().what, "a run of counters");
+    assert_eq!(decode(u64::MAX).unwrap_err().what, "a range of valid counters");
 }
 
 fn id() -> impl Strategy<Value = WriteId> {

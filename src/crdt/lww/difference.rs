@@ -4,63 +4,56 @@
 use std::collections::BinaryHeap;
 use std::ops::Bound;
 
-use super::super::entry::Entry;
-use super::super::order::EntryByKey;
-use super::super::write_id_set::WriteIdSet;
 use super::LwwMap;
+use crate::crdt::entry::Entry;
+use crate::crdt::order::EntryByKey;
+use crate::crdt::trie_node::Changes;
+use crate::crdt::write_id_set::WriteIdSet;
 use crate::kv::QualifiedKey;
 
-/// A search for more than an eighth of all entries scans the whole map.
-///
-/// For so many entries, that is faster than finding each one through an index.
-const SCAN_SHARE: u64 = 8;
+/// Cost of finding one entry through an index, relative to visiting one entry in a full scan.
+const INDEX_LOOKUP_COST: u64 = 8;
 
 impl LwwMap {
-    /// Returns the entries of the given writes, sorted by key.
+    /// Returns the stored entries whose write ids are in `write_ids`, sorted by key.
     ///
-    /// The result begins after the key `after` and contains up to `entries_max` entries. It leaves out each
-    /// write whose key was written again later.
-    pub(in crate::crdt) fn entries_of(
+    /// The result starts after `after_key`, and has at most `limit` entries.
+    pub(in crate::crdt) fn entries_for_writes(
         &self,
-        writes: WriteIdSet,
-        after: Option<&QualifiedKey>,
-        entries_max: usize,
+        write_ids: WriteIdSet,
+        after_key: Option<&QualifiedKey>,
+        limit: usize,
     ) -> Box<dyn Iterator<Item = Entry> + '_> {
-        // Few writes are found one by one, through the index by author and number.
-        let is_scan_faster = writes.len() > self.entries.len() as u64 / SCAN_SHARE;
+        // For a few writes, look up each entry in the index.
+        let is_scan_faster = write_ids.len() > self.len() as u64 / INDEX_LOOKUP_COST;
         if !is_scan_faster {
-            return Box::new(self.first_entries_of(&writes, after, entries_max).into_iter());
+            return Box::new(self.look_up_writes(&write_ids, after_key, limit).into_iter());
         }
 
-        // For many writes, it is faster to examine all entries in the order of their keys.
-        let start = after.map_or(Bound::Unbounded, |key| Bound::Excluded(key.as_bytes()));
-        let entries = self.entries.range::<_, [u8]>((start, Bound::Unbounded));
-        let wanted_entries = entries.filter(move |entry| writes.covers(entry.0.write_id()));
-        let first_entries = wanted_entries.take(entries_max);
-        Box::new(first_entries.map(|found| self.with_value(&found.0).clone()))
+        // For many writes, scan all entries in key order.
+        let start = after_key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.as_bytes()));
+        let scanned = self.by_key.range::<_, [u8]>((start, Bound::Unbounded));
+        let matching =
+            scanned.filter(move |EntryByKey(entry)| write_ids.contains(entry.write_id()));
+        Box::new(matching.take(limit).map(|indexed| self.full_entry(indexed).clone()))
     }
 
-    /// Returns the entries of the given writes, sorted by key: up to `entries_max` that follow the key
-    /// `after`.
-    fn first_entries_of(
+    /// Looks up writes by id, and returns the `limit` entries with the smallest keys after `after_key`.
+    fn look_up_writes(
         &self,
-        writes: &WriteIdSet,
-        after: Option<&QualifiedKey>,
-        entries_max: usize,
+        write_ids: &WriteIdSet,
+        after_key: Option<&QualifiedKey>,
+        limit: usize,
     ) -> Vec<Entry> {
-        // Another replica requests the entries of writes that it lacks. `after` is the last key that it has
-        // received.
-        let is_after =
-            |entry: &Entry| after.is_none_or(|after| entry.key_bytes() > after.as_bytes());
+        let is_after_key =
+            |entry: &&Entry| after_key.is_none_or(|key| entry.key_bytes() > key.as_bytes());
 
-        // The set of writes consists of ranges, because each author numbers its writes. `write_index` finds
-        // the entries of a range in this order. A heap keeps those with the smallest keys: once it is full,
-        // a smaller key replaces the greatest one.
+        // The index is not sorted by key, so collect the smallest keys in a bounded max-heap.
         let mut smallest = BinaryHeap::new();
-        for (author, range) in writes.ranges() {
-            for entry in self.write_index.range(author, range).filter(|entry| is_after(entry)) {
+        for (author, counter_range) in write_ids.ranges() {
+            for entry in self.by_write_id.range(author, counter_range).filter(is_after_key) {
                 let entry = EntryByKey(entry.clone());
-                if smallest.len() < entries_max {
+                if smallest.len() < limit {
                     smallest.push(entry);
                 } else if let Some(mut greatest) = smallest.peek_mut()
                     && entry < *greatest
@@ -69,27 +62,25 @@ impl LwwMap {
                 }
             }
         }
-        smallest.into_sorted_vec().into_iter().map(|entry| entry.0).collect()
+        smallest.into_sorted_vec().into_iter().map(|EntryByKey(entry)| entry).collect()
     }
 
-    /// Returns the changes from an older state of this map: the removed entries and the new ones.
-    ///
-    /// Both lists are sorted by key. An expired value whose memory was freed is no change.
-    pub(in crate::crdt) fn changes_since(&self, old: &Self) -> (Vec<Entry>, Vec<Entry>) {
-        let (mut removed, mut new) = self.trie.changes_since(&old.trie);
-        // An old entry that was replaced by a new one does not count as removed.
-        removed.retain(|entry| self.same_key(entry).is_none());
-        // An expired value whose memory was freed is no change: the entry still describes the same write.
-        new.retain(|entry| {
-            let has_only_expired = entry.is_tombstone()
-                && old.same_key(entry).is_some_and(|old| old.register() == entry.register());
-            !has_only_expired
-        });
-        (sorted_by_key(removed), sorted_by_key(new))
-    }
-}
+    /// Returns the entries that were removed or written since an older version of this map, sorted by key.
+    pub(in crate::crdt) fn changes_since<'a>(&'a self, old_map: &'a Self) -> Changes<'a> {
+        let Changes { mut removed, mut added } = self.trie.changes_since(&old_map.trie);
 
-fn sorted_by_key(mut entries: Vec<&Entry>) -> Vec<Entry> {
-    entries.sort_by_key(|entry| entry.key_bytes());
-    entries.into_iter().cloned().collect()
+        // An overwritten entry does not count as removed, because its key still exists.
+        removed.retain(|entry| self.entry_with_same_key(entry).is_none());
+
+        // The tombstone of an expired value does not count as added, because expiry is not a write.
+        let has_only_expired = |entry: &Entry| {
+            entry.is_tombstone()
+                && old_map.entry_with_same_key(entry).is_some_and(|old| old.is_same_write(entry))
+        };
+        added.retain(|entry| !has_only_expired(entry));
+
+        removed.sort_by_key(|entry| entry.key_bytes());
+        added.sort_by_key(|entry| entry.key_bytes());
+        Changes { removed, added }
+    }
 }

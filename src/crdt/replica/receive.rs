@@ -1,305 +1,280 @@
 //! Handles the messages of other replicas.
+//!
+//! A replica rejects a write whose timestamp is too far in the future, because the write would set its
+//! clock ahead. If the write arrives in an exchange, the replica *postpones* it: it does not request the
+//! write again until its own clock has caught up.
 
-use super::super::entry::Entry;
-use super::super::exchange::{self, Progress};
-use super::super::lww::MergeResult;
-use super::super::message::{
-    Body, Envelope, ExchangeData, ExchangeRequest, ExchangeResponse, PushedWrite, ReplicaReport,
-    Summary,
-};
-use super::super::rule::Payload;
-use super::super::stamp::Author;
 use super::{MessageResult, Replica};
 use crate::clock::{Now, UnixMillis};
-use crate::hlc::HybridTime;
+use crate::crdt::entry::Entry;
+use crate::crdt::exchange::{self, Exchange, NextStep};
+use crate::crdt::lww::MergeResult;
+use crate::crdt::message::{
+    Body, Envelope, ExchangeRequest, ExchangeResponse, PushedWrite, ReplicaReport, Summary,
+};
+use crate::crdt::rule::MessageKind;
+use crate::crdt::stamp::Author;
+use crate::crdt::write_id_set::WriteIdSet;
 use crate::limits::CRDT_REFUSED_MAX;
 
 impl Replica {
-    /// Handles a message of another replica.
+    /// Handles a message from another replica.
     pub fn handle(&mut self, envelope: Envelope, now: Now) -> MessageResult {
-        let Envelope { from, epoch, to, wall, body } = envelope;
-        // Ignore messages for other members, and from senders with another member list. `epoch` is the number
-        // of the sender's list.
+        let Envelope { from, epoch, to, wall: sender_clock, body } = envelope;
+        // Ignore messages for other members, and from senders with a different member list.
         if to != self.state.own_id || !self.state.accepts_sender(from.member, epoch) {
             return MessageResult::default();
         }
 
-        // Messages contain the sender's clock, to detect wrong clocks. A message from before the sender's
-        // last loss of data may have been on its way for very long, so its clock does not count.
-        let is_from_before_loss = self.has_ended(from);
-        if !is_from_before_loss {
-            self.peer_clocks.report(from.member.0, wall, now);
+        // Track the sender's clock, unless the message is a delayed one from before its restart.
+        if !self.is_outdated(from) {
+            self.peer_clocks.report(from.member.0, sender_clock, now);
         }
-        self.advance(now);
+        self.expire_values(now);
 
-        // A digest or summary reports which writes the sender has. The result then also shows whether this
-        // replica lacks some of them. All other messages only have a reply.
-        let reply = match body {
-            Body::Digest(report) => return self.handle_digest(from, &report),
-            Body::Summary(summary) => return self.handle_summary(from, summary, now),
+        let reply_with = |reply| MessageResult { reply, ..MessageResult::default() };
+        match body {
             Body::Push(pushes) => {
                 self.handle_push(from, pushes, now);
-                None
+                MessageResult::default()
             }
-            Body::WantDigest => self.digest(from.member, now),
-            Body::Ask(request) => self.handle_request(from, request, now),
-            Body::Answer(answer) => self.handle_answer(from, *answer, now),
-        };
-        MessageResult { reply, ..MessageResult::default() }
+            Body::Digest(report) => self.handle_report(from, &report),
+            Body::Summary(summary) => self.handle_summary(from, summary, now),
+            Body::WantDigest => reply_with(self.digest(from.member, now)),
+            Body::Ask(request) => reply_with(self.handle_request(from, request, now)),
+            Body::Answer(response) => reply_with(self.handle_response(from, *response, now)),
+        }
     }
 
-    /// Merges single writes from another replica, and queues new ones to send them to further members.
-    fn handle_push(&mut self, from: Author, pushes: Vec<PushedWrite>, now: Now) {
-        // Ignore messages from before the sender lost its data. Until this replica accepts reads, ignore all
-        // of them.
-        if !self.state.accepts_payload(from, Payload::Push) {
+    /// Merges the writes that another replica has pushed.
+    fn handle_push(&mut self, sender: Author, pushes: Vec<PushedWrite>, now: Now) {
+        if !self.state.accepts_message(sender, MessageKind::Push) {
             return;
         }
-        self.state.record_incarnation(from);
+        self.state.record_incarnation(sender);
         for push in pushes {
-            self.merge_push(push, now);
+            self.merge_pushed_write(push, now);
         }
     }
 
-    /// Merges a write from another replica, and queues it if it is new, to send it to further members.
-    fn merge_push(&mut self, push: PushedWrite, now: Now) {
-        let PushedWrite { entry, superseded: replaced_writes } = push;
-        let is_new = !self.state.received_writes.covers(entry.write_id());
+    /// Merges a pushed write, and forwards it to other members if it changes the map.
+    fn merge_pushed_write(&mut self, push: PushedWrite, now: Now) {
+        let PushedWrite { entry, superseded: overwritten_ids } = push;
+        let write_id = entry.write_id();
+        let is_new = !self.state.received_writes.contains(write_id);
 
-        // This replica may currently be fetching all data that it lacks from another one, in an *exchange*.
-        // Ignore new writes that the exchange includes, because some of their keys may have been deleted
-        // since. Only the exchange takes that into account.
-        let exchange = self.exchange.as_ref();
-        let is_in_exchange = exchange.is_some_and(|exchange| exchange.will_deliver(&entry));
-        if is_new && is_in_exchange {
+        // Leave the write to a running exchange, whose server knows if the key was deleted since.
+        let is_part_of_exchange =
+            self.exchange.as_ref().is_some_and(|exchange| exchange.includes(write_id));
+        if is_new && is_part_of_exchange {
             return;
         }
 
-        // A write from the far future would set this replica's clock ahead.
-        if self.clock.observe(entry.stamp().time, now.wall).is_err() {
-            self.future_rejections += 1;
+        // Advance the clock to the write's timestamp. Reject a timestamp too far in the future.
+        let clock_update = self.clock.observe(entry.stamp().time, now.wall);
+        if clock_update.is_err() {
+            self.future_timestamp_count += 1;
             return;
         }
         let merged = self.state.merge_entry(&entry);
 
-        // The message also lists earlier writes of the same key, which this one has replaced. They need not
-        // arrive any more, so they count as received.
-        let mut new_writes = Vec::new();
-        for write in replaced_writes {
-            if self.state.received_writes.insert(write) {
-                new_writes.push(write);
+        // Overwritten writes of the key are no longer needed, so they count as received too.
+        let mut new_ids = Vec::new();
+        for overwritten_id in overwritten_ids {
+            let was_missing = self.state.received_writes.insert(overwritten_id);
+            if was_missing {
+                new_ids.push(overwritten_id);
             }
         }
         if is_new {
-            new_writes.push(entry.write_id());
+            new_ids.push(write_id);
         }
-        // Other members may lack these writes too, so send the entry on.
+
+        // Gossip the write on to other members.
         if merged == MergeResult::Changed {
-            self.queue_push(&entry.key(), new_writes);
+            self.queue_push(&entry.key(), new_ids);
         }
     }
 
-    /// Compares the writes of this replica with those that another replica reports to have.
-    fn handle_digest(&mut self, from: Author, report: &ReplicaReport) -> MessageResult {
-        // Ignore messages from before the sender lost its data. Until this replica accepts reads, ignore all
-        // of them.
-        if !self.state.accepts_payload(from, Payload::Digest) || report.from != from {
+    /// Handles a report that lists the writes which another replica has received.
+    fn handle_report(&mut self, sender: Author, report: &ReplicaReport) -> MessageResult {
+        if !self.state.accepts_message(sender, MessageKind::Report) || report.from != sender {
             return MessageResult::default();
         }
-        // The report contains the incarnation of each member: a number that increases when the member
-        // restarts without its data. It shows which members have lost their data, and whether a second
-        // process runs with the id of this member.
-        self.check_for_newer_start(report);
+        self.detect_newer_own_incarnation(report);
         self.state.record_incarnations(report);
         self.state.record_reported_writes(report);
 
-        // Two replicas that have received the same writes must also have the same values. `lasting` is a
-        // hash of the sender's values that never expire.
-        let has_same_writes = report.has_joined && report.coverage == self.state.received_writes;
-        let has_same_values = report.lasting == self.state.map.permanent_values_hash();
+        // Two replicas that have received the same writes must also have the same values.
+        let sender_writes = report.received_writes();
+        let has_same_writes = report.has_joined && *sender_writes == self.state.received_writes;
+        let has_same_values =
+            report.permanent_values_hash() == self.state.map.permanent_values_hash();
         if has_same_writes && !has_same_values {
-            self.divergences += 1;
+            self.divergence_count += 1;
         }
 
-        // Find the writes that only the sender has. `future_writes` contains those that this replica has
-        // rejected for now, because their times are too far in the future. They do not count as missing.
-        let mut missing = report.coverage.difference(&self.state.received_writes);
-        if !missing.is_empty() && !self.future_writes.is_empty() {
-            missing = missing.difference(&self.future_writes.keys().copied().collect());
-        }
-        // The caller requests missing writes if they do not arrive soon.
-        let reported_writes = report.coverage.clone();
-        MessageResult { reply: None, is_behind: !missing.is_empty(), told: Some(reported_writes) }
+        let is_behind = self.needs_any_of(sender_writes);
+        MessageResult { reply: None, is_behind, told: Some(sender_writes.clone()) }
     }
 
-    /// Compares a hash of another replica's writes with that of this replica's writes.
-    ///
-    /// If the hashes differ, this replica requests the list of the other one's writes.
-    fn handle_summary(&mut self, from: Author, summary: Summary, now: Now) -> MessageResult {
-        // Ignore messages from before the sender lost its data. Until this replica accepts reads, ignore all
-        // of them.
-        if !self.state.accepts_payload(from, Payload::Digest) {
+    /// Returns true if this replica lacks any of the given writes, and has not postponed it.
+    fn needs_any_of(&self, writes: &WriteIdSet) -> bool {
+        let missing = writes.difference(&self.state.received_writes);
+        if missing.is_empty() {
+            return false;
+        }
+        let postponed: WriteIdSet = self.postponed_writes.ids().collect();
+        !missing.is_subset(&postponed)
+    }
+
+    /// Handles a summary, which is a hash of the writes that another replica has received.
+    fn handle_summary(&mut self, sender: Author, summary: Summary, now: Now) -> MessageResult {
+        if !self.state.accepts_message(sender, MessageKind::Report) {
             return MessageResult::default();
         }
-        // The summary contains only a hash of the sender's writes. If this replica has another hash, it
-        // requests the full list, a digest.
-        if summary.hash != self.state.coverage_hash() {
-            let reply = self.envelope(from.member, Body::WantDigest, now);
-            return MessageResult { reply: Some(reply), ..MessageResult::default() };
+
+        // If the hashes differ, request the sender's full list of writes (its digest).
+        if summary.hash != self.state.summary_hash() {
+            let request = self.envelope(sender.member, Body::WantDigest, now);
+            return MessageResult { reply: Some(request), ..MessageResult::default() };
         }
 
-        // Equal hashes show that both replicas have received the same writes. The summary therefore stands
-        // for a full report like that of this replica, except for the sender's id and two fields: whether
-        // the sender has fetched missing data from all other members, and the hash of its values that never
-        // expire.
-        let Summary { is_whole, lasting, .. } = summary;
-        let report = ReplicaReport { from, is_whole, lasting, ..self.state.report() };
-        self.handle_digest(from, &report)
+        // Both replicas have the same writes, so the sender's report can be rebuilt from the local one.
+        let sender_report = summary.expand_to_report(sender, self.state.report());
+        self.handle_report(sender, &sender_report)
     }
 
-    /// Answers a replica that requests the data which it lacks.
+    /// Responds to another replica's request for missing entries.
     fn handle_request(
         &mut self,
-        from: Author,
+        requester: Author,
         request: ExchangeRequest,
         now: Now,
     ) -> Option<Envelope> {
-        // If the member has lost its data since it sent this request, it no longer waits for the answer.
-        if self.has_ended(from) {
+        // Ignore delayed requests from an earlier incarnation of the requester.
+        if self.is_outdated(requester) {
             return None;
         }
 
-        // The other member may request data because it has lost its own. Its incarnation, a number that
-        // increases with each loss, shows that. Remember it before the answer, because earlier reports of
-        // the member about its writes no longer count.
-        self.state.record_joiner(from);
+        // The requester may have lost its data, which invalidates its earlier reports.
+        self.state.record_incarnation(requester);
 
-        // A durable replica answers from its state on disk, and only once that contains the incarnation.
-        // Until then, the member repeats its request.
-        let state = self.visible_state();
-        let is_recorded = state.incarnation_of(from.member) >= from.incarnation;
-        if !is_recorded {
+        // Respond only once the requester's incarnation is on disk. Until then, the requester retries.
+        let state = self.committed_state();
+        if state.incarnation_of(requester.member) < requester.incarnation {
             return None;
         }
 
-        let answer = ExchangeResponse {
-            asked_by: from,
-            exchange: request.exchange,
-            step: request.step,
-            // Report of this replica: which writes it has, and what it knows about the other members.
-            image: state.report(),
-            time: self.clock.latest(),
-            // Deletes that were dropped from memory, so that this replica cannot send them: the newest
-            // one of each author, and their number.
-            collected: state.last_dropped.clone(),
-            dropped: state.dropped_count,
-            reply: exchange::reply(state, request.question, self.options.chunk_bytes),
-        };
-        Some(self.envelope(from.member, Body::Answer(Box::new(answer)), now))
+        let response = exchange::respond(
+            state,
+            self.clock.latest(),
+            requester,
+            request,
+            self.options.chunk_bytes,
+        );
+        Some(self.envelope(requester.member, Body::Answer(Box::new(response)), now))
     }
 
-    /// Handles an answer with data that this replica has requested, and returns the next request.
+    /// Handles a server's response in the running exchange, and returns the next request.
     ///
-    /// Returns None if all data has arrived, or if the answer cannot be used.
-    fn handle_answer(
+    /// Returns None if the exchange has ended, or if the response is ignored.
+    fn handle_response(
         &mut self,
-        from: Author,
-        answer: ExchangeResponse,
+        server: Author,
+        response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // Each answer contains a report of the sender: which writes it has, and its incarnation.
-        let report = &answer.image;
-        if !self.state.accepts_payload(from, Payload::Sync) || report.from != from {
+        let report = response.server_report();
+        if !self.state.accepts_message(server, MessageKind::ExchangeResponse)
+            || report.from != server
+        {
             return None;
         }
-        // The answer may belong to a request from before this replica lost its data.
-        if answer.asked_by != self.state.author() {
+        // Ignore responses to an earlier incarnation of this replica, and to earlier requests.
+        if response.asked_by != self.state.author() {
             return None;
         }
-        let mut exchange = self.exchange.take_if(|exchange| exchange.expects(&answer))?;
-        self.check_for_newer_start(report);
+        let exchange = self.exchange.take_if(|exchange| exchange.expects(&response))?;
+        self.detect_newer_own_incarnation(report);
 
-        // This replica rejects writes whose times are too far in the future, because they would set its
-        // clock ahead. If the answer contains any, it merges only the other entries, and ends the
-        // transfer. It remembers the rejected writes in `future_writes`, to request them later.
-        if self.clock.observe(latest_time(&answer), now.wall).is_err() {
-            self.future_rejections += 1;
-            self.merge_all_but_future_writes(&answer, now);
+        // Advance the clock. A timestamp too far in the future aborts the exchange.
+        let clock_update = self.clock.observe(response.latest_time(), now.wall);
+        if clock_update.is_err() {
+            self.future_timestamp_count += 1;
+            self.merge_or_postpone_entries(&response, now);
             return None;
         }
-        // The time of the answer is later than all writes of its sender, the server, and this replica has
-        // just accepted it. It can therefore also accept the server's writes that it rejected earlier.
-        let server_writes = &report.coverage;
-        self.retain_future_writes(|write, _| !server_writes.covers(write));
+        self.continue_exchange(exchange, response, now)
+    }
 
-        // The transfer may have begun while these writes were still rejected, and then does not include
-        // them. At its end, all writes of the server count as received, so they would be lost. Start
-        // again, to include them.
-        let has_skipped = exchange.has_skipped_write(&self.state.received_writes, server_writes);
-        if has_skipped {
+    /// Applies a valid response to the exchange, and returns the next request unless the exchange is over.
+    fn continue_exchange(
+        &mut self,
+        mut exchange: Exchange,
+        response: ExchangeResponse,
+        now: Now,
+    ) -> Option<Envelope> {
+        // The local clock has caught up with the server's, so none of its writes is in the future any more.
+        let server_writes = response.server_report().received_writes();
+        self.postponed_writes.remove_if(|write_id, _| server_writes.contains(write_id));
+
+        // If the exchange left out such a postponed write, restart the exchange to include the write.
+        if exchange.has_left_out_write(&self.state.received_writes, server_writes) {
             return Some(self.start_exchange(exchange.server, now));
         }
 
-        match exchange.handle_answer(&mut self.state, answer) {
-            Progress::Restart => Some(self.start_exchange(exchange.server, now)),
-            Progress::Continue => {
+        match exchange.handle_response(&mut self.state, response) {
+            NextStep::Restart => Some(self.start_exchange(exchange.server, now)),
+            NextStep::SendNextRequest => {
+                let request = self.request_envelope(&exchange, now);
                 self.exchange = Some(exchange);
-                self.repeat_request(now)
+                Some(request)
             }
-            Progress::Complete => {
+            NextStep::Complete => {
                 exchange.complete(&mut self.state);
                 None
             }
         }
     }
 
-    /// Merges the entries of an answer except those whose times are too far in the future.
-    ///
-    /// These are requested again later.
-    fn merge_all_but_future_writes(&mut self, answer: &ExchangeResponse, now: Now) {
-        // This replica has requested data that it lacks. It rejects some writes in the answer for now,
-        // because their times are too far in the future. It may merge the others only if both replicas
-        // accept reads. A replica that accepts none still lacks data: its values may have been deleted since,
-        // and it must not merge only a part of what it lacks.
-        let both_accept_reads = self.state.has_joined && answer.image.has_joined;
-        for entry in entries(answer) {
-            let time = entry.stamp().time;
-            // `check` only compares the time with the local clock. `observe` also advances the clock to it.
-            let is_from_future = self.clock.check(time, now.wall).is_err();
-            if is_from_future {
-                // Request the write again once the local clock is close enough to its time.
-                if self.future_writes.len() < CRDT_REFUSED_MAX {
-                    let until = time.wall.0.saturating_sub(self.clock.bound_ms());
-                    self.future_writes.insert(entry.write_id(), UnixMillis(until));
-                }
-            } else if both_accept_reads && self.clock.observe(time, now.wall).is_ok() {
-                // The clock is now ahead of this write, so that later writes of this replica are newer.
+    /// Merges the entries of a response, but postpones those with timestamps too far in the future.
+    fn merge_or_postpone_entries(&mut self, response: &ExchangeResponse, now: Now) {
+        // Merging only some entries is safe only if both replicas have joined the cluster.
+        let may_merge = self.state.has_joined && response.server_report().has_joined;
+        for entry in response.entries() {
+            let timestamp = entry.stamp().time;
+            let is_in_future = self.clock.check(timestamp, now.wall).is_err();
+            if is_in_future {
+                self.postpone(entry);
+            } else if may_merge {
+                // Advance the clock, so that later local writes win over the entry.
+                self.clock
+                    .observe(timestamp, now.wall)
+                    .expect("the timestamp has passed the check");
                 self.state.merge_entry(entry);
             }
         }
     }
 
-    /// Detects that this member was started again elsewhere while this replica is still running.
+    /// Stops requesting an entry until the local clock is close enough to the entry's timestamp.
+    fn postpone(&mut self, entry: &Entry) {
+        let retry_times = &mut self.postponed_writes.retry_times;
+        if retry_times.len() >= CRDT_REFUSED_MAX {
+            return;
+        }
+        let UnixMillis(written_ms) = entry.stamp().time.wall;
+        let retry_time = UnixMillis(written_ms.saturating_sub(self.clock.bound_ms()));
+        retry_times.insert(entry.write_id(), retry_time);
+    }
+
+    /// Detects from a peer's report that a newer process runs with this replica's member id.
     ///
-    /// The report of another replica then contains a greater start number for this member. From then on,
-    /// calls fail with [`Refusal::Superseded`](super::Refusal::Superseded).
-    fn check_for_newer_start(&mut self, report: &ReplicaReport) {
-        let known = report.incarnations.get(&self.state.own_id).copied();
-        let newer = known.filter(|known| *known > self.state.author().incarnation);
-        self.superseded_by = self.superseded_by.max(newer);
+    /// From then on, calls fail with [`ReplicaRejection::Superseded`](super::ReplicaRejection::Superseded).
+    fn detect_newer_own_incarnation(&mut self, report: &ReplicaReport) {
+        let Some(&reported) = report.incarnations.get(&self.state.own_id) else { return };
+        if reported > self.state.author().incarnation {
+            self.superseded_by = self.superseded_by.max(Some(reported));
+        }
     }
-}
-
-/// Returns the entries in an answer. An answer with nodes of the hash trie contains none.
-fn entries(answer: &ExchangeResponse) -> &[Entry] {
-    match &answer.reply {
-        ExchangeData::Entries { entries, .. } => entries,
-        ExchangeData::Nodes(_) => &[],
-    }
-}
-
-/// Returns the latest time in an answer: that of the sender's clock, or of an entry.
-fn latest_time(answer: &ExchangeResponse) -> HybridTime {
-    let times = entries(answer).iter().map(|entry| entry.stamp().time);
-    times.fold(answer.time, HybridTime::max)
 }

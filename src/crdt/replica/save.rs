@@ -1,87 +1,92 @@
-//! Returns what the caller must save: records, snapshots and the reserved time.
+//! Returns what the caller must save: log records, snapshots and the timestamp reservation.
+//!
+//! A *reservation* is a limit on disk, slightly in the future. The replica uses only timestamps below the
+//! limit, and continues at the limit after a restart. It therefore never uses a timestamp twice.
 
 use bytes::Bytes;
 
-use super::super::journal::SavedState;
 use super::Replica;
 use crate::clock::{Now, UnixMillis};
+use crate::crdt::saved_state::SavedState;
 
 impl Replica {
-    /// Returns true if this replica can compare its clock with that of another member, or is the only one.
+    /// Returns true if this replica knows a peer's clock to check its own against, or has no peers.
     #[must_use]
-    pub fn hears_clocks(&self, now: Now) -> bool {
+    pub fn can_check_clock(&self, now: Now) -> bool {
         self.state.is_only_member() || self.peer_clocks.is_any_known(now)
     }
 
-    /// Returns a later limit for the times of writes, if the clock has nearly reached the current one.
+    /// Returns the time up to which the caller should reserve timestamps next.
     ///
-    /// All writes get times before the limit, and a restarted replica continues at the limit, so that no time
-    /// is used twice. The caller saves the new limit on disk, then passes it to [`Replica::reserve`]. Returns
-    /// None if no new limit is needed yet, or if the clock is wrong.
+    /// The caller saves this time on disk, then passes it to [`Replica::reserve`]. Returns None if enough
+    /// reserved timestamps are left, or if the clock is wrong.
     #[must_use]
     pub fn wanted_reservation(&self, now: Now) -> Option<UnixMillis> {
         self.clock.wanted_reservation(now.wall, || self.peer_clocks.median(now))
     }
 
-    /// Allows writes with times before `until`. The caller has saved this limit on disk.
+    /// Allows the replica to use timestamps before `until`.
     ///
-    /// After a restart, the clock continues at the limit, so no time is used twice.
+    /// The caller must have saved `until` on disk. A restarted replica continues from that time, so it never
+    /// uses a timestamp twice.
     pub fn reserve(&mut self, until: UnixMillis) {
         self.clock.reserve(until);
     }
 
-    /// Returns a time that is later than all writes of this member.
+    /// Returns an upper bound on the timestamps of all writes that this member has made.
     ///
-    /// After a clean stop, the caller may pass it to the next start as [`Start::reserved`], so that new
-    /// writes continue from here. After a crash, only a limit is known that was saved in advance. It is later
-    /// than necessary.
-    ///
-    /// [`Start::reserved`]: super::Start::reserved
+    /// After a clean stop, the caller may pass the bound to the next start as
+    /// [`StartOptions::reserved`](super::StartOptions::reserved).
     #[must_use]
-    pub fn stamped_below(&self) -> UnixMillis {
+    pub fn timestamp_upper_bound(&self) -> UnixMillis {
         self.clock.given_below()
     }
 
-    /// Returns the next record to save on disk, and its number.
+    /// Returns the sequence number and the bytes of the next log record to save on disk.
     ///
-    /// A record contains the changes since the previous one. Returns None if nothing has changed, if too many
-    /// records are not on disk yet, or if the replica exists only in memory.
+    /// Returns None if nothing has changed, if too many records are still being saved, or for an in-memory
+    /// replica.
     pub fn poll_record(&mut self) -> Option<(u64, Bytes)> {
-        let number = self.journal.as_ref()?.next_number();
-        let current = self.current_state(number);
-        self.journal.as_mut()?.next_record(current)
+        let record_number = self.journal.as_ref()?.next_record_number();
+        let current = self.to_saved_state(record_number);
+        let record = self.journal.as_mut()?.next_record(current)?;
+        Some((record_number, record))
     }
 
-    /// Handles the report of the caller that all records up to `number` are on disk.
-    pub fn handle_durable(&mut self, number: u64) {
+    /// Notifies the replica that all log records up to `record_number` are on disk.
+    pub fn handle_durable(&mut self, record_number: u64) {
         if let Some(journal) = &mut self.journal {
-            journal.acknowledge(number);
+            journal.mark_durable(record_number);
         }
     }
 
-    /// Returns a snapshot of the state on disk, and the number of the last record that it replaces.
-    ///
-    /// A snapshot contains the complete state, and a record only the changes since the previous one.
+    /// Returns a snapshot of the durable state, preceded by the number of the last log record in it.
     #[must_use]
     pub fn snapshot(&self) -> (u64, Bytes) {
-        match &self.journal {
-            Some(journal) => journal.durable.snapshot(),
-            None => self.current_state(0).snapshot(),
-        }
+        let saved = match &self.journal {
+            Some(journal) => &journal.durable,
+            // An in-memory replica has no log records.
+            None => &self.to_saved_state(0),
+        };
+        (saved.last_record_number, saved.encode_snapshot())
     }
 
-    /// Returns a snapshot that includes the changes in all records so far, also in those not saved yet.
+    /// Returns a snapshot that the caller may save in place of a very large log record.
     ///
-    /// If the newest record is nearly as large as a snapshot, the caller may save this one instead of the
-    /// record. Returns None if the replica is volatile, that is, only in memory.
+    /// The snapshot includes all records so far, and is preceded by the number of the newest record. Returns
+    /// None for an in-memory replica.
     #[must_use]
     pub fn snapshot_for_record(&self) -> Option<(u64, Bytes)> {
-        self.journal.as_ref().map(|journal| journal.newest_state().snapshot())
+        let newest = self.journal.as_ref()?.newest_state();
+        Some((newest.last_record_number, newest.encode_snapshot()))
     }
 
-    /// Returns the current state in the form that is saved. `record` is the number of its record.
-    fn current_state(&self, record: u64) -> SavedState {
-        let (state, time) = (self.state.clone(), self.clock.latest());
-        SavedState { state, counter: self.counter, time, record }
+    fn to_saved_state(&self, last_record_number: u64) -> SavedState {
+        SavedState {
+            state: self.state.clone(),
+            write_counter: self.write_counter,
+            clock_time: self.clock.latest(),
+            last_record_number,
+        }
     }
 }

@@ -1,11 +1,11 @@
 //! Creates the messages to other replicas: pushes, digests, summaries and requests of exchanges.
 
-use super::super::entry::Entry;
-use super::super::exchange::Exchange;
-use super::super::message::{Body, Envelope, ExchangeId, PushedWrite, Summary};
-use super::super::stamp::{MemberId, WriteId};
 use super::Replica;
 use crate::clock::Now;
+use crate::crdt::entry::Entry;
+use crate::crdt::exchange::Exchange;
+use crate::crdt::message::{Body, Envelope, ExchangeId, PushedWrite, Summary};
+use crate::crdt::stamp::{MemberId, WriteId};
 use crate::kv::QualifiedKey;
 use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_SUPERSEDED_MAX};
 
@@ -13,49 +13,44 @@ use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_SUPERSEDED_MAX};
 const WRITE_ID_BYTES: usize = 12;
 
 impl Replica {
-    /// Returns new writes to send to some other members, or None if there are none.
-    ///
-    /// Each write is returned once.
+    /// Takes the next batch of new writes from the push queue, or returns None if no write is ready.
     pub fn poll_push(&mut self) -> Option<Vec<PushedWrite>> {
-        // The queue contains the ids of the new writes of each key. Only the newest write of a key is sent
-        // with its value. The others, which it has replaced, are sent only as ids.
-        //
-        // A durable replica sends only writes that are on disk (its *visible* state). The others wait.
-        let visible = self.visible_state();
-        let mut pushes = Vec::new();
-        let mut bytes = 0;
-        let mut waiting_by_key = Vec::new();
-        for (key, writes) in &self.push_queue {
-            if bytes >= self.options.chunk_bytes {
+        let committed_state = self.committed_state();
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        let mut queue_updates = Vec::new();
+        for (key, write_ids) in &self.push_queue {
+            if batch_bytes >= self.options.chunk_bytes {
                 break;
             }
-            let (durable, waiting): (Vec<_>, Vec<_>) =
-                writes.iter().copied().partition(|write| visible.received_writes.covers(*write));
-            if durable.is_empty() {
+            // Send only committed writes, which a crash cannot take back.
+            let (committed_ids, uncommitted_ids): (Vec<_>, Vec<_>) =
+                write_ids.iter().partition(|id| committed_state.received_writes.contains(**id));
+            if committed_ids.is_empty() {
                 continue;
             }
-            waiting_by_key.push((key.clone(), waiting));
-            // There is no entry if the key was deleted, and all members already know of the delete.
-            if let Some(entry) = visible.map.entry(key) {
-                let push = new_push(entry, durable);
-                let ids_bytes = push.superseded.len() * WRITE_ID_BYTES;
-                bytes += key.as_bytes().len() + entry.size() + ids_bytes;
-                pushes.push(push);
-            }
+            queue_updates.push((key.clone(), uncommitted_ids));
+
+            // The entry is gone if the key was deleted, and all members already have the tombstone.
+            let Some(entry) = committed_state.map.entry(key) else { continue };
+            let push = PushedWrite::new(entry, committed_ids);
+            batch_bytes +=
+                key.as_bytes().len() + entry.size() + push.superseded.len() * WRITE_ID_BYTES;
+            batch.push(push);
         }
 
-        // Of these keys, only the writes that wait for the disk stay in the queue.
-        for (key, waiting) in waiting_by_key {
-            if waiting.is_empty() {
+        // Keep the uncommitted writes in the queue for a later batch.
+        for (key, uncommitted_ids) in queue_updates {
+            if uncommitted_ids.is_empty() {
                 self.push_queue.remove(&key);
             } else {
-                self.push_queue.insert(key, waiting);
+                self.push_queue.insert(key, uncommitted_ids);
             }
         }
-        if pushes.is_empty() { None } else { Some(pushes) }
+        if batch.is_empty() { None } else { Some(batch) }
     }
 
-    /// Returns true if [`Replica::poll_push`] may return more writes, now or once they are on disk.
+    /// Returns true if any writes are waiting to be pushed to other members.
     #[must_use]
     pub fn has_queued_pushes(&self) -> bool {
         !self.push_queue.is_empty()
@@ -67,127 +62,119 @@ impl Replica {
         self.envelope(to, Body::Push(pushes), now)
     }
 
-    /// Returns a message for a member with the exact list of writes that this replica has (a *digest*).
+    /// Returns a digest message, which lists the ids of all writes that this replica has received.
     ///
-    /// Returns None if this replica still lacks the other members' data, or was removed.
+    /// Returns None if this replica has not joined the cluster yet, or was removed.
     #[must_use]
     pub fn digest(&self, to: MemberId, now: Now) -> Option<Envelope> {
-        if !self.may_send_digests() {
+        if !self.may_send_reports() {
             return None;
         }
-        let report = self.visible_state().report();
+        let report = self.committed_state().report();
         Some(self.envelope(to, Body::Digest(Box::new(report)), now))
     }
 
-    /// Returns a message for a member with a hash of the writes that this replica has (a *summary*).
+    /// Returns a summary message, which contains a hash of the writes that this replica has received.
     ///
-    /// The hash is much smaller than the list of writes. If the receiver has other writes, it requests
-    /// the list. Returns None if this replica still lacks the other members' data, or was removed.
+    /// A receiver with a different hash requests the full list of writes. Returns None if this replica has
+    /// not joined the cluster yet, or was removed.
     #[must_use]
     pub fn summary(&self, to: MemberId, now: Now) -> Option<Envelope> {
-        if !self.may_send_digests() {
+        if !self.may_send_reports() {
             return None;
         }
-        // A durable replica reports only what is on disk, so that a crash cannot make its reports wrong.
-        let state = self.visible_state();
+        // Report only committed writes, which a crash cannot take back.
+        let state = self.committed_state();
         let summary = Summary {
-            // Hash of the identifiers of all received writes.
-            hash: state.coverage_hash(),
-            // Whether this replica has fetched missing data from every other member.
+            hash: state.summary_hash(),
             is_whole: state.has_exchanged_with_all(),
-            // Hash of all values that never expire.
             lasting: state.map.permanent_values_hash(),
         };
         Some(self.envelope(to, Body::Summary(summary), now))
     }
 
-    /// Returns true if this replica may report its writes to other members.
-    ///
-    /// They drop deletes from memory because of such reports, so this replica must first have the data of the
-    /// others.
-    fn may_send_digests(&self) -> bool {
-        let state = self.visible_state();
+    /// Returns true if this replica may report its received writes to other members.
+    fn may_send_reports(&self) -> bool {
+        let state = self.committed_state();
         state.has_joined && state.is_member()
     }
 
-    /// Starts to fetch all missing data from another member, and returns the first request.
+    /// Starts an exchange that copies all missing entries from `server`, and returns the first request.
     ///
-    /// This is called an *exchange*. If another one is in progress, it ends.
+    /// The new exchange replaces any running exchange.
     pub fn start_exchange(&mut self, server: MemberId, now: Now) -> Envelope {
-        // An exchange fetches all data that this replica lacks from another one, the server. It takes several
-        // requests, which contain its id.
-        self.exchange_count += 1;
-        let id = ExchangeId { start: self.start_number, number: self.exchange_count };
+        self.exchanges_started += 1;
+        let id = ExchangeId { start: self.restart_counter, number: self.exchanges_started };
 
-        // The server sends only writes that are not known. Those that were rejected as too far in the
-        // future count as known, because they would be rejected again.
-        let mut known = self.state.received_writes.clone();
-        for write in self.future_writes.keys() {
-            known.insert(*write);
+        // Request neither received writes, nor writes postponed because of their future timestamps.
+        let mut excluded_writes = self.state.received_writes.clone();
+        for write_id in self.postponed_writes.ids() {
+            excluded_writes.insert(write_id);
         }
 
-        let exchange = self.exchange.insert(Exchange::new(id, server, known));
-        let request = exchange.request(&self.state);
-        self.envelope(server, Body::Ask(request), now)
+        let exchange = Exchange::new(id, server, excluded_writes);
+        let request = self.request_envelope(&exchange, now);
+        self.exchange = Some(exchange);
+        request
     }
 
-    /// Returns the last request for missing data again, because it may have been lost.
+    /// Returns the current request of the running exchange, so that the caller can retransmit it.
     ///
-    /// Returns None if this replica does not currently request missing data.
+    /// Returns None if no exchange is running.
     #[must_use]
     pub fn repeat_request(&self, now: Now) -> Option<Envelope> {
         let exchange = self.exchange.as_ref()?;
-        let request = exchange.request(&self.state);
-        Some(self.envelope(exchange.server, Body::Ask(request), now))
+        Some(self.request_envelope(exchange, now))
     }
 
-    /// Returns the member from which this replica currently fetches missing data, if any.
+    pub(super) fn request_envelope(&self, exchange: &Exchange, now: Now) -> Envelope {
+        let request = exchange.current_request(&self.state);
+        self.envelope(exchange.server, Body::Ask(request), now)
+    }
+
+    /// Returns the member from which this replica is currently copying missing entries, if any.
     #[must_use]
     pub fn exchange_server(&self) -> Option<MemberId> {
         self.exchange.as_ref().map(|exchange| exchange.server)
     }
 
-    /// Returns the members from which this replica must still fetch missing data.
-    ///
-    /// After a start without its data, it must do so once with every other member. In a new cluster, no
-    /// member accepts reads yet. To be certain of that, this replica asks such members twice, and then starts
-    /// to accept reads itself.
+    /// Returns the members whose data this replica must still copy after its start.
     pub fn members_to_ask(&self) -> impl Iterator<Item = MemberId> {
         self.state.members_to_ask()
     }
 
-    /// Queues writes of a key to be sent to other members.
+    /// Queues writes of a key to be pushed to other members.
     pub(super) fn queue_push(
         &mut self,
         key: &QualifiedKey,
-        new_writes: impl IntoIterator<Item = WriteId>,
+        write_ids: impl IntoIterator<Item = WriteId>,
     ) {
-        // The queue contains new writes of each key, which `poll_push` returns to be sent to other members.
-        // If the queue is full, the members find out later that they lack these writes.
-        let is_full =
+        // Pushes are best effort: members that miss a write fetch it in a later exchange.
+        let is_queue_full =
             self.push_queue.len() >= CRDT_QUEUE_KEYS_MAX && !self.push_queue.contains_key(key);
-        if is_full || self.state.is_only_member() {
+        if is_queue_full || self.state.is_only_member() {
             return;
         }
 
-        let queued = self.push_queue.entry(key.clone()).or_default();
-        queued.extend(new_writes);
-        // The oldest writes of a key that is written very often are left out.
-        queued.drain(..queued.len().saturating_sub(CRDT_SUPERSEDED_MAX));
+        let queued_ids = self.push_queue.entry(key.clone()).or_default();
+        queued_ids.extend(write_ids);
+
+        // Limit the ids per key by discarding the oldest.
+        let excess = queued_ids.len().saturating_sub(CRDT_SUPERSEDED_MAX);
+        queued_ids.drain(..excess);
     }
 
     /// Adds the sender, the receiver and the current time to a message.
     pub(super) fn envelope(&self, to: MemberId, body: Body, now: Now) -> Envelope {
-        let (from, epoch) = (self.state.author(), self.state.member_list.epoch);
-        Envelope { from, epoch, to, wall: now.wall, body }
+        Envelope { from: self.author(), epoch: self.epoch(), to, wall: now.wall, body }
     }
 }
 
-/// Prepares an entry for sending to other members.
-///
-/// `writes` contains the ids of all writes to its key that were not sent yet.
-fn new_push(entry: &Entry, writes: Vec<WriteId>) -> PushedWrite {
-    let newest = entry.write_id();
-    let superseded = writes.into_iter().filter(|write| *write != newest).collect();
-    PushedWrite { entry: entry.to_sendable(), superseded }
+impl PushedWrite {
+    /// Creates the push for a key from its newest entry and the ids of its queued writes.
+    fn new(newest: &Entry, queued_ids: Vec<WriteId>) -> Self {
+        let newest_id = newest.write_id();
+        let superseded = queued_ids.into_iter().filter(|id| *id != newest_id).collect();
+        Self { entry: newest.to_sendable(), superseded }
+    }
 }

@@ -1,34 +1,32 @@
 //! State of a replica that `plimsoll status` and the metrics report.
 
-use super::super::stamp::{Author, MemberId};
 use super::Replica;
+use crate::crdt::stamp::{Author, MemberId};
 
 /// State of a replica, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Id of this member and its incarnation, which changes when the member loses data.
+    /// Member id and incarnation of the replica.
     pub author: Author,
-    /// Number of the current member list. Each newer list has a greater one.
+    /// Version of the current member list.
     pub epoch: u64,
-    /// True if the replica accepts reads and writes.
+    /// True if the replica has joined the cluster, and serves clients.
     pub has_joined: bool,
-    /// True if this replica has fetched missing data from every other member.
-    ///
-    /// If it restarts without its data, it must do so again.
+    /// True if the replica's data is whole: it has copied the missing entries from every other member.
     pub is_whole: bool,
-    /// Members that may not know of all deletes yet, so that this replica must keep deleted keys in memory.
+    /// Members that block the garbage collection of tombstones, because they may not have received them.
     pub blocking: Vec<MemberId>,
-    /// Number of keys in memory, including deleted and expired ones.
+    /// Number of last-writer-wins registers in memory: one for each key, including deleted keys.
     pub registers: usize,
     /// Number of deleted and expired keys in memory.
     pub tombstones: usize,
-    /// Number of deleted and expired keys that this replica has removed from memory so far.
+    /// Number of tombstones that this replica has garbage-collected so far.
     pub dropped: u64,
-    /// Number of merges of two different values with the same time and author. More than 0 indicates a bug.
+    /// Number of times that two different values had the same timestamp, which indicates a bug.
     pub faults: u64,
-    /// Number of times that this replica rejected a write whose time was too far in the future.
+    /// Number of times that this replica rejected a timestamp as too far in the future.
     pub from_future: u64,
-    /// Number of times that another replica had the same writes, but different values.
+    /// Number of times that another replica's values differed, although it had received the same writes.
     ///
     /// More than 0 indicates a bug or faulty memory.
     pub divergences: u64,
@@ -38,21 +36,20 @@ impl Replica {
     /// Returns the state of the replica, for administrators.
     #[must_use]
     pub fn status(&self) -> Status {
+        let state = &self.state;
         Status {
-            author: self.state.author(),
-            epoch: self.state.member_list.epoch,
-            has_joined: self.state.has_joined,
-            is_whole: self.state.has_exchanged_with_all(),
-            // Members that may not know of all deletes yet, so that deleted keys must stay in memory.
-            blocking: self.state.blocking_members(),
-            // Keys in memory, those that were deleted, and those that were removed from memory since.
-            registers: self.state.map.len(),
-            tombstones: self.state.map.tombstones_len(),
-            dropped: self.state.dropped_count,
-            // Conflicts between two writes with the same timestamp, which indicate a bug.
-            faults: self.state.map.faults(),
-            from_future: self.future_rejections,
-            divergences: self.divergences,
+            author: state.author(),
+            epoch: state.member_list.epoch,
+            has_joined: state.has_joined,
+            is_whole: state.has_exchanged_with_all(),
+            blocking: state.members_blocking_tombstone_removal(),
+            // Each key is a last-writer-wins register.
+            registers: state.map.len(),
+            tombstones: state.map.tombstones_len(),
+            dropped: state.dropped_tombstones.count,
+            faults: state.map.conflict_count(),
+            from_future: self.future_timestamp_count,
+            divergences: self.divergence_count,
         }
     }
 }
