@@ -325,7 +325,7 @@ fn encode_header(
 /// Reads past an encoded entry, and checks that all of its fields are valid.
 fn validate_entry(reader: &mut Reader) -> Result<(), DecodeError> {
     let key = reader.bytes("a key")?;
-    QualifiedKey::check(&key).ok_or(reader.expected("a key"))?;
+    QualifiedKey::checked_text(&key).ok_or(reader.expected("a key"))?;
     let _stamp = Stamp::decode(reader)?;
     let _counter = WriteId::decode_counter(reader)?;
     let deadline = reader.optional("a deadline")?;

@@ -116,7 +116,7 @@ impl LocalStore {
                 match node.saved_replica().await? {
                     None => return Ok(Some(Source::Empty)),
                     // The replica still needs data of other members before it accepts reads.
-                    Some(replica) if replica.shows().is_err() => return Ok(None),
+                    Some(replica) if replica.check_readable().is_err() => return Ok(None),
                     Some(replica) => SavedStore::Crdt(Box::new(replica), keyspace.clone()),
                 }
             }

@@ -117,7 +117,7 @@ impl Disseminator {
         let Some(fetch) = self.fetcher.take_completed(&self.replica) else { return };
 
         // Other members may lack the fetched writes too.
-        let has_new_writes = fetch.write_ids_at_start != *self.replica.coverage();
+        let has_new_writes = fetch.write_ids_at_start != *self.replica.received_writes();
         if has_new_writes {
             self.pusher.schedule_digest();
         }
@@ -142,13 +142,13 @@ impl Disseminator {
             self.summary_due_ms = now_ms + SUMMARY_INTERVAL_MS;
             self.send_summary(context);
             for tracker in self.lag_trackers.values_mut() {
-                tracker.update_in_sync_time(self.replica.coverage(), now_ms);
+                tracker.update_in_sync_time(self.replica.received_writes(), now_ms);
             }
         }
 
         if now_ms >= self.tombstone_gc_due_ms {
             self.tombstone_gc_due_ms = now_ms + TOMBSTONE_GC_INTERVAL_MS;
-            self.replica.collect(TOMBSTONES_PER_GC_MAX, context.now);
+            self.replica.drop_tombstones(TOMBSTONES_PER_GC_MAX, context.now);
         }
         self.push_new_writes(context);
     }
@@ -167,11 +167,11 @@ impl Disseminator {
     /// Returns the replication lag between this replica and a member, or None if it is unknown.
     pub fn lag(&self, member: MemberId, now_ms: u64) -> Option<Lag> {
         let tracker = self.lag_trackers.get(&member)?;
-        let has_lost_data_since_report = self.replica.has_ended(tracker.peer);
+        let has_lost_data_since_report = self.replica.is_outdated(tracker.peer);
         if has_lost_data_since_report {
             return None;
         }
-        Some(tracker.lag(self.replica.coverage(), now_ms))
+        Some(tracker.lag(self.replica.received_writes(), now_ms))
     }
 
     /// Returns the time at which to call [`Disseminator::tick`] next, on the monotonic clock in
@@ -186,7 +186,7 @@ impl Disseminator {
 
     /// Updates the replication lag of a peer that has reported which writes it has.
     fn track_lag(&mut self, peer: Author, peer_writes: &WriteIdSet, now_ms: u64) {
-        let own_writes = self.replica.coverage();
+        let own_writes = self.replica.received_writes();
         if let Some(tracker) = self.lag_trackers.get_mut(&peer.member)
             && tracker.peer == peer
         {

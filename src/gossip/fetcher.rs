@@ -105,7 +105,7 @@ impl Fetcher {
         self.avoided_until_ms.retain(|_, until_ms| now_ms < *until_ms);
 
         let Some(source) = self.choose_source(replica, context) else { return };
-        self.pending = Some(PendingFetch::new(source, replica.coverage().clone(), now_ms));
+        self.pending = Some(PendingFetch::new(source, replica.received_writes().clone(), now_ms));
         context.send(replica.start_exchange(source, context.now));
     }
 
@@ -132,7 +132,7 @@ impl Fetcher {
 
         // Otherwise, run the scheduled fetch if it is due and writes are still missing.
         let fetch = self.scheduled.take_if(|fetch| fetch.due_ms <= context.now.monotonic_ms)?;
-        let have_all_arrived = fetch.source_writes.is_within(replica.coverage());
+        let have_all_arrived = fetch.source_writes.is_subset(replica.received_writes());
         if have_all_arrived || !self.is_responsive(fetch.source, context) {
             return None;
         }

@@ -66,15 +66,15 @@ impl LagTracker {
         now_ms: u64,
     ) {
         // Reports can arrive out of order, so add to the known writes instead of replacing them.
-        self.peer_writes.unite(peer_writes);
+        self.peer_writes.insert_all(peer_writes);
         self.last_report_ms = now_ms;
         self.update_in_sync_time(own_writes, now_ms);
     }
 
     /// Advances the time up to which the local replica and the peer have each other's writes.
     pub fn update_in_sync_time(&mut self, own_writes: &WriteIdSet, now_ms: u64) {
-        let both_have_snapshot = self.snapshot_writes.is_within(&self.peer_writes)
-            && self.snapshot_writes.is_within(own_writes);
+        let both_have_snapshot = self.snapshot_writes.is_subset(&self.peer_writes)
+            && self.snapshot_writes.is_subset(own_writes);
         if self.peer_writes == *own_writes {
             self.in_sync_until_ms = now_ms;
         } else if both_have_snapshot {
@@ -104,7 +104,7 @@ impl LagTracker {
 
 fn union(one: &WriteIdSet, other: &WriteIdSet) -> WriteIdSet {
     let mut union = one.clone();
-    union.unite(other);
+    union.insert_all(other);
     union
 }
 

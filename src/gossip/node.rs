@@ -204,7 +204,7 @@ impl Node {
         for Disseminator { replica, .. } in self.disseminators.values() {
             // The local clock may be wrong, so prefer replicas that can compare it with other
             // nodes.
-            let can_check_clock = replica.hears_clocks(now);
+            let can_check_clock = replica.can_check_clock(now);
             if can_check_clock || !can_any_replica_check_clock {
                 latest_limit = latest_limit.max(replica.wanted_reservation(now));
             }
@@ -216,7 +216,7 @@ impl Node {
     /// member.
     #[must_use]
     pub fn can_check_clock(&self, now: Now) -> bool {
-        self.disseminators.values().any(|disseminator| disseminator.replica.hears_clocks(now))
+        self.disseminators.values().any(|disseminator| disseminator.replica.can_check_clock(now))
     }
 
     /// Returns a time later than every write of this node, or None if no replica has started.
@@ -225,7 +225,10 @@ impl Node {
     /// [`StartOptions::reserved`](crate::crdt::StartOptions::reserved).
     #[must_use]
     pub fn first_unused_time(&self) -> Option<UnixMillis> {
-        self.disseminators.values().map(|disseminator| disseminator.replica.stamped_below()).max()
+        self.disseminators
+            .values()
+            .map(|disseminator| disseminator.replica.timestamp_upper_bound())
+            .max()
     }
 
     /// Reserves the timestamps before `until` for writes. The caller must have saved `until` on

@@ -102,10 +102,11 @@ impl Pusher {
         context: &mut CallContext<'_>,
     ) {
         // Several members announce the same writes, so skip writes that were already requested.
-        let missing = announced.difference(replica.coverage()).difference(&self.requested_writes);
+        let missing =
+            announced.difference(replica.received_writes()).difference(&self.requested_writes);
         let may_request = replica.has_joined() && context.is_live(member);
         if !missing.is_empty() && may_request {
-            self.requested_writes.unite(&missing);
+            self.requested_writes.insert_all(&missing);
             context.outgoing.push(Outgoing::Pull { to: member, write_ids: missing });
         }
     }

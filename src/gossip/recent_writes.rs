@@ -48,7 +48,7 @@ impl RecentWrites {
     /// Returns the cached writes that have one of the requested ids, or replace a write that has.
     pub fn find(&self, requested: &WriteIdSet) -> Vec<PushedWrite> {
         let is_requested =
-            |write: &&PushedWrite| own_and_superseded_ids(write).any(|id| requested.covers(id));
+            |write: &&PushedWrite| own_and_superseded_ids(write).any(|id| requested.contains(id));
         let writes = self.writes.iter().map(|cached| &cached.write);
         writes.filter(is_requested).cloned().collect()
     }

@@ -68,11 +68,6 @@ impl QualifiedKey {
         is_valid.then_some(text)
     }
 
-    #[deprecated(note = "renamed to `checked_text`")] // TEMPORARY
-    pub(crate) fn check(bytes: &[u8]) -> Option<&str> {
-        Self::checked_text(bytes)
-    }
-
     fn parts(&self) -> (&str, &str) {
         Self::split(&self.0)
     }

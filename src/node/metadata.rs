@@ -18,7 +18,7 @@ use super::options::NodeOptions;
 use crate::codec::{Reader, Writer};
 use crate::error::{Error, Result};
 use crate::limits::GOSSIP_ABOUT_BYTES_MAX;
-use crate::protocol::{Decoded, read_flag, read_text};
+use crate::protocol::{Decoded, read_flag};
 use crate::raft::RaftId;
 
 /// Settings that the leader considers when it chooses voters.
@@ -93,7 +93,7 @@ impl NodeMetadata {
         let priority = reader.signed("a priority")?;
         let has_failure_domain = read_flag(reader)?;
         let failure_domain =
-            if has_failure_domain { Some(read_text(reader, "a failure domain")?) } else { None };
+            if has_failure_domain { Some(reader.text("a failure domain")?) } else { None };
         Ok(Self { is_eligible, priority, failure_domain })
     }
 }
@@ -135,7 +135,7 @@ impl PublishedMetadata {
 
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
         let mut reader = Reader::new(bytes);
-        let name = read_text(&mut reader, "a name")?;
+        let name = reader.text("a name")?;
         let node = NodeMetadata::read(&mut reader)?;
 
         let namespace_count = reader.count(size_of::<u64>(), "the number of namespaces")?;

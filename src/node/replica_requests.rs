@@ -96,7 +96,7 @@ pub(crate) async fn get(
     kind: ReplicaKind,
     key: &QualifiedKey,
 ) -> Result<Option<VisibleValue>> {
-    replicas.replica(kind).await?.shown(key, replicas.wall()).map_err(rejection_error)
+    replicas.replica(kind).await?.visible_value(key, replicas.wall()).map_err(rejection_error)
 }
 
 /// Returns true if a key is present.
@@ -143,11 +143,6 @@ pub(crate) async fn page(
 pub(crate) fn to_client_result(written: &WriteResult) -> ReplicaWriteResult {
     let WriteResult { stamp, deadline, was_shown, .. } = *written;
     ReplicaWriteResult { stamp, deadline, was_shown }
-}
-
-#[deprecated(note = "renamed to `to_client_result`")] // TEMPORARY
-pub(crate) fn to_stamped(written: &WriteResult) -> ReplicaWriteResult {
-    to_client_result(written)
 }
 
 /// Converts an error to the response for the client.

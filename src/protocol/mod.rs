@@ -129,11 +129,6 @@ fn read_page_query(reader: &mut Reader) -> Decoded<(Keyspace, ListQuery)> {
     Ok((keyspace, query))
 }
 
-/// Reads a UTF-8 text. `what` describes it in the error.
-pub(crate) fn read_text(reader: &mut Reader, what: &'static str) -> Decoded<String> {
-    reader.text(what)
-}
-
 /// Reads a boolean: the byte 0 or 1.
 pub(crate) fn read_flag(reader: &mut Reader) -> Decoded<bool> {
     match reader.byte("a flag")? {

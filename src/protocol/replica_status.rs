@@ -103,14 +103,9 @@ impl ReplicaStatus {
         Self {
             status: replica.status(),
             digest: replica.map().trie().root(),
-            coverage_runs: replica.coverage().ranges().count(),
+            coverage_runs: replica.received_writes().ranges().count(),
             lags: lags.collect(),
         }
-    }
-
-    #[deprecated(note = "renamed to `from_replica`")] // TEMPORARY
-    pub(crate) fn of(replica: &Replica, lags: impl Iterator<Item = (MemberId, Lag)>) -> Self {
-        Self::from_replica(replica, lags)
     }
 
     fn encode_into(&self, kind: ReplicaKind, writer: &mut Writer) {
@@ -147,11 +142,6 @@ impl PeerStatus {
             is_up: known_peer.is_up,
             for_ms: now_ms.saturating_sub(known_peer.since_ms),
         }
-    }
-
-    #[deprecated(note = "renamed to `from_peer`")] // TEMPORARY
-    pub(crate) fn of(known_peer: &KnownPeer, now_ms: u64) -> Self {
-        Self::from_peer(known_peer, now_ms)
     }
 
     fn encode_into(&self, writer: &mut Writer) {

@@ -167,13 +167,6 @@ impl MemDisk {
         self.has_folder_sync_failed
     }
 
-    /// Former name of [`MemDisk::has_folder_sync_failed`].
-    #[deprecated(note = "renamed to `has_folder_sync_failed`")] // TEMPORARY
-    #[must_use]
-    pub const fn has_doubtful_names(&self) -> bool {
-        self.has_folder_sync_failed()
-    }
-
     /// Makes the write, sync, rename or removal with this number fail. The disk's first is number 0.
     ///
     /// A write or sync fails as in [`MemDisk::fail_next_write`] or [`MemDisk::fail_next_sync`]. A

@@ -32,7 +32,8 @@ impl SavedStore {
             }
             Self::Crdt(replica, keyspace) => {
                 let qualified_key = QualifiedKey::new(keyspace, key);
-                let live_value = replica.shown(&qualified_key, now).map_err(rejection_error)?;
+                let live_value =
+                    replica.visible_value(&qualified_key, now).map_err(rejection_error)?;
                 Ok(live_value.map(|value| crdt::to_entry(key.clone(), &value)))
             }
         }

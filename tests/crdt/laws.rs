@@ -73,7 +73,7 @@ fn same(one: &LwwMap, other: &LwwMap) -> Result<(), TestCaseError> {
 /// All indexes say what a map built anew from the registers says.
 fn consistent(map: &LwwMap) -> Result<(), TestCaseError> {
     let mut anew = LwwMap::new(BOUND_MS);
-    anew.advance(map.now());
+    anew.advance(map.expiry_clock());
     for entry in map.iter() {
         anew.merge(entry);
     }
@@ -107,11 +107,11 @@ proptest! {
             Ok(()) => {
                 one.merge(other);
                 prop_assert_eq!(ours, one);
-                prop_assert_eq!(map.faults(), 0);
+                prop_assert_eq!(map.conflict_count(), 0);
             }
             Err(_) => {
                 prop_assert_eq!(ours.val, one.val.max(other.val));
-                prop_assert_eq!(map.faults(), 1, "a fault is counted");
+                prop_assert_eq!(map.conflict_count(), 1, "a fault is counted");
             }
         }
     }
@@ -148,11 +148,11 @@ proptest! {
         let theirs: WriteIdSet = other.into_iter().collect();
         prop_assert_eq!(&coverage, &set.iter().copied().collect(), "order does not matter");
         prop_assert_eq!(coverage.len(), set.len() as u64);
-        prop_assert_eq!(coverage.covers(extra), set.contains(&extra));
-        prop_assert_eq!(coverage.is_within(&theirs), set.is_subset(&others));
+        prop_assert_eq!(coverage.contains(extra), set.contains(&extra));
+        prop_assert_eq!(coverage.is_subset(&theirs), set.is_subset(&others));
         prop_assert_eq!(coverage.difference(&theirs), set.difference(&others).copied().collect());
         let mut union = coverage.clone();
-        union.unite(&theirs);
+        union.insert_all(&theirs);
         prop_assert_eq!(&union, &set.union(&others).copied().collect());
         let begins =
             |id: &WriteId| (1..id.counter).all(|counter| set.contains(&WriteId { counter, ..*id }));

@@ -144,7 +144,7 @@ fn push_has_the_newest_write_and_names_the_replaced_ones() {
     let envelope = one.push(MemberId(2), pushes, NOW);
     other.handle(envelope.clone(), NOW);
     assert_eq!(shown(&other, "a", NOW), Some(4.into()));
-    assert_eq!(other.coverage(), one.coverage(), "no gap is left");
+    assert_eq!(other.received_writes(), one.received_writes(), "no gap is left");
     let relayed = other.poll_push().unwrap();
     let authors: BTreeSet<_> = relayed.iter().map(|it| it.entry.write_id().author.member).collect();
     assert_eq!(authors, BTreeSet::from([MemberId(1)]), "a relayed write is still its author's");
@@ -164,11 +164,11 @@ fn push_names_a_limited_number_of_replaced_writes() {
     let envelope = one.push(MemberId(2), pushes, NOW);
     other.handle(envelope, NOW);
     assert_eq!(other.map().dump(), one.map().dump());
-    assert_ne!(other.coverage(), one.coverage());
+    assert_ne!(other.received_writes(), one.received_writes());
     let digest = one.digest(MemberId(2), NOW).unwrap();
     assert!(other.handle(digest, NOW).is_behind);
     assert!(exchange(&mut other, &mut one, NOW) < 400, "no entries, only what is covered");
-    assert_eq!(other.coverage(), one.coverage());
+    assert_eq!(other.received_writes(), one.received_writes());
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn new_keys_are_rejected_at_the_tombstone_limit() {
     replica.put(&key("d"), value(1), None, later).unwrap();
     replica.delete(&key("c"), later).unwrap();
     assert_eq!(replica.delete(&key("e"), later), Err(ReplicaRejection::Tombstones));
-    replica.collect(100, later);
+    replica.drop_tombstones(100, later);
     assert_eq!(replica.status().dropped, 1, "the delete; what expired waits for the clocks");
     replica.delete(&key("e"), later).unwrap();
 }
@@ -284,7 +284,7 @@ fn restored_member_drops_entries_that_others_have_deleted() {
     assert_eq!(other.map().len(), 300, "it holds what was deleted");
     let messages = exchange_messages(&mut other, &mut one, NOW);
     assert_eq!(other.map().dump(), one.map().dump());
-    assert_eq!(other.coverage(), one.coverage());
+    assert_eq!(other.received_writes(), one.received_writes());
     assert!(other.status().has_joined);
     assert_eq!((other.status().dropped, other.map().len()), (5, 295));
     assert_eq!(shown(&other, 100, NOW), Some("again".into()));
@@ -334,7 +334,7 @@ fn set_back() -> (Replica, Replica) {
     exchange(&mut other, &mut one, NOW);
     let digest = other.digest(MemberId(1), NOW).unwrap();
     one.handle(digest, NOW);
-    one.collect(1_000, NOW);
+    one.drop_tombstones(1_000, NOW);
     assert_eq!(one.status().dropped, 5);
     let other = Replica::begin(start(2, 2, 2), Some(kept), Incarnation(1));
     (one, other)
@@ -430,7 +430,7 @@ fn replica_records_and_snapshots_survive_a_crash() {
     for round in 0..20_u64 {
         replica.put(&key(round % 7), value(round as i64), None, NOW).unwrap();
         replica.delete(&key((round + 3) % 7), NOW).unwrap();
-        replica.collect(100, NOW);
+        replica.drop_tombstones(100, NOW);
         let (number, data) = replica.poll_record().unwrap();
         let entry = StoredEntry { index: number, term: 1, data, ..StoredEntry::default() };
         storage.write(&Batch { entries: vec![entry], ..Batch::default() }).unwrap();
@@ -456,11 +456,11 @@ fn replica_records_and_snapshots_survive_a_crash() {
     let (meta, snapshot) = recovered.snapshot.unwrap();
     assert_eq!(meta.index, saved);
     let mut kept = SavedState::decode(&snapshot, Options::default().clock_bound_ms).unwrap();
-    let after = kept.record();
+    let after = kept.last_record_number();
     for entry in recovered.entries.into_iter().filter(|entry| entry.index > after) {
         kept.apply(entry.data).unwrap();
     }
-    assert_eq!(kept.record(), acknowledged);
+    assert_eq!(kept.last_record_number(), acknowledged);
     let resumed = Replica::resume(durable(2), kept);
     assert_eq!(resumed.snapshot(), expected);
 }
@@ -599,7 +599,7 @@ fn tombstones_stay_until_all_members_of_a_new_list_report() {
     }
     assert_eq!(one.status().blocking, [MemberId(2), MemberId(9)], "digests are of the last epoch");
     assert_eq!(one.members_to_ask().collect::<Vec<_>>(), [MemberId(9)]);
-    one.collect(100, NOW);
+    one.drop_tombstones(100, NOW);
     assert_eq!(one.status().dropped, 0);
     let mut added = begin(StartOptions { members: list(3, &[1, 2, 9]), ..start(9, 1, 1) });
     assert_eq!(added.get(&key("a"), NOW.wall), Err(ReplicaRejection::NotJoined));
@@ -608,10 +608,10 @@ fn tombstones_stay_until_all_members_of_a_new_list_report() {
     exchange(&mut added, &mut one, NOW);
     exchange(&mut other, &mut added, NOW);
     exchange(&mut one, &mut other, NOW);
-    one.collect(100, NOW);
+    one.drop_tombstones(100, NOW);
     assert_eq!(one.status().dropped, 0, "the added member has not been met");
     exchange(&mut one, &mut added, NOW);
-    one.collect(100, NOW);
+    one.drop_tombstones(100, NOW);
     assert_eq!(one.status().dropped, 1);
 }
 
@@ -624,7 +624,7 @@ fn last_remaining_member_serves() {
     again.set_list(list(1, &[2]), NOW);
     assert_eq!(again.get(&key("a"), NOW.wall), Ok(None));
     one.set_list(list(1, &[2]), NOW);
-    one.collect(100, NOW);
+    one.drop_tombstones(100, NOW);
     assert_eq!(one.status().dropped, 1, "there is nobody to wait for");
 }
 

@@ -129,7 +129,11 @@ impl Nodes {
                 self.nodes.iter().map(|node| node.replica(space).expect("it has both")).collect();
             for replica in &replicas {
                 assert!(replica.has_joined(), "all join");
-                assert_eq!(replica.coverage(), replicas[0].coverage(), "all cover the same");
+                assert_eq!(
+                    replica.received_writes(),
+                    replicas[0].received_writes(),
+                    "all cover the same"
+                );
                 let [own, first] = [*replica, replicas[0]].map(|it| it.map().trie().root());
                 assert_eq!(own, first, "and hold the same");
                 assert_eq!((replica.status().faults, replica.status().divergences), (0, 0));

@@ -39,7 +39,7 @@ impl Replica {
     /// [`StartOptions::reserved`](super::StartOptions::reserved).
     #[must_use]
     pub fn timestamp_upper_bound(&self) -> UnixMillis {
-        self.clock.given_below()
+        self.clock.first_unused_time()
     }
 
     /// Returns the sequence number and the bytes of the next log record to save on disk.

@@ -57,7 +57,7 @@ impl PublishedReplicas {
     fn readable_replica(&self, kind: ReplicaKind) -> Result<&Replica, ReplicaRejection> {
         let replica = self.replicas.get(&kind).ok_or(ReplicaRejection::NotJoined)?;
         // A replica rejects reads until it has received the data of the other nodes.
-        replica.shows()?;
+        replica.check_readable()?;
         Ok(replica)
     }
 }
@@ -238,9 +238,4 @@ pub(crate) fn rejection_error(rejection: ReplicaRejection) -> Error {
         }
     };
     Error::unavailable(message).with_detail("reason", reason)
-}
-
-#[deprecated(note = "renamed to `rejection_error`")] // TEMPORARY
-pub(crate) fn refusal_error(rejection: ReplicaRejection) -> Error {
-    rejection_error(rejection)
 }

@@ -52,7 +52,6 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use disk::DiskTask;
 use gossip_queue::GossipReceiver;
 pub use handle::CrdtHandle;
-pub(crate) use handle::rejection_error; // TEMPORARY
 pub(crate) use handle::rejection_error;
 use handle::{PublishedReplicas, Request};
 use persister::Persister;

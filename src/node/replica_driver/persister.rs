@@ -113,7 +113,7 @@ impl Persister {
         last_index: u64,
     ) -> Replica {
         // The last entry of the log holds the replica's last record.
-        let last_record = saved_state.record();
+        let last_record = saved_state.last_record_number();
         self.log_base_index = last_index - last_record;
         self.last_sent_record = last_record;
         self.last_durable_record = last_record;

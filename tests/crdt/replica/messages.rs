@@ -16,7 +16,7 @@ fn summary_replaces_the_digest_for_equal_coverage() {
     let mut told = one.clone();
     assert_eq!(one.handle(summary, NOW), told.handle(digest, NOW));
     assert_eq!(one, told);
-    one.collect(10, NOW);
+    one.drop_tombstones(10, NOW);
     assert_eq!(one.status().dropped, 1, "who sent it covers the delete");
 }
 

@@ -146,7 +146,7 @@ impl Node {
     pub fn compact(&mut self) {
         let (number, snapshot) = self.replica.snapshot();
         let kept = SavedState::decode(&snapshot, BOUND_MS).unwrap();
-        assert_eq!(kept.record(), number);
+        assert_eq!(kept.last_record_number(), number);
         self.snapshot = snapshot;
         self.records.clear();
     }

@@ -57,9 +57,9 @@ impl Promises {
     /// Checks that a joined member has the newest write that it covers, or has dropped it as a
     /// tombstone.
     fn is_covered(&self, node: &Node, nodes: &[Node], ms: u64) -> Result<(), String> {
-        let (map, coverage) = (node.replica.map(), node.replica.coverage());
+        let (map, coverage) = (node.replica.map(), node.replica.received_writes());
         let mut newest: BTreeMap<&QualifiedKey, &Write> = BTreeMap::new();
-        for write in self.writes.iter().filter(|write| coverage.covers(write.dot)) {
+        for write in self.writes.iter().filter(|write| coverage.contains(write.dot)) {
             let known = newest.entry(&write.key).or_insert(write);
             if known.stamp < write.stamp {
                 *known = write;
@@ -94,7 +94,9 @@ impl Promises {
         });
         if is_new.all(|it| it) {
             for write in self.writes.iter().filter(|write| is_tombstone(write, nodes, ms)) {
-                if listed(nodes, last).all(|node| node.replica.coverage().covers(write.dot)) {
+                if listed(nodes, last)
+                    .all(|node| node.replica.received_writes().contains(write.dot))
+                {
                     let buried = self.buried.entry(write.key.clone()).or_insert(write.stamp);
                     *buried = (*buried).max(write.stamp);
                 }
@@ -103,7 +105,7 @@ impl Promises {
         let writes = &self.writes;
         self.buried.retain(|_, stamp| {
             let write = writes.iter().find(|write| write.stamp == *stamp).unwrap();
-            listed(nodes, last).any(|node| node.replica.coverage().covers(write.dot))
+            listed(nodes, last).any(|node| node.replica.received_writes().contains(write.dot))
         });
     }
 
@@ -132,7 +134,8 @@ impl Promises {
     pub fn survivors(&self, nodes: &[Node], last: &MemberList) -> BTreeMap<QualifiedKey, Write> {
         let mut newest: BTreeMap<QualifiedKey, Write> = BTreeMap::new();
         for write in &self.writes {
-            let is_kept = listed(nodes, last).any(|node| node.replica.coverage().covers(write.dot));
+            let is_kept =
+                listed(nodes, last).any(|node| node.replica.received_writes().contains(write.dot));
             let known = newest.get(&write.key).map(|known| known.stamp);
             if is_kept && known < Some(write.stamp) {
                 newest.insert(write.key.clone(), write.clone());
@@ -159,7 +162,7 @@ fn are_equal(nodes: &[Node], ms: u64) -> Result<(), String> {
     };
     for one in joined(nodes) {
         for other in joined(nodes) {
-            let covers_same = one.replica.coverage() == other.replica.coverage();
+            let covers_same = one.replica.received_writes() == other.replica.received_writes();
             if covers_same && shown(one) != shown(other) {
                 let (one, other) = (one.number, other.number);
                 return Err(format!("n{one} and n{other} cover the same and show other things"));

@@ -371,7 +371,10 @@ impl World {
         let replica = &self.nodes[one].replica;
         self.trace.push(format!("n{one} {what} {key:?} {stamp:?} {deadline:?}"));
         for before in &self.promises.writes {
-            if replica.coverage().covers(before.dot) && before.dot != dot && before.stamp >= stamp {
+            if replica.received_writes().contains(before.dot)
+                && before.dot != dot
+                && before.stamp >= stamp
+            {
                 return Err(format!("{stamp:?} is no later than {before:?}, which was seen"));
             }
             if before.dot == dot {
@@ -431,7 +434,7 @@ impl World {
         let now = self.nodes[one].now(self.ms);
         let before = self.nodes[one].replica.status().dropped;
         let held = self.nodes[one].replica.map().clone();
-        self.nodes[one].replica.collect(100, now);
+        self.nodes[one].replica.drop_tombstones(100, now);
         if self.nodes[one].replica.status().dropped > before {
             self.promises.bury_collected(&held, self.nodes[one].replica.map());
             self.trace.push(format!("n{one} collects"));
@@ -500,9 +503,9 @@ impl World {
         let kept = self.nodes[one].recovered();
         self.nodes[one].restart(manner);
         if manner == Manner::Durable {
-            let coverage = self.nodes[one].replica.coverage();
+            let coverage = self.nodes[one].replica.received_writes();
             let is_lost = |(node, record, dot): &(usize, u64, WriteId)| {
-                *node == one && *record <= kept.record() && !coverage.covers(*dot)
+                *node == one && *record <= kept.last_record_number() && !coverage.contains(*dot)
             };
             if let Some(lost) = self.acknowledged.iter().find(|it| is_lost(it)) {
                 return Err(format!("acknowledged and lost: {lost:?}"));
@@ -510,10 +513,10 @@ impl World {
             // A write that was neither synced nor sent has never existed. Its identifier may be used
             // again.
             let author = self.nodes[one].replica.status().author;
-            self.promises.writes.retain(|it| it.dot.author != author || coverage.covers(it.dot));
+            self.promises.writes.retain(|it| it.dot.author != author || coverage.contains(it.dot));
         }
         self.acknowledged.retain(|(node, record, _)| {
-            *node != one || manner == Manner::Durable && *record <= kept.record()
+            *node != one || manner == Manner::Durable && *record <= kept.last_record_number()
         });
         Ok(())
     }
@@ -678,7 +681,7 @@ impl World {
             if !status.has_joined || !status.is_whole {
                 return Err(format!("not joined: n{} {status:?}", node.number));
             }
-            if node.replica.coverage() != first.coverage() {
+            if node.replica.received_writes() != first.received_writes() {
                 return Err(format!("n{} covers other writes than the first", node.number));
             }
             for (key, write) in survivors {
@@ -701,7 +704,7 @@ fn fingerprint(node: &Node) -> (Bytes, plimsoll::crdt::WriteIdSet, bool, bool, V
     let replica = &node.replica;
     (
         replica.map().dump(),
-        replica.coverage().clone(),
+        replica.received_writes().clone(),
         status.has_joined,
         status.blocking.is_empty(),
         replica.members_to_ask().collect(),

@@ -330,7 +330,7 @@ fn an_entry_from_the_future() -> Result<(), String> {
     }
     world.exchange(0, 1)?;
     let other = &world.nodes[1].replica;
-    ensure(!other.coverage().covers(written.dot), "it was covered")?;
+    ensure(!other.received_writes().contains(written.dot), "it was covered")?;
     ensure(other.map().is_empty(), "it was merged")?;
     ensure(other.status().from_future == 2, "it was not counted")?;
     world.exchange(0, 1)?;
@@ -398,7 +398,7 @@ fn refused() -> Result<(World, u64, WriteResult), String> {
     world.exchange(0, 1)?;
     let other = &world.nodes[1].replica;
     ensure(other.status().from_future == 1, "it was not refused")?;
-    ensure(!other.coverage().covers(written.dot), "it was covered")?;
+    ensure(!other.received_writes().contains(written.dot), "it was covered")?;
     Ok((world, far, written))
 }
 
@@ -423,7 +423,7 @@ fn finish(server: &mut Node, asker: &mut Node, mut next: Option<Envelope>, now: 
 }
 
 fn is_taken(node: &Node, WriteResult { stamp, dot, .. }: WriteResult) -> Result<(), String> {
-    ensure(node.replica.coverage().covers(dot), "it was not taken in time")?;
+    ensure(node.replica.received_writes().contains(dot), "it was not taken in time")?;
     let held = node.replica.map().entry(&key(0)).map(|entry| entry.stamp());
     ensure(held == Some(stamp), "it is covered and not held: lost")
 }
@@ -434,7 +434,7 @@ fn a_wrong_reading_of_the_wall_clock() -> Result<(), String> {
     let wrong = |now: Now| Now { wall: now.wall.after(3_600_000), ..now };
     let readings: [fn(&mut World, Now); 4] = [
         |world, now| world.nodes[0].replica.handle_tick(now),
-        |world, now| world.nodes[0].replica.collect(100, now),
+        |world, now| world.nodes[0].replica.drop_tombstones(100, now),
         |world, now| _ = world.nodes[0].replica.delete(&key(1), now),
         |world, now| {
             let digest = world.nodes[1].replica.digest(member(0), world.nodes[1].now(world.ms));
