@@ -1,33 +1,35 @@
-//! All models, with the bounds of each search and the expected number of states.
+//! All models, with their bounds and their expected number of states.
 
-use crate::collection::bounds::Bounds;
+use crate::collection::bounds::{Bounds, OMIT_ALL_BUT_FULL_STATES, OMIT_RARE_MESSAGES};
 use crate::exchange::bounds::Bounds as ExchangeBounds;
 use crate::lww_map::bounds::Bounds as LwwMapBounds;
 
-/// A model that `cargo models` can search by its name.
+pub use crate::old_names::catalogue::*;
+
+/// A model that the user can select by name on the command line.
 #[derive(Clone, Copy, Debug)]
 pub struct NamedModel<B: 'static> {
     /// Name of the model on the command line.
     pub name: &'static str,
-    /// One line about the members and events of the model, for `cargo models --list`.
+    /// One-line description, shown by `cargo models --list`.
     pub about: &'static str,
-    /// Limits and expected result of the search without `--deep`.
+    /// Bounds and expected state count for a normal run of the model checker.
     pub standard: SearchScope<B>,
-    /// Limits and expected result of the longer search with `--deep`.
+    /// Bounds and expected state count for a longer run of the model checker, with `--deep`.
     pub deep: SearchScope<B>,
 }
 
-/// The limits of a search, and its expected result.
+/// The size of a run of the model checker: its bounds, and the resulting number of states.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchScope<B> {
-    /// Limits for the number of events.
+    /// Limits for the number of writes and faults.
     pub bounds: B,
-    /// Expected number of different states. Another number means that the model or the search has changed.
+    /// Expected number of distinct states. A mismatch reveals an unintended change to the model.
     pub unique_states: usize,
 }
 
-/// Models of the rules that decide when a replica may drop the tombstone of a deleted key.
-pub const COLLECTION: &[NamedModel<Bounds>] = &[
+/// Models that check when a replica may garbage-collect the tombstone of a deleted key.
+pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "collection",
         about: "three members drop the tombstones of a key; one restarts empty, one pauses",
@@ -40,7 +42,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
                 puts: 2,
                 durable_restarts: 1,
                 empty_restarts: 1,
-                omitted_messages: 1,
+                omitted_messages: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 7_935_273,
@@ -65,7 +67,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 empty_restarts: 1,
                 snapshot_restarts: 1,
-                omitted_messages: 2,
+                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 739_136,
@@ -75,7 +77,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
                 empty_restarts: 1,
                 snapshot_restarts: 1,
                 durable_restarts: 1,
-                omitted_messages: 2,
+                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 2_339_053,
@@ -85,7 +87,11 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
         name: "restarts",
         about: "the same; two restart empty",
         standard: SearchScope {
-            bounds: Bounds { empty_restarts: 2, omitted_messages: 1, ..TOMBSTONE_BOUNDS },
+            bounds: Bounds {
+                empty_restarts: 2,
+                omitted_messages: OMIT_RARE_MESSAGES,
+                ..TOMBSTONE_BOUNDS
+            },
             unique_states: 313_336,
         },
         deep: SearchScope {
@@ -100,7 +106,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 empty_restarts: 1,
                 delayed_messages: 1,
-                omitted_messages: 2,
+                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 1_471_723,
@@ -109,7 +115,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 empty_restarts: 1,
                 delayed_messages: 1,
-                omitted_messages: 1,
+                omitted_messages: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 3_059_185,
@@ -122,7 +128,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 first_start: 1,
                 empty_restarts: 1,
-                omitted_messages: 1,
+                omitted_messages: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 109_563,
@@ -140,7 +146,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
                 expiring_puts: 1,
                 deletes: 0,
                 empty_restarts: 1,
-                omitted_messages: 1,
+                omitted_messages: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 344_117,
@@ -154,11 +160,19 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
         name: "all-restart",
         about: "the same; all restart empty, one after the other",
         standard: SearchScope {
-            bounds: Bounds { empty_restarts: 3, omitted_messages: 2, ..TOMBSTONE_BOUNDS },
+            bounds: Bounds {
+                empty_restarts: 3,
+                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+                ..TOMBSTONE_BOUNDS
+            },
             unique_states: 754_066,
         },
         deep: SearchScope {
-            bounds: Bounds { empty_restarts: 3, omitted_messages: 1, ..TOMBSTONE_BOUNDS },
+            bounds: Bounds {
+                empty_restarts: 3,
+                omitted_messages: OMIT_RARE_MESSAGES,
+                ..TOMBSTONE_BOUNDS
+            },
             unique_states: 1_320_321,
         },
     },
@@ -169,7 +183,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 removals: 1,
                 empty_restarts: 1,
-                omitted_messages: 1,
+                omitted_messages: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 543_583,
@@ -187,7 +201,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
                 members: 2,
                 additions: 1,
                 empty_restarts: 1,
-                omitted_messages: 1,
+                omitted_messages: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 532_445,
@@ -198,7 +212,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
                 additions: 1,
                 removals: 1,
                 empty_restarts: 1,
-                omitted_messages: 2,
+                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 3_479_700,
@@ -206,7 +220,7 @@ pub const COLLECTION: &[NamedModel<Bounds>] = &[
     },
 ];
 
-/// Models of the exchange, in which one replica copies the state of another one in many messages.
+/// Models that check the exchange protocol, which copies the state of a replica in many messages.
 pub const EXCHANGE: &[NamedModel<ExchangeBounds>] = &[
     NamedModel {
         name: "exchange",
@@ -234,7 +248,7 @@ pub const EXCHANGE: &[NamedModel<ExchangeBounds>] = &[
     },
 ];
 
-/// Models that run the engine's own last-writer-wins map instead of a copy of its rules.
+/// Models that check the production code of the last-writer-wins map.
 pub const LWW_MAP: &[NamedModel<LwwMapBounds>] = &[
     NamedModel {
         name: "lww-map",
@@ -279,17 +293,13 @@ pub const LWW_MAP: &[NamedModel<LwwMapBounds>] = &[
     },
 ];
 
-/// Number of writes in most searches of the model `collection`: one put and one delete.
-///
-/// This model checks when the members of a cluster can forget a deleted key.
-const TOMBSTONE_BOUNDS: Bounds = Bounds { puts: 1, deletes: 1, ..Bounds::NONE };
+/// Default bounds for the tombstone models: one put and one delete.
+const TOMBSTONE_BOUNDS: Bounds = Bounds { puts: 1, deletes: 1, ..Bounds::NO_EVENTS };
 
-/// Number of events in the searches in which one replica copies another one: two puts, one delete, and one
-/// restart from a snapshot. Some searches have more.
+/// Default bounds for the exchange models: two puts, one delete and one restart from a snapshot.
 const EXCHANGE_BOUNDS: ExchangeBounds =
-    ExchangeBounds { puts: 2, deletes: 1, snapshot_restarts: 1, ..ExchangeBounds::NONE };
+    ExchangeBounds { puts: 2, deletes: 1, snapshot_restarts: 1, ..ExchangeBounds::NO_EVENTS };
 
-/// Number of writes in most searches of the last-writer-wins map: two puts, one put with a deadline, and one
-/// delete.
+/// Default bounds for the last-writer-wins models: two puts, one expiring put and one delete.
 const LWW_MAP_BOUNDS: LwwMapBounds =
-    LwwMapBounds { puts: 2, expiring_puts: 1, deletes: 1, ..LwwMapBounds::NONE };
+    LwwMapBounds { puts: 2, expiring_puts: 1, deletes: 1, ..LwwMapBounds::NO_WRITES };

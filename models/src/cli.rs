@@ -1,7 +1,7 @@
 //! The command line of `cargo models`.
 //!
-//! Each search prints one line to stdout, and the trace of a violation before it. The progress goes to
-//! stderr.
+//! Each run of the model checker prints its counterexample, if any, and one line with its result to stdout.
+//! The progress goes to stderr.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -13,7 +13,13 @@ use crate::collection::TombstoneModel;
 use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest};
 use crate::lww_map::LwwMapModel;
-use crate::search::{SearchOptions, SearchResult, search};
+use crate::search::{SearchOptions, SearchResult, Violation, search};
+
+/// Address of the web server for `--explore`. Only this machine can reach it.
+const EXPLORER_ADDRESS: &str = "127.0.0.1:3000";
+
+const EXIT_CHECK_FAILED: u8 = 1;
+const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
 /// Arguments of `cargo models`.
 #[derive(Clone, Debug, Parser)]
@@ -23,31 +29,29 @@ use crate::search::{SearchOptions, SearchResult, search};
     arg_required_else_help = true
 )]
 struct Args {
-    /// Name of the model to search.
+    /// Name of the model to check.
     #[arg(required_unless_present_any = ["all", "list"], conflicts_with_all = ["all", "list"])]
     name: Option<String>,
-    /// Search all models, then all mutants.
+    /// Check all models, and then verify that the checker finds each deliberate bug.
     #[arg(long, conflicts_with = "list")]
     all: bool,
-    /// List models, invariants and mutants.
+    /// List the models, their invariants and their mutants (deliberate bugs).
     #[arg(long)]
     list: bool,
-    /// Search within wider bounds, which takes minutes and visits millions of states.
+    /// Allow more writes and faults in each model. The check then takes minutes.
     #[arg(long)]
     deep: bool,
-    /// Maximum number of events of each kind. For example, puts=1,deletes=1,empty=2 permits one put, one
-    /// delete, and two restarts of a member without its data. Without this option, the search also checks
-    /// that it reaches the expected number of different states.
+    /// Override the maximum number of events of each kind, for example puts=2,deletes=1.
     #[arg(long, requires = "name", conflicts_with = "deep")]
     bounds: Option<String>,
-    /// Search the model with this mutant, which weakens one rule. The search must then find a violation.
+    /// Inject this deliberate bug into the model, and expect the checker to find a violation.
     #[arg(long, requires = "name")]
     mutant: Option<String>,
-    /// Show the states and events of the model in a web browser, instead of searching for violations.
+    /// Explore the states of the model in a web browser, instead of checking them.
     #[arg(long, requires = "name", conflicts_with = "deep")]
     explore: bool,
-    /// Number of threads that search for violations. With more than one, the printed sequence of events can
-    /// be longer than necessary. A search with --mutant always uses one thread.
+    /// Number of threads of the model checker. With more than one, counterexamples can be longer than
+    /// necessary. Ignored with --mutant.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     threads: u8,
     /// Show the progress even if stderr is not a terminal.
@@ -55,185 +59,201 @@ struct Args {
     progress: bool,
 }
 
+impl Args {
+    fn search_options(&self) -> SearchOptions {
+        let shows_progress = self.progress || std::io::stderr().is_terminal();
+        SearchOptions { threads: self.threads.into(), shows_progress }
+    }
+}
+
+/// Whether a run of the model checker had the expected result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Passed,
+    Failed,
+}
+
 /// Runs `cargo models` with the arguments of this process.
 ///
-/// The exit code is 0 if all searches had the expected result, 1 if one had not, and 2 if the arguments are
-/// invalid.
+/// The exit code is 0 if all checks passed, 1 if a check failed, and 2 if the arguments are invalid.
 #[must_use]
 pub fn main() -> ExitCode {
     let args = Args::parse();
     if args.list {
-        list::<TombstoneModel>();
-        list::<ExchangeModel>();
-        list::<LwwMapModel>();
+        print_list::<TombstoneModel>();
+        print_list::<ExchangeModel>();
+        print_list::<LwwMapModel>();
         return ExitCode::SUCCESS;
     }
 
-    // Scripts can distinguish an unexpected result (1) from invalid arguments (2).
-    let is_as_expected = match run_searches(&args) {
-        Ok(is_as_expected) => is_as_expected,
+    let result = match &args.name {
+        Some(name) => run_model_by_name(&args, name),
+        None => Ok(check_everything(&args)),
+    };
+    match result {
+        Ok(Verdict::Passed) => ExitCode::SUCCESS,
+        Ok(Verdict::Failed) => ExitCode::from(EXIT_CHECK_FAILED),
         Err(error) => {
             eprintln!("error: {error}");
-            return ExitCode::from(2);
+            ExitCode::from(EXIT_INVALID_ARGUMENTS)
         }
-    };
-    if is_as_expected { ExitCode::SUCCESS } else { ExitCode::from(1) }
-}
-
-/// Runs the searches that the arguments select. Returns true if all of them had the expected result.
-fn run_searches(args: &Args) -> Result<bool, String> {
-    if let Some(name) = &args.name {
-        let result = run_model_of::<TombstoneModel>(args, name)
-            .or_else(|| run_model_of::<ExchangeModel>(args, name))
-            .or_else(|| run_model_of::<LwwMapModel>(args, name));
-        let error = || Err(format!("unknown model {name:?}; --list shows all models"));
-        return result.unwrap_or_else(error);
     }
-
-    // Without the name of a model, all searches run, even if one fails.
-    let are_as_expected = [
-        search_models::<TombstoneModel>(args),
-        search_models::<ExchangeModel>(args),
-        search_models::<LwwMapModel>(args),
-        search_mutants::<TombstoneModel>(args),
-        search_mutants::<ExchangeModel>(args),
-        search_mutants::<LwwMapModel>(args),
-    ];
-    Ok(!are_as_expected.contains(&false))
 }
 
-/// Searches all models of a group for violations. Continues after a failure, and returns true if all succeed.
-fn search_models<G: ModelGroup>(args: &Args) -> bool {
-    let mut is_as_expected = true;
-    for model in G::MODELS {
-        is_as_expected &= search_model::<G>(args, model, None);
+/// Checks all models and all deliberate bugs. A failed check does not stop the remaining checks.
+fn check_everything(args: &Args) -> Verdict {
+    let mut verdicts = Vec::new();
+    verdicts.extend(check_all_models::<TombstoneModel>(args));
+    verdicts.extend(check_all_models::<ExchangeModel>(args));
+    verdicts.extend(check_all_models::<LwwMapModel>(args));
+    verdicts.extend(check_all_mutants::<TombstoneModel>(args));
+    verdicts.extend(check_all_mutants::<ExchangeModel>(args));
+    verdicts.extend(check_all_mutants::<LwwMapModel>(args));
+    if verdicts.contains(&Verdict::Failed) { Verdict::Failed } else { Verdict::Passed }
+}
+
+fn check_all_models<G: ModelGroup>(args: &Args) -> Vec<Verdict> {
+    let custom_bounds = None;
+    G::MODELS.iter().map(|model| check_model::<G>(args, model, custom_bounds)).collect()
+}
+
+fn check_all_mutants<G: ModelGroup>(args: &Args) -> Vec<Verdict> {
+    let custom_bounds = None;
+    let tests = G::MODELS.iter().flat_map(mutant_tests::<G>);
+    tests.map(|test| check_mutant::<G>(args, test, custom_bounds)).collect()
+}
+
+fn run_model_by_name(args: &Args, name: &str) -> Result<Verdict, String> {
+    if let Some(model) = find_model::<TombstoneModel>(name) {
+        run_model::<TombstoneModel>(args, model)
+    } else if let Some(model) = find_model::<ExchangeModel>(name) {
+        run_model::<ExchangeModel>(args, model)
+    } else if let Some(model) = find_model::<LwwMapModel>(name) {
+        run_model::<LwwMapModel>(args, model)
+    } else {
+        Err(format!("unknown model {name:?}; --list shows all models"))
     }
-    is_as_expected
 }
 
-/// Searches for a violation for each deliberate bug of a group. Continues after a failure, and returns true
-/// if all are found.
-fn search_mutants<G: ModelGroup>(args: &Args) -> bool {
-    let mut is_as_expected = true;
-    for test in G::MODELS.iter().flat_map(mutants_of::<G>) {
-        is_as_expected &= search_mutant::<G>(args, test, None);
-    }
-    is_as_expected
-}
-
-/// Runs the model with this name like [`run_model`]. Returns None if the group has no such model.
-fn run_model_of<G: ModelGroup>(args: &Args, name: &str) -> Option<Result<bool, String>> {
-    let model = G::MODELS.iter().find(|model| model.name == name)?;
-    Some(run_model::<G>(args, model))
-}
-
-/// Searches a model, or shows it in a web browser, as the arguments demand.
-///
-/// Returns true if the search had the expected result.
+/// Checks a model, or starts the interactive explorer with `--explore`. Fails if an argument is invalid.
 fn run_model<G: ModelGroup>(
     args: &Args,
     model: &'static NamedModel<G::Bounds>,
-) -> Result<bool, String> {
-    let bounds = args.bounds.as_deref().map(str::parse::<G::Bounds>).transpose()?;
+) -> Result<Verdict, String> {
+    let custom_bounds = match &args.bounds {
+        Some(text) => Some(text.parse()?),
+        None => None,
+    };
+    let mutant_test = match &args.mutant {
+        Some(name) => Some(find_mutant_test::<G>(model, name)?),
+        None => None,
+    };
 
-    // The search of a deliberate bug differs from that of the correct model: it must find a violation.
-    let mut mutant = None;
-    if let Some(name) = &args.mutant {
-        let test = mutants_of::<G>(model).find(|test| test.name == name);
-        let error = || format!("unknown mutant {name:?}; --list shows all mutants");
-        mutant = Some(test.ok_or_else(error)?);
-    }
     if args.explore {
-        show_in_browser::<G>(model, mutant);
-        return Ok(true);
+        serve_explorer::<G>(model, mutant_test);
+        return Ok(Verdict::Passed);
     }
-    Ok(match mutant {
-        None => search_model::<G>(args, model, bounds),
-        Some(test) => search_mutant::<G>(args, test, bounds),
-    })
+    match mutant_test {
+        Some(test) => Ok(check_mutant::<G>(args, test, custom_bounds)),
+        None => Ok(check_model::<G>(args, model, custom_bounds)),
+    }
 }
 
-/// Searches a model for violations. Returns true if all invariants hold and the number of states is as
-/// expected.
-fn search_model<G: ModelGroup>(
+/// Checks that all invariants of a model hold, and that the model has the expected number of states.
+fn check_model<G: ModelGroup>(
     args: &Args,
-    model: &NamedModel<G::Bounds>,
-    bounds: Option<G::Bounds>,
-) -> bool {
-    // The search visits every state that a small cluster can reach within limits for the number of events.
-    let scope = if args.deep { model.deep } else { model.standard };
-    let cluster = G::for_search(None, bounds.unwrap_or(scope.bounds));
-    let result = search(cluster.clone(), search_options(args, args.threads));
+    named_model: &NamedModel<G::Bounds>,
+    custom_bounds: Option<G::Bounds>,
+) -> Verdict {
+    let preset = if args.deep { named_model.deep } else { named_model.standard };
+    let no_mutant = None;
+    let model = G::for_search(no_mutant, custom_bounds.unwrap_or(preset.bounds));
+    let result = search(model.clone(), args.search_options());
 
-    // The expected number of states is only known for the bounds in the list of models.
-    let mut holds = true;
+    // The expected number of states is only known for the preset bounds.
+    let has_wrong_state_count =
+        custom_bounds.is_none() && result.unique_states != preset.unique_states;
     if let Some(violation) = &result.violation {
-        print_lines(&cluster.describe(&violation.states, violation.invariant));
-        holds = false;
-    } else if bounds.is_none() && result.unique_states != scope.unique_states {
-        println!("{} states were reached instead of {}", result.unique_states, scope.unique_states);
-        holds = false;
+        print_counterexample(&model, violation);
+    } else if has_wrong_state_count {
+        println!(
+            "{} states were reached instead of {}",
+            result.unique_states, preset.unique_states
+        );
     }
     for event in &result.missing_events {
         println!("it never happened that {event}");
-        holds = false;
     }
 
-    let verdict = if holds { "holds" } else { "violated" };
-    println!("{} {} {verdict}", model.name, figures(&result));
-    if !holds {
-        eprintln!("again: cargo models {}{}", model.name, if args.deep { " --deep" } else { "" });
+    let name = named_model.name;
+    let statistics = format_statistics(&result);
+    if result.violation.is_some() || has_wrong_state_count || !result.missing_events.is_empty() {
+        println!("{name} {statistics} violated");
+        eprintln!("again: cargo models {name}{}", if args.deep { " --deep" } else { "" });
+        return Verdict::Failed;
     }
-    holds
+    println!("{name} {statistics} holds");
+    Verdict::Passed
 }
 
-/// Searches a model that contains a deliberate bug. Returns true if the search finds the expected violation,
-/// after the expected number of events.
-fn search_mutant<G: ModelGroup>(
+/// Injects a deliberate bug into a model, and checks that the model checker finds the expected violation.
+fn check_mutant<G: ModelGroup>(
     args: &Args,
     test: &MutantTest<G::Mutant, G::Bounds>,
-    bounds: Option<G::Bounds>,
-) -> bool {
-    // The bug (a *mutant*) weakens one rule of the model, so the search must find a violated invariant. With
-    // a single thread, it always finds a violation with as few events as possible.
-    let cluster = G::for_search(Some(test.mutant), bounds.unwrap_or(test.bounds));
-    let result = search(cluster.clone(), search_options(args, 1));
+    custom_bounds: Option<G::Bounds>,
+) -> Verdict {
+    // Use a single thread, which always finds the shortest counterexample.
+    let options = SearchOptions { threads: 1, ..args.search_options() };
+    let buggy_model = G::for_search(Some(test.mutant), custom_bounds.unwrap_or(test.bounds));
+    let result = search(buggy_model.clone(), options);
 
-    // The expected violation is only known for the bounds of the test.
-    let mut is_as_expected = result.violation.is_some();
-    if let Some(violation) = &result.violation {
-        let (events, invariant) = (result.depth, violation.invariant);
-        print_lines(&cluster.describe(&violation.states, invariant));
-        let is_expected = events == test.events && invariant == test.violates;
-        if bounds.is_none() && !is_expected {
-            let expected = format!("{} in {}", test.violates, test.events);
-            println!("{invariant} broke in {events} steps instead of {expected}");
-            is_as_expected = false;
-        }
-    }
+    let summary = format!("{} mutant={} {}", test.model, test.name, format_statistics(&result));
+    let verdict = if let Some(violation) = &result.violation {
+        print_counterexample(&buggy_model, violation);
+        // The expected counterexample is only known for the test's own bounds.
+        let verdict = match custom_bounds {
+            Some(_) => Verdict::Passed,
+            None => compare_with_expected(test, violation.invariant, result.depth),
+        };
+        println!("{summary} refuted");
+        verdict
+    } else {
+        println!("{summary} survived");
+        Verdict::Failed
+    };
 
-    let verdict = if result.violation.is_some() { "refuted" } else { "survived" };
-    println!("{} mutant={} {} {verdict}", test.model, test.name, figures(&result));
-    if !is_as_expected {
+    if verdict == Verdict::Failed {
         eprintln!("again: cargo models {} --mutant {}", test.model, test.name);
     }
-    is_as_expected
+    verdict
 }
 
-/// Serves the states of a model to a web browser on this machine. Runs until the process ends.
-fn show_in_browser<G: ModelGroup>(
-    model: &NamedModel<G::Bounds>,
-    test: Option<&MutantTest<G::Mutant, G::Bounds>>,
+/// Checks that a counterexample violates the expected invariant and has the expected length.
+fn compare_with_expected<M, B>(test: &MutantTest<M, B>, invariant: &str, steps: usize) -> Verdict {
+    let MutantTest { violates: expected_invariant, events: expected_steps, .. } = *test;
+    if invariant == expected_invariant && steps == expected_steps {
+        return Verdict::Passed;
+    }
+    println!(
+        "{invariant} broke in {steps} steps instead of {expected_invariant} in {expected_steps}"
+    );
+    Verdict::Failed
+}
+
+/// Runs the model checker's interactive web explorer on this machine, until the process ends.
+fn serve_explorer<G: ModelGroup>(
+    named_model: &NamedModel<G::Bounds>,
+    mutant_test: Option<&MutantTest<G::Mutant, G::Bounds>>,
 ) {
-    let bounds = test.map_or(model.standard.bounds, |test| test.bounds);
-    let cluster = G::for_search(test.map(|test| test.mutant), bounds).for_browser();
-    println!("http://{BROWSER_ADDRESS}");
-    let _ = cluster.checker().serve(BROWSER_ADDRESS);
+    let mutant = mutant_test.map(|test| test.mutant);
+    let bounds = mutant_test.map_or(named_model.standard.bounds, |test| test.bounds);
+    let model = G::for_search(mutant, bounds).for_browser();
+    println!("http://{EXPLORER_ADDRESS}");
+    let _ = model.checker().serve(EXPLORER_ADDRESS);
 }
 
-/// Prints the models, invariants and deliberate bugs of a group, for `cargo models --list`.
-fn list<G: ModelGroup>() {
-    // The models of a group have the same invariants, but each mutant belongs to one of the models.
+/// Prints the models, invariants and mutants (deliberate bugs) of one protocol, for `cargo models --list`.
+fn print_list<G: ModelGroup>() {
     println!("models");
     for model in G::MODELS {
         println!("  {:<28}{}", model.name, model.about);
@@ -243,33 +263,37 @@ fn list<G: ModelGroup>() {
         println!("  {:<28}{}", invariant.name, invariant.meaning);
     }
     println!("mutants");
-    for test in G::MODELS.iter().flat_map(mutants_of::<G>) {
+    for test in G::MODELS.iter().flat_map(mutant_tests::<G>) {
         println!("  {:<57}model {}, weakens {}", test.name, test.model, test.weakens);
     }
 }
 
-/// Returns the deliberate bugs for which the search of this model must find a violation.
-fn mutants_of<G: ModelGroup>(
+fn find_model<G: ModelGroup>(name: &str) -> Option<&'static NamedModel<G::Bounds>> {
+    G::MODELS.iter().find(|model| model.name == name)
+}
+
+fn find_mutant_test<G: ModelGroup>(
+    model: &'static NamedModel<G::Bounds>,
+    name: &str,
+) -> Result<&'static MutantTest<G::Mutant, G::Bounds>, String> {
+    let test = mutant_tests::<G>(model).find(|test| test.name == name);
+    test.ok_or_else(|| format!("unknown mutant {name:?}; --list shows all mutants"))
+}
+
+/// Returns the tests that inject a deliberate bug into the given model.
+fn mutant_tests<G: ModelGroup>(
     model: &'static NamedModel<G::Bounds>,
 ) -> impl Iterator<Item = &'static MutantTest<G::Mutant, G::Bounds>> {
     G::MUTANTS.iter().filter(move |test| test.model == model.name)
 }
 
-fn search_options(args: &Args, threads: u8) -> SearchOptions {
-    let shows_progress = args.progress || std::io::stderr().is_terminal();
-    SearchOptions { threads: threads.into(), shows_progress }
-}
-
-fn figures<S>(result: &SearchResult<S>) -> String {
+fn format_statistics<S>(result: &SearchResult<S>) -> String {
     let SearchResult { unique_states, depth, duration, .. } = result;
     format!("unique={unique_states} depth={depth} time={:.1}s", duration.as_secs_f64())
 }
 
-fn print_lines(lines: &[String]) {
-    for line in lines {
+fn print_counterexample<G: ModelGroup>(model: &G, violation: &Violation<G::State>) {
+    for line in model.describe(&violation.states, violation.invariant) {
         println!("{line}");
     }
 }
-
-/// Address of the web server for `--explore`. Only this machine can reach it.
-const BROWSER_ADDRESS: &str = "127.0.0.1:3000";

@@ -1,4 +1,4 @@
-//! The interface between the command line and the groups of models.
+//! The interface between the command line and the models. A *group* contains the models of one protocol.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -8,7 +8,7 @@ use stateright::Model;
 
 use crate::catalogue::NamedModel;
 
-/// A group of models with the same rules. They differ only in the number and kinds of events.
+/// The models of one protocol, which the model checker runs with different numbers of writes and faults.
 pub trait ModelGroup: Clone + Send + Sync + 'static
 where
     Self: Model<
@@ -16,36 +16,34 @@ where
             Action: Clone + Debug + PartialEq + Send + Sync,
         >,
 {
-    /// Limits for the number of events in a search.
+    /// Limits for the number of writes and faults, which keep the state space finite.
     type Bounds: Copy + FromStr<Err = String> + 'static;
-    /// The deliberate bugs (mutants) that can be built into the models of this group.
+    /// A deliberate bug that a test can inject into the protocol.
     type Mutant: Copy + PartialEq + 'static;
 
-    /// All models of this group.
+    /// All models of the protocol.
     const MODELS: &'static [NamedModel<Self::Bounds>];
-    /// The conditions that must hold in every state of these models.
+    /// The conditions that must hold in every reachable state.
     const INVARIANTS: &'static [Invariant];
-    /// All deliberate bugs of this group, each with the invariant that it violates.
+    /// One test for each deliberate bug, with the violation that the model checker must find.
     const MUTANTS: &'static [MutantTest<Self::Mutant, Self::Bounds>];
 
-    /// Creates a model for the search, with a deliberate bug if `mutant` is given.
+    /// Creates a model for the model checker, with a deliberate bug if `mutant` is given.
     fn for_search(mutant: Option<Self::Mutant>, bounds: Self::Bounds) -> Self;
 
-    /// Returns a copy of this model for display in a web browser.
+    /// Returns a copy of this model for interactive exploration in a web browser.
     ///
-    /// The copy reports every violation. A model for the search reports only the first one.
+    /// The copy reports every violation, not only the first one.
     fn for_browser(&self) -> Self;
 
-    /// Describes the events that lead through a sequence of states, one event per line.
-    ///
-    /// `violated` is the name of the invariant that the last state violates. The last line explains it.
+    /// Formats a counterexample for printing: one line for each event, then the violated invariant.
     fn describe(&self, states: &[Self::State], violated: &str) -> Vec<String>;
 
-    /// Returns the description of a deliberate bug, with the invariant that it violates.
+    /// Returns the test for a deliberate bug.
     #[must_use]
     fn mutant_test(mutant: Self::Mutant) -> &'static MutantTest<Self::Mutant, Self::Bounds> {
         let test = Self::MUTANTS.iter().find(|test| test.mutant == mutant);
-        test.expect("the list contains every deliberate bug")
+        test.expect("every deliberate bug has a test")
     }
 }
 
@@ -54,24 +52,24 @@ where
 pub struct Invariant {
     /// Name of the invariant in the output of `cargo models`.
     pub name: &'static str,
-    /// The condition, as a sentence.
+    /// A sentence that explains the invariant to the user.
     pub meaning: &'static str,
 }
 
-/// A deliberate bug in the rules of a model, and the invariant that a search must then find violated.
+/// A test that injects a deliberate bug into a model, and expects an invariant to be violated.
 #[derive(Clone, Copy, Debug)]
 pub struct MutantTest<M, B> {
     /// The deliberate bug.
     pub mutant: M,
     /// Name that selects this bug on the command line, with the option `--mutant`.
     pub name: &'static str,
-    /// Name of the model that is searched with this deliberate bug.
+    /// Name of the model into which the bug is injected.
     pub model: &'static str,
-    /// The rule that the deliberate bug breaks, as `cargo models --list` shows it.
+    /// The protocol rule that the bug weakens, for example "rule 3".
     pub weakens: &'static str,
-    /// Limits for the number of events in the search. Within them, the deliberate bug violates an invariant.
+    /// Limits for writes and faults that are just large enough to expose the bug.
     pub bounds: B,
-    /// Smallest number of events after which the deliberate bug violates an invariant.
+    /// Expected number of events in the shortest counterexample.
     pub events: usize,
     /// Name of the invariant that the deliberate bug violates.
     pub violates: &'static str,
@@ -79,7 +77,7 @@ pub struct MutantTest<M, B> {
 
 /// Returns the event that leads from the state `before` to the state `after`.
 pub fn event_between<G: ModelGroup>(model: &G, before: &G::State, after: &G::State) -> G::Action {
-    // The search returns only the states of a trace, so the events between them must be found again.
+    // A counterexample contains only states, so try each possible event.
     let mut events = Vec::new();
     model.actions(before, &mut events);
     let leads_to_after =
@@ -88,7 +86,7 @@ pub fn event_between<G: ModelGroup>(model: &G, before: &G::State, after: &G::Sta
     event.expect("each state of a trace follows from the one before")
 }
 
-/// Returns the last line of a printed violation: the name and the meaning of the violated invariant.
+/// Formats the last line of a counterexample: the name and the meaning of the violated invariant.
 #[must_use]
 pub fn violation_line(invariants: &[Invariant], violated: &str) -> String {
     let invariant = invariants.iter().find(|invariant| invariant.name == violated);
@@ -96,32 +94,32 @@ pub fn violation_line(invariants: &[Invariant], violated: &str) -> String {
     format!("      not {violated}: {meaning}")
 }
 
-/// Parses the limits of a search, such as `puts=1,deletes=1`, and stores them in `bounds`.
+/// Parses assignments such as `puts=1,deletes=1` into the fields of `bounds`.
 ///
-/// `find_limit` returns the limit with a given name. `valid_names` lists all names for the error message.
+/// `field_by_name` returns the field for a name. `valid_names` lists all names for the error message.
 ///
 /// # Errors
-/// If the text has another form, a limit does not exist, or a number is greater than 5.
+/// If an assignment is malformed, its name is unknown, or its number exceeds the maximum of 5.
 pub fn parse_bounds<B>(
     text: &str,
     valid_names: &str,
     bounds: &mut B,
-    find_limit: for<'a> fn(&'a mut B, &str) -> Option<&'a mut u8>,
+    field_by_name: for<'a> fn(&'a mut B, &str) -> Option<&'a mut u8>,
 ) -> Result<(), String> {
-    // The text consists of assignments, such as `puts=1`. Every mistake leads to the same error, which shows
-    // the wrong assignment and lists the valid names and numbers.
     for assignment in text.split(',') {
-        let error = || format!("{assignment:?}: {valid_names}, = 0 to {BOUND_MAX}");
+        let error = || {
+            format!("{assignment:?}: use NAME=0 to NAME={BOUND_MAX}, where NAME is {valid_names}")
+        };
         let (name, value) = assignment.split_once('=').ok_or_else(error)?;
         let value: u8 = value.parse().map_err(|_| error())?;
-        let limit = find_limit(bounds, name).ok_or_else(error)?;
+        let field = field_by_name(bounds, name).ok_or_else(error)?;
         if value > BOUND_MAX {
             return Err(error());
         }
-        *limit = value;
+        *field = value;
     }
     Ok(())
 }
 
-/// Greatest number that the command line accepts for a limit of a search.
+/// Largest number that the option `--bounds` accepts.
 const BOUND_MAX: u8 = 5;

@@ -1,5 +1,10 @@
-//! Searches all states of a model.
+//! Runs the model checker: a breadth-first search through all states of a model.
+//!
+//! The checker is the crate `stateright`. It knows two kinds of properties: an `always` property is an
+//! invariant, and a `sometimes` property is a situation that at least one state must show. It calls the path
+//! to a violated invariant, or to a reached situation, a *discovery*.
 
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::io::Write as _;
@@ -8,158 +13,191 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
+use stateright::{Checker, Expectation, HasDiscoveries, Model, Path, Property};
 
-/// Options of a search.
+/// Interval between two checks whether the model checker has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Interval between two updates of the progress line.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Escape sequence that erases the current line of a terminal.
+const ERASE_LINE: &str = "\r\x1b[K";
+
+/// Options for a run of the model checker.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchOptions {
-    /// Number of threads.
-    ///
-    /// With more than one, the search may report a longer sequence of events than necessary, and the depth is
-    /// an estimate.
+    /// Number of threads. Only a single thread is guaranteed to find the shortest counterexample.
     pub threads: usize,
-    /// True if the search prints its progress to stderr.
+    /// True if the model checker prints its progress to stderr.
     pub shows_progress: bool,
 }
 
-/// The result of a search for violated invariants.
+/// The result of a run of the model checker.
 #[derive(Clone, Debug)]
 pub struct SearchResult<S> {
-    /// Number of different states that the search has reached.
+    /// Number of distinct states that the model checker has visited.
     pub unique_states: usize,
-    /// Number of events until an invariant was violated, or until the farthest state if all invariants hold.
-    pub depth: usize,
-    /// Duration of the search.
-    pub duration: Duration,
-    /// The violation with the fewest events. None if all invariants hold.
-    pub violation: Option<Violation<S>>,
-    /// Descriptions of events that must be possible but never happened.
+    /// Number of events in the counterexample, or the maximum search depth if all invariants hold.
     ///
-    /// Empty if an invariant was violated, because the search then stopped early.
+    /// With several threads, the depth is an estimate.
+    pub depth: usize,
+    /// Duration of the run.
+    pub duration: Duration,
+    /// The violation with the shortest counterexample, or None if all invariants hold.
+    pub violation: Option<Violation<S>>,
+    /// Names of the events that the model expects to be reachable, but that the checker never reached.
+    ///
+    /// Empty after a violation, because the checker then stops early.
     pub missing_events: Vec<&'static str>,
 }
 
-/// An invariant that does not hold, with the states that lead to the violation.
+/// A violated invariant, with its counterexample.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation<S> {
     /// Name of the violated invariant.
     pub invariant: &'static str,
-    /// All states from the start of the model to the violation.
+    /// The path from the initial state to the state that violates the invariant.
     pub states: Vec<S>,
 }
 
-/// The use of a model: a search for violations, or a web browser.
+/// How a model is run: checked automatically, or explored by hand.
 #[derive(Clone, Debug)]
-pub enum Usage {
-    /// Reports only the first violation.
+pub enum RunMode {
+    /// An automatic search that reports only its first violation, which has the shortest counterexample.
     ///
-    /// The checker continues for a while after a violation, and would replace it with a later one, which can
-    /// take more events to reach. The flag is true once the search has found a violation. All threads of the
-    /// search share it.
+    /// The shared boolean becomes true when any thread finds a violation.
     Search(Arc<AtomicBool>),
-    /// Shows every state and every violation in a web browser.
+    /// Interactive exploration of the model's states in a web browser, which shows every violation.
     Browser,
 }
 
-impl Usage {
-    /// Returns the usage for a search that has found no violation yet.
+impl RunMode {
+    /// Returns the mode for a new automatic search.
     #[must_use]
     pub fn new_search() -> Self {
         Self::Search(Arc::default())
     }
 
-    /// Returns false if a violated invariant must be reported.
+    /// Returns true if an invariant holds, or if the search has already reported a violation.
     ///
-    /// `holds` is true if the invariant holds in the current state.
+    /// The checker runs on briefly after a violation, and would overwrite the first counterexample with a
+    /// longer one.
     #[must_use]
-    pub fn check(&self, holds: bool) -> bool {
+    pub fn require(&self, invariant_holds: bool) -> bool {
+        if invariant_holds {
+            return true;
+        }
+        // Suppress all violations after the first one, to keep the shortest counterexample.
         match self {
-            Self::Search(is_found) => holds || is_found.swap(true, Ordering::Relaxed),
-            Self::Browser => holds,
+            Self::Search(has_violation) => has_violation.swap(true, Ordering::Relaxed),
+            Self::Browser => false,
         }
     }
 }
 
-/// Searches all states that a model can reach, and stops if an invariant is violated.
+/// The path that the checker has found for each property, by the name of the property.
+type PathsByProperty<M> = HashMap<&'static str, Path<<M as Model>::State, <M as Model>::Action>>;
+
+/// Visits all reachable states of a model, and stops early if an invariant is violated.
 pub fn search<M>(model: M, options: SearchOptions) -> SearchResult<M::State>
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static,
     M::Action: Clone + Debug + PartialEq,
 {
-    // A breadth-first search reaches each state with as few events as possible.
+    // Search breadth-first, so that counterexamples are as short as possible.
     let properties = model.properties();
-    let start = Instant::now();
+    let started_at = Instant::now();
     let checker = model
         .checker()
         .threads(options.threads)
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs();
-    show_progress(&checker, options, start);
+    wait_with_progress(&checker, options, started_at);
     let checker = checker.join();
 
-    // Several invariants may be violated before the search stops. The shortest path explains most.
     let paths = checker.discoveries();
-    let invariants = properties.iter().filter(|it| it.expectation == Expectation::Always);
-    let violations = invariants.filter_map(|invariant| {
-        let path = paths.get(invariant.name)?.clone();
-        Some(Violation { invariant: invariant.name, states: path.into_states() })
-    });
-    let violation = violations.min_by_key(|violation| violation.states.len());
-
-    // A search that stopped early may not have reached all events that must be possible.
-    let mut missing_events = Vec::new();
-    if violation.is_none() {
-        let is_missing = |property: &&Property<M>| {
-            property.expectation == Expectation::Sometimes && !paths.contains_key(property.name)
-        };
-        missing_events.extend(properties.iter().filter(is_missing).map(|property| property.name));
-    }
-
-    // The first state of a path is the start of the model, which needs no event.
-    let path_states = violation.as_ref().map_or(checker.max_depth(), |it| it.states.len());
+    let violation = shortest_violation(&properties, &paths);
+    let (states_on_path, missing_events) = match &violation {
+        // A violation stops the search early, so unreached events mean nothing.
+        Some(violation) => (violation.states.len(), Vec::new()),
+        None => (checker.max_depth(), unreached_events(&properties, &paths)),
+    };
     SearchResult {
         unique_states: checker.unique_state_count(),
-        depth: path_states - 1,
-        duration: start.elapsed(),
+        // The depth counts the events between the states.
+        depth: states_on_path - 1,
+        duration: started_at.elapsed(),
         violation,
         missing_events,
     }
 }
 
-/// Waits for the end of a search, and prints its progress to stderr once a second.
-fn show_progress<M: Model>(checker: &impl Checker<M>, options: SearchOptions, start: Instant) {
-    let mut printed_at = Instant::now();
-    let mut printed_states = 0;
+/// Returns the violation with the shortest counterexample, or None if all invariants hold.
+fn shortest_violation<M: Model<State: Clone, Action: Clone>>(
+    properties: &[Property<M>],
+    paths: &PathsByProperty<M>,
+) -> Option<Violation<M::State>> {
+    let mut violations = Vec::new();
+    for property in properties {
+        let is_invariant = property.expectation == Expectation::Always;
+        if is_invariant && let Some(counterexample) = paths.get(property.name) {
+            let states = counterexample.clone().into_states();
+            violations.push(Violation { invariant: property.name, states });
+        }
+    }
+    violations.into_iter().min_by_key(|violation| violation.states.len())
+}
+
+/// Returns the names of the events that must be reachable, but to which the checker found no path.
+fn unreached_events<M: Model>(
+    properties: &[Property<M>],
+    paths: &PathsByProperty<M>,
+) -> Vec<&'static str> {
+    let mut unreached = Vec::new();
+    for property in properties {
+        let must_be_reachable = property.expectation == Expectation::Sometimes;
+        if must_be_reachable && !paths.contains_key(property.name) {
+            unreached.push(property.name);
+        }
+    }
+    unreached
+}
+
+/// Waits until the model checker has finished. Prints its progress to stderr if the options ask for that.
+fn wait_with_progress<M: Model>(
+    checker: &impl Checker<M>,
+    options: SearchOptions,
+    started_at: Instant,
+) {
+    let mut last_printed_at = Instant::now();
+    let mut last_state_count = 0;
     while !checker.is_done() {
         thread::sleep(POLL_INTERVAL);
-        if !options.shows_progress || printed_at.elapsed() < PROGRESS_INTERVAL {
+        if !options.shows_progress || last_printed_at.elapsed() < PROGRESS_INTERVAL {
             continue;
         }
 
-        // The rate counts only the states since the last output.
-        let states = checker.unique_state_count();
-        let new_states = u32::try_from(states - printed_states).unwrap_or(u32::MAX);
-        let rate = f64::from(new_states) / printed_at.elapsed().as_secs_f64();
-        let (seconds, depth) = (start.elapsed().as_secs(), checker.max_depth() - 1);
-
-        // The escape sequence replaces the last output. The search continues even if stderr is closed.
-        let _ = write!(
-            std::io::stderr(),
-            "\r\x1b[K{states} states, {rate:.0} a second, depth {depth}, {seconds} s"
-        );
-        printed_at = Instant::now();
-        printed_states = states;
+        let state_count = checker.unique_state_count();
+        let new_states = u32::try_from(state_count - last_state_count).unwrap_or(u32::MAX);
+        let rate = f64::from(new_states) / last_printed_at.elapsed().as_secs_f64();
+        let depth = checker.max_depth() - 1;
+        let seconds = started_at.elapsed().as_secs();
+        replace_progress_line(&format!(
+            "{state_count} states, {rate:.0} a second, depth {depth}, {seconds} s"
+        ));
+        last_printed_at = Instant::now();
+        last_state_count = state_count;
     }
 
-    // Remove the last output, so that only the result remains.
+    // Erase the progress line, so that only the result remains.
     if options.shows_progress {
-        let _ = write!(std::io::stderr(), "\r\x1b[K");
+        replace_progress_line("");
     }
 }
 
-/// Interval at which [`search`] checks whether the search has ended.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Interval at which a search prints its progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+fn replace_progress_line(text: &str) {
+    // Ignore errors, so that a closed stderr does not stop the model checker.
+    let _ = write!(std::io::stderr(), "{ERASE_LINE}{text}");
+}

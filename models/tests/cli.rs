@@ -1,9 +1,9 @@
-//! `cargo models` as it is called: its last lines, and its exit codes.
+//! Checks the output and the exit codes of `cargo models`.
 #![allow(clippy::unwrap_used)]
 
 use std::process::{Command, Output};
 
-fn models(arguments: &str) -> Output {
+fn run_cli(arguments: &str) -> Output {
     Command::new(env!("CARGO_BIN_EXE_plimsoll-models"))
         .args(arguments.split_whitespace())
         .output()
@@ -14,19 +14,19 @@ fn last_line(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).lines().last().unwrap().to_owned()
 }
 
-/// Without its time, which differs.
-fn timeless(line: &str) -> String {
+/// Removes the duration from a result line, because the duration differs between runs.
+fn without_duration(line: &str) -> String {
     line.split(' ').filter(|word| !word.starts_with("time=")).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn refuted_mutant_is_reported_after_its_counterexample() {
     let name = "tombstone-is-dropped-once-one-other-member-has-it";
-    let output = models(&format!("collection --mutant {name}"));
+    let output = run_cli(&format!("collection --mutant {name}"));
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert!(text.contains("   1  n0 "), "{text}");
-    let last = timeless(&last_line(&output));
+    let last = without_duration(&last_line(&output));
     assert!(last.starts_with(&format!("collection mutant={name} unique=")), "{last}");
     assert!(last.ends_with(" depth=4 refuted"), "{last}");
     assert!(!text.contains("violated"), "{text}");
@@ -36,7 +36,7 @@ fn refuted_mutant_is_reported_after_its_counterexample() {
 #[test]
 fn surviving_mutant_fails_the_command() {
     let name = "replica-without-data-accepts-reads-and-writes";
-    let output = models(&format!("collection --mutant {name} --bounds puts=1,plain=2"));
+    let output = run_cli(&format!("collection --mutant {name} --bounds puts=1,plain=2"));
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains(" survived\n"), "{text}");
@@ -44,7 +44,7 @@ fn surviving_mutant_fails_the_command() {
 
 #[test]
 fn model_without_the_expected_events_fails_the_command() {
-    let output = models("collection --bounds puts=1,plain=2");
+    let output = run_cli("collection --bounds puts=1,plain=2");
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("it never happened that a tombstone is collected"), "{text}");
@@ -53,9 +53,9 @@ fn model_without_the_expected_events_fails_the_command() {
 
 #[test]
 fn valid_model_is_reported_in_the_last_line() {
-    let output = models("collection --bounds puts=1,deletes=1,plain=2 --progress");
+    let output = run_cli("collection --bounds puts=1,deletes=1,plain=2 --progress");
     assert_eq!(output.status.code(), Some(0));
-    let last = timeless(&last_line(&output));
+    let last = without_duration(&last_line(&output));
     assert!(last.starts_with("collection unique=") && last.ends_with(" holds"), "{last}");
 }
 
@@ -70,11 +70,11 @@ fn unknown_arguments_are_rejected() {
         "lww-map --mutant no-walk",
         "",
     ] {
-        let output = models(arguments);
+        let output = run_cli(arguments);
         assert_eq!(output.status.code(), Some(2), "{arguments}");
         assert!(!output.stderr.is_empty());
     }
-    let list = models("--list");
+    let list = run_cli("--list");
     assert_eq!(list.status.code(), Some(0));
     let text = String::from_utf8_lossy(&list.stdout);
     for name in [

@@ -1,5 +1,5 @@
-//! The model of tombstone collection, within bounds so small that they take seconds: the rule holds,
-//! what is wrong is refuted by a shortest trace, and the reduction by symmetry loses nothing.
+//! Checks the tombstone model within small bounds: the invariants hold, each deliberate bug has a shortest
+//! counterexample, and symmetry reduction loses no state.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -13,32 +13,35 @@ use plimsoll_models::collection::state::State;
 use plimsoll_models::collection::weakened_rules::Rules;
 use plimsoll_models::group::ModelGroup as _;
 use stateright::Model;
-use support::{are_named, are_refused, are_refuted, bounds, run, trace_against};
+use support::{
+    assert_bounds_are_rejected, assert_mutant_list_is_consistent, assert_mutants_are_detected,
+    bounds, check_model, printed_counterexample,
+};
 
 #[test]
 fn tombstone_rule_holds_without_restarts() {
-    let (_, found) = run::<TombstoneModel>(None, bounds("puts=1,deletes=1,plain=1"));
-    assert_eq!(found.violation, None);
-    assert_eq!(found.missing_events, Vec::<&str>::new());
-    assert_eq!(found.unique_states, 8_370);
+    let result = check_model::<TombstoneModel>(None, bounds("puts=1,deletes=1,plain=1"));
+    assert_eq!(result.violation, None);
+    assert_eq!(result.missing_events, Vec::<&str>::new());
+    assert_eq!(result.unique_states, 8_370);
 }
 
 #[test]
 fn tombstone_rule_holds_when_all_members_start_for_the_first_time() {
-    let (_, found) = run::<TombstoneModel>(None, bounds("first=1,deletes=1,plain=2"));
-    assert_eq!(found.violation, None);
-    assert_eq!(found.unique_states, 269);
+    let result = check_model::<TombstoneModel>(None, bounds("first=1,deletes=1,plain=2"));
+    assert_eq!(result.violation, None);
+    assert_eq!(result.unique_states, 269);
 }
 
 #[test]
 fn events_that_never_happen_are_reported() {
-    let (_, found) = run::<TombstoneModel>(None, bounds("puts=1"));
-    let missing = found.missing_events;
+    let result = check_model::<TombstoneModel>(None, bounds("puts=1"));
+    let missing = result.missing_events;
     assert!(missing.contains(&"a tombstone is collected"), "{missing:?}");
 }
 
-/// Those that take less than a second; `cargo models --all` runs the others.
-const QUICK: &[Mutant] = &[
+/// Deliberate bugs that the model checker finds within a second; `cargo models --all` runs the others.
+const QUICK_MUTANTS: &[Mutant] = &[
     Mutant::SnapshotCountsAsLatest,
     Mutant::LateWritesRejected,
     Mutant::JoinWithoutData,
@@ -56,13 +59,13 @@ const QUICK: &[Mutant] = &[
 
 #[test]
 fn every_weakened_tombstone_rule_has_a_shortest_counterexample() {
-    are_refuted::<TombstoneModel>(QUICK);
+    assert_mutants_are_detected::<TombstoneModel>(QUICK_MUTANTS);
 }
 
 #[test]
 fn counterexample_is_printed_as_one_run() {
     assert_eq!(
-        trace_against::<TombstoneModel>(Mutant::DroppedAfterOneReport),
+        printed_counterexample::<TombstoneModel>(Mutant::DroppedAfterOneReport),
         [
             "   0  all members have joined and met, and nothing is written",
             "   1  n0 puts X1                                             n0.0 holds X1 {X1}",
@@ -75,14 +78,14 @@ fn counterexample_is_printed_as_one_run() {
     );
 }
 
-/// Every state that can be reached, found by a search of its own.
-fn reachable(model: &TombstoneModel) -> BTreeSet<State> {
+/// Returns all reachable states, found by a breadth-first search that is independent of the model checker.
+fn reachable_states(model: &TombstoneModel) -> BTreeSet<State> {
     let mut seen: BTreeSet<_> = model.init_states().into_iter().collect();
-    let mut waiting: VecDeque<_> = seen.iter().cloned().collect();
-    while let Some(state) = waiting.pop_front() {
+    let mut queue: VecDeque<_> = seen.iter().cloned().collect();
+    while let Some(state) = queue.pop_front() {
         for next in model.next_states(&state) {
             if seen.insert(next.clone()) {
-                waiting.push_back(next);
+                queue.push_back(next);
             }
         }
     }
@@ -92,30 +95,33 @@ fn reachable(model: &TombstoneModel) -> BTreeSet<State> {
 #[test]
 fn reduced_search_visits_a_representative_of_every_state() {
     let model = TombstoneModel::new(Rules::CORRECT, bounds("deletes=1,empty=1,plain=2"));
-    let whole = reachable(&model.for_browser());
-    let reduced = reachable(&model);
-    let representatives: BTreeSet<_> = whole.iter().map(State::representative).collect();
-    assert!(whole.len() > 4 * reduced.len(), "{} and {}", whole.len(), reduced.len());
+    let all_states = reachable_states(&model.for_browser());
+    let reduced = reachable_states(&model);
+    let representatives: BTreeSet<_> = all_states.iter().map(State::canonical).collect();
+    assert!(all_states.len() > 4 * reduced.len(), "{} and {}", all_states.len(), reduced.len());
     assert_eq!(representatives, reduced);
 }
 
-/// Two lists and three members, of which one is not listed at first, and one not in the end.
+/// Symmetry reduction must also handle members that are missing from some versions of the member list.
 #[test]
 fn reduced_search_covers_added_and_removed_members() {
     let bounds = bounds("members=2,additions=1,removals=1,first=1,plain=2");
     let model = TombstoneModel::new(Rules::CORRECT, bounds);
-    let whole = reachable(&model.for_browser());
-    let reduced = reachable(&model);
-    let representatives: BTreeSet<_> = whole.iter().map(State::representative).collect();
-    assert!(whole.len() > reduced.len(), "{} and {}", whole.len(), reduced.len());
+    let all_states = reachable_states(&model.for_browser());
+    let reduced = reachable_states(&model);
+    let representatives: BTreeSet<_> = all_states.iter().map(State::canonical).collect();
+    assert!(all_states.len() > reduced.len(), "{} and {}", all_states.len(), reduced.len());
     assert_eq!(representatives, reduced);
 }
 
 #[test]
 fn invalid_search_bounds_are_rejected() {
-    let read: Bounds = bounds("puts=2,empty=1,delayed=1");
-    assert_eq!((read.puts, read.empty_restarts, read.delayed_messages, read.members), (2, 1, 1, 3));
-    are_refused::<Bounds>(&[
+    let parsed: Bounds = bounds("puts=2,empty=1,delayed=1");
+    assert_eq!(
+        (parsed.puts, parsed.empty_restarts, parsed.delayed_messages, parsed.members),
+        (2, 1, 1, 3)
+    );
+    assert_bounds_are_rejected::<Bounds>(&[
         "",
         "puts",
         "puts=x",
@@ -133,9 +139,9 @@ fn invalid_search_bounds_are_rejected() {
 
 #[test]
 fn every_sentence_and_guarantee_of_the_rule_has_a_mutant() {
-    let weakened = TombstoneModel::MUTANTS.iter().map(|it| it.weakens.to_owned());
+    let weakened = TombstoneModel::MUTANTS.iter().map(|test| test.weakens.to_owned());
     let rules = (1..=12).map(|rule| format!("rule {rule}"));
     let expected: BTreeSet<_> = rules.chain(["expiry".to_owned()]).collect();
     assert_eq!(weakened.collect::<BTreeSet<_>>(), expected);
-    are_named::<TombstoneModel>();
+    assert_mutant_list_is_consistent::<TombstoneModel>();
 }

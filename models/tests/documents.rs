@@ -25,13 +25,12 @@ fn every_model_is_documented() {
     }
 }
 
-/// That of `docs/design/crdt.md`.
 #[test]
 fn every_documented_sync_assumption_has_a_mutant() {
     let page = include_str!("../../docs/design/crdt.md");
     let (_, section) = page.split_once("## An exchange in many messages").unwrap();
-    let weakened: BTreeSet<_> = ExchangeModel::MUTANTS.iter().map(|it| it.weakens).collect();
-    assert_eq!(sentences(section, "").len(), weakened.len());
+    let weakened: BTreeSet<_> = ExchangeModel::MUTANTS.iter().map(|test| test.weakens).collect();
+    assert_eq!(numbered_items(section, "").len(), weakened.len());
 }
 
 #[test]
@@ -44,22 +43,22 @@ fn every_model_mutant_is_also_an_engine_mutant() {
 
 #[test]
 fn design_page_states_the_tombstone_rule_of_the_model() {
-    let model = sentences(include_str!("../src/collection/rule.rs"), "//! ");
-    let engine = sentences(include_str!("../../docs/design/crdt.md"), "");
+    let model = numbered_items(include_str!("../src/collection/rule.rs"), "//! ");
+    let engine = numbered_items(include_str!("../../docs/design/crdt.md"), "");
     assert_eq!(model.len(), 12);
     assert_eq!(engine, model);
 }
 
-/// The first numbered list of a text, unwrapped.
-fn sentences(text: &str, prefix: &str) -> Vec<String> {
+/// Returns the items of the first numbered list in a text, each joined into one line.
+fn numbered_items(text: &str, prefix: &str) -> Vec<String> {
     let lines = text.lines().map(|line| line.strip_prefix(prefix).unwrap_or_default());
     let list = lines.skip_while(|line| !line.starts_with("1. "));
-    let mut sentences: Vec<String> = Vec::new();
+    let mut items: Vec<String> = Vec::new();
     for line in list.take_while(|line| !line.is_empty()) {
         match line.strip_prefix("   ") {
-            Some(more) => sentences.last_mut().unwrap().extend([" ", more.trim_start()]),
-            None => sentences.push(line.to_owned()),
+            Some(more) => items.last_mut().unwrap().extend([" ", more.trim_start()]),
+            None => items.push(line.to_owned()),
         }
     }
-    sentences
+    items
 }

@@ -1,5 +1,5 @@
-//! The model of an exchange in many messages, within bounds so small that they take seconds: it comes to
-//! the same as one in a moment, and what is wrong is refuted by a shortest trace.
+//! Checks the exchange model within small bounds: a state transfer in many messages equals an atomic one, and
+//! each deliberate bug has a shortest counterexample.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -10,18 +10,21 @@ use plimsoll_models::exchange::ExchangeModel;
 use plimsoll_models::exchange::bounds::Bounds;
 use plimsoll_models::exchange::mutants::Mutant;
 use plimsoll_models::group::ModelGroup as _;
-use support::{are_named, are_refused, are_refuted, bounds, run, trace_against};
+use support::{
+    assert_bounds_are_rejected, assert_mutant_list_is_consistent, assert_mutants_are_detected,
+    bounds, check_model, printed_counterexample,
+};
 
 #[test]
 fn sync_in_many_messages_equals_a_sync_in_one_step() {
-    let (_, found) = run::<ExchangeModel>(None, bounds("puts=2,deletes=1"));
-    assert_eq!(found.violation, None);
-    assert_eq!(found.missing_events, Vec::<&str>::new());
-    assert_eq!(found.unique_states, 66_698);
+    let result = check_model::<ExchangeModel>(None, bounds("puts=2,deletes=1"));
+    assert_eq!(result.violation, None);
+    assert_eq!(result.missing_events, Vec::<&str>::new());
+    assert_eq!(result.unique_states, 66_698);
 }
 
-/// Those that take less than a second; `cargo models --all` runs the others.
-const QUICK: &[Mutant] = &[
+/// Deliberate bugs that the model checker finds within a second; `cargo models --all` runs the others.
+const QUICK_MUTANTS: &[Mutant] = &[
     Mutant::ChunksUnordered,
     Mutant::LateAnswersAccepted,
     Mutant::ServerCoverageIgnored,
@@ -33,25 +36,30 @@ const QUICK: &[Mutant] = &[
 
 #[test]
 fn every_weakened_sync_has_a_shortest_counterexample() {
-    are_refuted::<ExchangeModel>(QUICK);
+    assert_mutants_are_detected::<ExchangeModel>(QUICK_MUTANTS);
 }
 
-/// Pushes are left to the exchange for the sake of what the asker has never heard of. If the server
-/// dropped nothing of that kind, they would do no harm.
+/// Merging pushed writes during a state transfer is harmful only if the server has dropped a tombstone that
+/// the requester never received.
 #[test]
 fn merged_pushes_fail_only_if_unknown_tombstones_were_dropped() {
-    let (_, found) =
-        run::<ExchangeModel>(Some(Mutant::PushesMerged), bounds("puts=2,deletes=1,heard=1"));
-    assert_eq!(found.violation, None);
+    let result = check_model::<ExchangeModel>(
+        Some(Mutant::PushesMerged),
+        bounds("puts=2,deletes=1,heard=1"),
+    );
+    assert_eq!(result.violation, None);
     let bounds = bounds("puts=1,deletes=1,snapshots=1,heard=1");
-    let (_, found) = run::<ExchangeModel>(Some(Mutant::KeysNotCompared), bounds);
-    assert!(found.violation.is_some(), "one that was set back lacks it all the same");
+    let result = check_model::<ExchangeModel>(Some(Mutant::KeysNotCompared), bounds);
+    assert!(
+        result.violation.is_some(),
+        "a requester that restarts from a snapshot can still miss a tombstone"
+    );
 }
 
 #[test]
 fn counterexample_is_printed_as_one_run() {
     assert_eq!(
-        trace_against::<ExchangeModel>(Mutant::KeysNotCompared),
+        printed_counterexample::<ExchangeModel>(Mutant::KeysNotCompared),
         [
             "   0  both replicas are empty; later writes to a: {}, to b: {X1 T2}",
             "   1  the asker begins an exchange",
@@ -66,9 +74,9 @@ fn counterexample_is_printed_as_one_run() {
 
 #[test]
 fn invalid_search_bounds_are_rejected() {
-    let read: Bounds = bounds("puts=2,anew=1");
-    assert_eq!((read.puts, read.deletes, read.authors, read.server_restarts), (2, 0, 1, 1));
-    are_refused::<Bounds>(&[
+    let parsed: Bounds = bounds("puts=2,anew=1");
+    assert_eq!((parsed.puts, parsed.deletes, parsed.authors, parsed.server_restarts), (2, 0, 1, 1));
+    assert_bounds_are_rejected::<Bounds>(&[
         "",
         "puts",
         "puts=x",
@@ -81,8 +89,8 @@ fn invalid_search_bounds_are_rejected() {
 
 #[test]
 fn every_sync_assumption_has_a_mutant_with_a_unique_name() {
-    let weakened = ExchangeModel::MUTANTS.iter().map(|it| it.weakens.to_owned());
+    let weakened = ExchangeModel::MUTANTS.iter().map(|test| test.weakens.to_owned());
     let rules: BTreeSet<_> = (1..=6).map(|rule| format!("rule {rule}")).collect();
     assert_eq!(weakened.collect::<BTreeSet<_>>(), rules);
-    are_named::<ExchangeModel>();
+    assert_mutant_list_is_consistent::<ExchangeModel>();
 }

@@ -1,5 +1,5 @@
-//! The model of the engine's map, within bounds so small that they take seconds: the map keeps its promises, and
-//! what is wrong is refuted by a shortest trace.
+//! Checks the engine's last-writer-wins map within small bounds: the invariants hold, and each deliberate bug
+//! has a shortest counterexample.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -8,37 +8,40 @@ use plimsoll_models::group::ModelGroup as _;
 use plimsoll_models::lww_map::LwwMapModel;
 use plimsoll_models::lww_map::bounds::Bounds;
 use plimsoll_models::lww_map::mutants::Mutant;
-use support::{are_named, are_refused, are_refuted, bounds, run, trace_against};
+use support::{
+    assert_bounds_are_rejected, assert_mutant_list_is_consistent, assert_mutants_are_detected,
+    bounds, check_model, printed_counterexample,
+};
 
 #[test]
 fn lww_map_keeps_its_guarantees_in_any_order_of_events() {
     for (text, unique) in
         [("puts=1,leases=1,deletes=1", 2_912), ("puts=2,leases=1,deletes=1,faults=1", 9_824)]
     {
-        let (_, found) = run::<LwwMapModel>(None, bounds(text));
-        assert_eq!(found.violation, None, "{text}");
-        assert_eq!(found.missing_events, Vec::<&str>::new(), "{text}");
-        assert_eq!(found.unique_states, unique, "{text}");
+        let result = check_model::<LwwMapModel>(None, bounds(text));
+        assert_eq!(result.violation, None, "{text}");
+        assert_eq!(result.missing_events, Vec::<&str>::new(), "{text}");
+        assert_eq!(result.unique_states, unique, "{text}");
     }
 }
 
 #[test]
 fn lww_map_keeps_its_guarantees_after_restarts_from_snapshots() {
-    let (_, found) = run::<LwwMapModel>(None, bounds("leases=1,deletes=1,snapshots=1"));
-    assert_eq!(found.violation, None);
-    assert_eq!(found.unique_states, 1_424);
+    let result = check_model::<LwwMapModel>(None, bounds("leases=1,deletes=1,snapshots=1"));
+    assert_eq!(result.violation, None);
+    assert_eq!(result.unique_states, 1_424);
 }
 
 #[test]
 fn every_weakened_lww_map_has_a_shortest_counterexample() {
-    let mutants: Vec<_> = LwwMapModel::MUTANTS.iter().map(|it| it.mutant).collect();
-    are_refuted::<LwwMapModel>(&mutants);
+    let mutants: Vec<_> = LwwMapModel::MUTANTS.iter().map(|test| test.mutant).collect();
+    assert_mutants_are_detected::<LwwMapModel>(&mutants);
 }
 
 #[test]
 fn counterexample_is_printed_as_one_run() {
     assert_eq!(
-        trace_against::<LwwMapModel>(Mutant::FreedAtDeadline),
+        printed_counterexample::<LwwMapModel>(Mutant::FreedAtDeadline),
         [
             "   0  all replicas are empty; later writes to a: {L1}, to b: {}",
             "   1  n0 gets L1                               n0 holds L1 {L1}",
@@ -51,10 +54,10 @@ fn counterexample_is_printed_as_one_run() {
 
 #[test]
 fn invalid_search_bounds_are_rejected() {
-    let read: Bounds = bounds("puts=2,faults=1");
-    assert_eq!((read.puts, read.deletes, read.equal_stamps), (2, 0, 1));
-    assert_eq!((read.replicas, read.keys), (2, 1));
-    are_refused::<Bounds>(&[
+    let parsed: Bounds = bounds("puts=2,faults=1");
+    assert_eq!((parsed.puts, parsed.deletes, parsed.equal_stamps), (2, 0, 1));
+    assert_eq!((parsed.replicas, parsed.keys), (2, 1));
+    assert_bounds_are_rejected::<Bounds>(&[
         "",
         "puts",
         "pots=1",
@@ -69,5 +72,5 @@ fn invalid_search_bounds_are_rejected() {
 
 #[test]
 fn every_lww_map_guarantee_has_a_mutant_with_a_unique_name() {
-    are_named::<LwwMapModel>();
+    assert_mutant_list_is_consistent::<LwwMapModel>();
 }

@@ -1,49 +1,48 @@
-//! Limits for the events of a search, which tries all possible orders of events within them.
+//! Limits for the size of the model. The model checker tries every order of events within them.
 
 use std::str::FromStr;
 
 use super::types::MEMBERS_MAX;
 use crate::group::parse_bounds;
 
-/// The maximum number of events of each kind. The search tries every order of these events.
+/// Limits for the size of the model: its members, and the maximum number of events of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Bounds {
     /// Initial number of members, from 1 to 4.
     pub members: u8,
-    /// 1 if all members start for the first time, with empty states. 0 if they already form a cluster.
+    /// Flag (0 or 1): the model begins with the first start of the cluster, not with a running cluster.
     pub first_start: u8,
-    /// Kinds of messages that the members do not send. Fewer kinds keep the search small.
+    /// How many kinds of messages the model omits to shrink the state space, as a level from 0 to 2.
     ///
-    /// 0: They send all kinds. 1: They send only complete states, and single writes that they have accepted
-    /// from a client themselves. 2: They send only complete states.
+    /// Level 0 omits nothing. Level 1 omits forwarded writes, partial transfers and reports of received
+    /// writes. Level 2 also omits the pushes of new writes, which leaves only transfers of the full state.
     pub omitted_messages: u8,
-    /// Number of writes of a value without a deadline.
+    /// Maximum number of puts without a deadline.
     pub puts: u8,
-    /// Number of writes of a value that expires at a deadline, at most one.
+    /// Maximum number of puts with a deadline (0 or 1).
     pub expiring_puts: u8,
-    /// Number of deletes.
+    /// Maximum number of deletes.
     pub deletes: u8,
-    /// Number of restarts in which a member keeps its latest state.
+    /// Maximum number of restarts in which a member keeps all its data.
     pub durable_restarts: u8,
-    /// Number of restarts in which a member loses its state.
+    /// Maximum number of restarts in which a member loses all its data.
     pub empty_restarts: u8,
-    /// Number of restarts in which a member returns to an older snapshot.
+    /// Maximum number of restarts in which a member falls back to an older snapshot.
     pub snapshot_restarts: u8,
-    /// Number of delayed messages. Each can arrive at any later time, repeatedly or never.
+    /// Maximum number of delayed messages. Each can arrive at any later time, repeatedly or never.
     pub delayed_messages: u8,
-    /// Number of changes that remove a member.
+    /// Maximum number of members that are removed from the cluster.
     pub removals: u8,
-    /// Number of changes that add a member.
+    /// Maximum number of members that are added to the cluster.
     pub additions: u8,
 }
 
 impl Bounds {
-    /// Limits that permit no events, for three members. Each search starts from these and changes some of
-    /// them.
-    pub const NONE: Self = Self {
+    /// Bounds for three members without any writes or faults.
+    pub const NO_EVENTS: Self = Self {
         members: 3,
         first_start: 0,
-        omitted_messages: 0,
+        omitted_messages: OMIT_NOTHING,
         puts: 0,
         expiring_puts: 0,
         deletes: 0,
@@ -55,40 +54,36 @@ impl Bounds {
         additions: 0,
     };
 
-    /// Returns true if the members start for the first time, so that none of them has data yet.
+    /// Returns true if the model begins with the first start of the cluster.
     #[must_use]
     pub fn is_new_cluster(&self) -> bool {
-        self.first_start > 0
+        self.first_start != 0
     }
 
-    /// Returns true if the search includes messages with a single write, not only with a complete state.
+    /// Returns true if members push each new write to their peers.
     #[must_use]
-    pub fn includes_single_writes(&self) -> bool {
-        self.omitted_messages < 2
+    pub fn includes_pushes(&self) -> bool {
+        self.omitted_messages < OMIT_ALL_BUT_FULL_STATES
     }
 
-    /// Returns true if the search includes all kinds of messages between members.
+    /// Returns true if the model includes all kinds of messages.
     #[must_use]
     pub fn includes_all_messages(&self) -> bool {
-        self.omitted_messages == 0
+        self.omitted_messages == OMIT_NOTHING
     }
 
-    /// Returns the limit with this name on the command line, or None if there is no such limit.
-    fn field(&mut self, name: &str) -> Option<&mut u8> {
-        // A user limits the events of a search with assignments such as `puts=1,older=2`. These names stay
-        // the same when a field is renamed.
+    /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
+    fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
+        // The option names are part of the command line, so some differ from the newer field names.
         Some(match name {
             "members" => &mut self.members,
             "first" => &mut self.first_start,
-            // With a greater number, the members send fewer kinds of messages.
             "plain" => &mut self.omitted_messages,
             "puts" => &mut self.puts,
-            // A lease is a value that expires.
             "leases" => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
             "durable" => &mut self.durable_restarts,
             "empty" => &mut self.empty_restarts,
-            // A member restarts from an older snapshot.
             "older" => &mut self.snapshot_restarts,
             "delayed" => &mut self.delayed_messages,
             "removals" => &mut self.removals,
@@ -96,55 +91,68 @@ impl Bounds {
             _ => return None,
         })
     }
+
+    /// Checks that the writes and the delayed messages fit into the model's fixed-size arrays.
+    fn validate_capacity(&self) -> Result<(), String> {
+        if self.expiring_puts > 1 {
+            return Err("at most 1 expiring put (leases=1)".to_owned());
+        }
+        if usize::from(self.puts + self.expiring_puts + self.deletes) > WRITES_MAX {
+            return Err(format!("at most {WRITES_MAX} writes"));
+        }
+        if usize::from(self.delayed_messages) > DELAYED_MAX {
+            return Err(format!("at most {DELAYED_MAX} delayed messages"));
+        }
+        Ok(())
+    }
+
+    /// Checks that the model supports the number of members and of membership changes.
+    fn validate_membership(&self) -> Result<(), String> {
+        if self.members == 0 || usize::from(self.members + self.additions) > MEMBERS_MAX {
+            return Err(format!("1 to {MEMBERS_MAX} members, including added ones"));
+        }
+        if usize::from(self.removals + self.additions) > MEMBERSHIP_CHANGES_MAX {
+            return Err(format!("at most {MEMBERSHIP_CHANGES_MAX} removals and additions"));
+        }
+        // The clock of an added member could lag behind, which would revive an expired value.
+        if self.expiring_puts > 0 && self.additions > 0 {
+            return Err("expiring puts (leases) cannot be combined with additions".to_owned());
+        }
+        Ok(())
+    }
 }
 
 impl FromStr for Bounds {
     type Err = String;
 
-    /// Parses limits such as `puts=1,deletes=1,empty=2`. Limits that are not named keep the values of
-    /// [`Bounds::NONE`].
+    /// Parses bounds such as `puts=1,deletes=1`. Omitted fields default to [`Bounds::NO_EVENTS`].
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut bounds = Self::NONE;
-        parse_bounds(text, NAMES, &mut bounds, Self::field)?;
-
-        // The state of the model has room for a fixed number of writes and messages. On the command line, a
-        // value that expires is a lease.
-        let writes = bounds.puts + bounds.expiring_puts + bounds.deletes;
-        if bounds.expiring_puts > 1
-            || usize::from(writes) > WRITES_MAX
-            || usize::from(bounds.delayed_messages) > DELAYED_MAX
-        {
-            return Err(format!(
-                "at most 1 lease, {WRITES_MAX} writes and {DELAYED_MAX} delayed messages"
-            ));
-        }
-
-        // Each time a member is added or removed, there is a new member list.
-        let members = usize::from(bounds.members + bounds.additions);
-        let lists = 1 + usize::from(bounds.removals + bounds.additions);
-        let is_too_large = members > MEMBERS_MAX || lists > LISTS_MAX;
-
-        // A value that has expired by the clocks of all members counts as deleted. If a member was added
-        // later, its clock could still be behind, and the value would return.
-        let can_expired_value_return = bounds.expiring_puts > 0 && bounds.additions > 0;
-        if bounds.members == 0 || is_too_large || can_expired_value_return {
-            return Err(format!(
-                "1 to {MEMBERS_MAX} members, at most {} changes, and no leases with additions",
-                LISTS_MAX - 1
-            ));
-        }
+        let mut bounds = Self::NO_EVENTS;
+        parse_bounds(text, OPTION_NAMES, &mut bounds, Self::field_by_option_name)?;
+        bounds.validate_capacity()?;
+        bounds.validate_membership()?;
         Ok(bounds)
     }
 }
 
-/// Maximum number of writes that clients make in a search.
+/// Value of [`Bounds::omitted_messages`] with which members send every kind of message.
+pub(crate) const OMIT_NOTHING: u8 = 0;
+
+/// Value of [`Bounds::omitted_messages`] with which members send only full states and their own new writes.
+pub(crate) const OMIT_RARE_MESSAGES: u8 = 1;
+
+/// Value of [`Bounds::omitted_messages`] with which members send only full states.
+pub(crate) const OMIT_ALL_BUT_FULL_STATES: u8 = 2;
+
+/// Maximum number of writes in the model.
 pub const WRITES_MAX: usize = 5;
 
 /// Maximum number of delayed messages.
 pub const DELAYED_MAX: usize = 2;
 
-/// Maximum number of member lists, including the first one.
-pub const LISTS_MAX: usize = 3;
+/// Maximum number of versions of the member list: the initial version, and one for each membership change.
+pub const LISTS_MAX: usize = 1 + MEMBERSHIP_CHANGES_MAX;
 
-/// Names of all limits on the command line, for error messages.
-const NAMES: &str = "members, first, plain, puts, leases, deletes, durable, empty, older, delayed, removals or additions";
+const MEMBERSHIP_CHANGES_MAX: usize = 2;
+
+const OPTION_NAMES: &str = "members, first, plain, puts, leases, deletes, durable, empty, older, delayed, removals or additions";

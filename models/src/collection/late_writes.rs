@@ -1,56 +1,29 @@
-//! The deliberate bug `forwarded-write-from-before-a-data-loss-is-ignored`: a simpler rule that does not
-//! work.
+//! Support for the deliberate bug `forwarded-write-from-before-a-data-loss-is-ignored`: a simpler rule that
+//! does not work.
 //!
-//! When a member learns that another one has lost its state, this rule rejects all further writes from before
-//! the loss. But members learn of the loss at different times, after different writes, so their states never
-//! become equal.
+//! A write is *late* if it reaches a member that already knows that the write's author has since lost its
+//! data. The simpler rule rejects late writes. But members learn of the loss at different times, after
+//! different writes, so their states never become equal.
 
-use super::mutants::Mutant;
 use super::state::State;
-use super::types::{Coverage, SenderState};
-use super::weakened_rules::Rules;
+use super::types::{SenderState, WriteSet};
 
-/// Returns the writes that a member rejects because a test has injected the bug
-/// `forwarded-write-from-before-a-data-loss-is-ignored`.
-///
-/// Correct members merge every write that arrives, so the result is empty for them.
+/// Returns the writes that a member still lacks and whose authors are known to have lost their data since.
 #[must_use]
-pub fn rejected_writes(state: &State, rules: Rules, member: usize) -> Coverage {
-    // Correct members merge every write that arrives. The rest of this function is a bug that tests inject.
-    let mut rejected = Coverage::default();
-    if !rules.has_injected_bug(Mutant::LateWritesRejected) {
-        return rejected;
-    }
-
-    // The incarnation of an author increases when it loses its state. The bug: once a member knows of this,
-    // it rejects all earlier writes of the author that it has not received yet.
+pub fn find(state: &State, member: usize) -> WriteSet {
     let replica = &state.replicas[member];
+    let mut late_writes = WriteSet::default();
     for (stamp, write) in state.stamped_writes() {
-        let newest_incarnation = replica.incarnations[usize::from(write.member)];
-        if write.incarnation < newest_incarnation && !replica.coverage.covers(stamp) {
-            rejected.insert(stamp);
+        let has_author_lost_data = write.incarnation < replica.incarnations[write.author()];
+        if has_author_lost_data && !replica.has_received(stamp) {
+            late_writes.insert(stamp);
         }
     }
-    rejected
+    late_writes
 }
 
-/// Returns the state of a sender without those writes that the receiver `to` rejects.
-///
-/// Only members with an injected bug reject writes; see [`rejected_writes`].
-#[must_use]
-pub fn without_rejected_writes(
-    state: &State,
-    rules: Rules,
-    to: usize,
-    sender: SenderState,
-) -> SenderState {
-    // Member `to` is about to merge the state of another one: its newest write to the key (`entry`), and the
-    // list of all writes that it has received (`coverage`). Correct members merge all of it. Tests inject a
-    // bug: member `to` rejects some writes. It then merges a state from which these are removed.
-    let rejected = rejected_writes(state, rules, to);
-    SenderState {
-        entry: sender.entry.filter(|entry| !rejected.covers(*entry)),
-        coverage: sender.coverage.difference(rejected),
-        ..sender
-    }
+/// Removes the given writes from a message, as if its sender had never received them.
+pub fn remove_from_message(sender: &mut SenderState, writes: WriteSet) {
+    sender.entry = sender.entry.filter(|stamp| !writes.contains(*stamp));
+    sender.coverage = sender.received_writes().difference(writes);
 }

@@ -1,8 +1,18 @@
 //! The model `collection`: when can replicas forget a deleted key?
 //!
-//! A replica stores a delete as a *tombstone*, which prevents that an older value returns. A replica can
+//! A replica stores a delete as a *tombstone*, which keeps older values from returning. A replica can
 //! drop the tombstone after all others know of the delete. This model checks the rules for that with
 //! three replicas of one key.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | stamp | the rank of a write in the timestamp order of all writes |
+//! | incarnation | a counter that increases whenever a member restarts with data loss |
+//! | epoch | the version number of the member list |
+//! | joined | a member has joined once it has copied the cluster's data; only then does it serve clients |
+//! | exchange | one member requests the full state of another one; the answer is a *sync* |
+//! | push | a message with a single write |
+//! | report | a message that lists the writes that its sender has received; the protocol calls it a *digest* |
 //!
 //! | module | content |
 //! |---|---|
@@ -14,8 +24,8 @@
 //! | [`effects`] | the effects of the events |
 //! | [`properties`] | the invariants |
 //! | [`bounds`] | limits for the number of events |
-//! | [`mutants`] | deliberate bugs, for which the search must find a violation |
-//! | [`trace`] | text output |
+//! | [`mutants`] | deliberate bugs, for which the checker must find a violation |
+//! | [`trace`] | printing of counterexamples |
 //!
 //! `docs/models.md` lists what the model does not cover.
 
@@ -27,6 +37,7 @@ pub mod mutants;
 pub mod properties;
 pub mod rule;
 pub mod state;
+mod symmetry;
 pub mod trace;
 pub mod types;
 pub mod weakened_rules;
@@ -35,30 +46,30 @@ use stateright::{Model, Property};
 
 use crate::catalogue::{self, NamedModel};
 use crate::group::{Invariant, ModelGroup, MutantTest};
-use crate::search::Usage;
+use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
 use mutants::Mutant;
 use state::State;
 use weakened_rules::Rules;
 
-/// A model of a small cluster whose members drop the tombstones (markers) of deleted keys.
+/// A model of a small cluster whose members garbage-collect the tombstones of deleted keys.
 ///
-/// A search visits every state that the cluster can reach, and checks the invariants in each of them.
+/// The model checker visits every state that the cluster can reach, and checks the invariants in each of them.
 #[derive(Clone, Debug)]
 pub struct TombstoneModel {
     /// The rules that the members follow, with at most one deliberate bug.
     pub rules: Rules,
-    /// Maximum number of events of each kind in a search.
+    /// Limits for the number of writes and faults, which keep the state space finite.
     pub bounds: Bounds,
-    usage: Usage,
+    mode: RunMode,
 }
 
 impl TombstoneModel {
-    /// Creates a model that is searched for violations.
+    /// Creates a model for the model checker.
     #[must_use]
     pub fn new(rules: Rules, bounds: Bounds) -> Self {
-        Self { rules, bounds, usage: Usage::new_search() }
+        Self { rules, bounds, mode: RunMode::new_search() }
     }
 }
 
@@ -75,18 +86,18 @@ impl Model for TombstoneModel {
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
-        // An event without an effect does not lead to another state.
+        // Skip events that change nothing.
         let next = effects::after(state, self.rules, event);
         if next == *state {
             return None;
         }
 
-        // States that differ only in the numbers of the members are equivalent, so the search visits only one
-        // of them. In the web browser, each member keeps its number.
-        Some(match self.usage {
-            Usage::Search(_) => next.representative(),
-            Usage::Browser => next,
-        })
+        match self.mode {
+            // Symmetry reduction: treat states that differ only in their member ids as one state.
+            RunMode::Search(_) => Some(next.canonical()),
+            // Keep the member ids stable for a person who explores the states by hand.
+            RunMode::Browser => Some(next),
+        }
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -106,7 +117,7 @@ impl ModelGroup for TombstoneModel {
     type Bounds = Bounds;
     type Mutant = Mutant;
 
-    const MODELS: &'static [NamedModel<Bounds>] = catalogue::COLLECTION;
+    const MODELS: &'static [NamedModel<Bounds>] = catalogue::TOMBSTONE_COLLECTION;
     const INVARIANTS: &'static [Invariant] = properties::INVARIANTS;
     const MUTANTS: &'static [MutantTest<Mutant, Bounds>] = mutants::MUTANTS;
 
@@ -115,7 +126,7 @@ impl ModelGroup for TombstoneModel {
     }
 
     fn for_browser(&self) -> Self {
-        Self { usage: Usage::Browser, ..self.clone() }
+        Self { mode: RunMode::Browser, ..self.clone() }
     }
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {

@@ -1,122 +1,100 @@
 //! Deliberate bugs in the rules for dropping tombstones, called *mutants*.
 //!
-//! Each mutant breaks one of the twelve rules in `docs/design/crdt.md`. The search must then find a violated
-//! invariant. This proves that the rule is necessary, and that the search notices such a mistake.
+//! Each mutant breaks one of the twelve rules in `docs/design/crdt.md`. The model checker must then find a
+//! violated invariant. This proves that the rule is necessary, and that the checker notices such a mistake.
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, OMIT_ALL_BUT_FULL_STATES, OMIT_NOTHING, OMIT_RARE_MESSAGES};
 use crate::group::MutantTest;
 
-/// A deliberate bug in the rules for dropping tombstones, the markers of deleted keys.
-///
-/// The search must find a violation for each bug. A member that has lost its data must *join* the cluster
-/// again: it copies the data of another member.
+/// A deliberate bug in the rules for dropping tombstones, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutant {
-    /// Deliberate bug: members trust reports of received writes that another member sent before it lost its
-    /// data.
+    /// Deliberate bug: a member keeps a peer's digest (list of received writes) after the peer lost its data.
     OldDigestsKept,
-    /// Deliberate bug: a member sends its state to a restarted member, but does not record that this member
-    /// had lost its own.
+    /// Deliberate bug: a member that answers a rejoining peer does not record that the peer lost its data.
     JoinerNotRecorded,
-    /// Deliberate bug: a member does not report to others which members have lost their data.
+    /// Deliberate bug: members do not share the incarnations (data loss counters) of their peers.
     IncarnationsNotShared,
-    /// Deliberate bug: a member that has lost its data forgets deletes before it has copied the data of every
-    /// other member.
+    /// Deliberate bug: a restarted member drops tombstones before it has exchanged state with all peers.
     DroppedBeforeAllExchanges,
-    /// Deliberate bug: members trust the reports of a member that has lost its data, before it has copied the
-    /// data of every other member.
+    /// Deliberate bug: a member's digest (list of received writes) counts too early, before that member has
+    /// exchanged state with all peers.
     DigestsBeforeAllExchanges,
-    /// Deliberate bug: a member that has lost its data takes part in the cluster at once, without copying the
-    /// data of another member.
+    /// Deliberate bug: a member that has lost its data rejoins at once, without copying a peer's data.
     JoinWithoutData,
-    /// Deliberate bug: a member that has lost its data takes part in the cluster after it has copied the
-    /// state of another member that has lost its data too.
+    /// Deliberate bug: a member joins the cluster by copying from a peer that has not joined itself.
     JoinWithUnjoined,
-    /// Deliberate bug: a new member can take part in the cluster only after it has copied the data of a
-    /// member that takes part, so a new cluster never starts.
+    /// Deliberate bug: a member can only join through an already joined peer, so a new cluster never starts.
     JoinNeedsJoinedMember,
-    /// Deliberate bug: a member that has lost its data takes part in the cluster again after an answer to a
-    /// request from before the loss.
+    /// Deliberate bug: a restarted member rejoins with a stale answer, which it requested before the restart.
     JoinByOldAnswer,
-    /// Deliberate bug: a member that has lost its data merges messages before it has copied the data of
-    /// another member.
+    /// Deliberate bug: a restarted member accepts all messages before it has rejoined the cluster.
     MessagesBeforeJoin,
-    /// Deliberate bug: members accept single writes that another member sent before it lost its data.
+    /// Deliberate bug: members accept pushed writes from an earlier incarnation of the sender.
     PushesOfEndedIncarnations,
-    /// Deliberate bug: members accept a complete state that another member sent before it lost this state.
+    /// Deliberate bug: members accept syncs (full states) from an earlier incarnation of the sender.
     SyncsOfEndedIncarnations,
-    /// Deliberate bug: members accept a late report of received writes, although its sender has lost its data
-    /// since.
+    /// Deliberate bug: members accept digests (lists of received writes) from an earlier incarnation of the
+    /// sender.
     DigestsOfEndedIncarnations,
-    /// Deliberate bug: when a member learns that another one has lost its data, it rejects all writes that
-    /// the other one made before the loss.
+    /// Deliberate bug: members reject late writes whose author has since lost its data.
     LateWritesRejected,
-    /// Deliberate bug: a member that lacks one write of an author does not report that it has received later
-    /// writes of this author.
+    /// Deliberate bug: a member's digest (list of received writes) stops at the first missing write.
     DigestsStopAtGaps,
-    /// Deliberate bug: a member that has received only a part of another member's state reports that it has
-    /// received all of it.
+    /// Deliberate bug: a member marks writes as received before their entries have arrived.
     CoverageBeforeEntries,
-    /// Deliberate bug: a member stores a write again that it has already received and replaced.
+    /// Deliberate bug: a duplicate message brings back a write that was already overwritten or deleted.
     ReplacedWritesReturn,
-    /// Deliberate bug: a member keeps a value although another member's complete state shows that it was
-    /// deleted.
+    /// Deliberate bug: a member keeps an entry that its peer has deleted and garbage-collected.
     DroppedEntriesKept,
-    /// Deliberate bug: a member forgets a delete although it lacks writes that another member has received.
+    /// Deliberate bug: a member drops a tombstone although a peer's digest lists unknown writes.
+    ///
+    /// One of the unknown writes may be the deleted value, which can then arrive and reappear.
     DigestsWithUnknownWrites,
-    /// Deliberate bug: a member forgets a delete as soon as one other member knows of it. The others may
-    /// still have the deleted value.
+    /// Deliberate bug: a member drops a tombstone as soon as one peer reports it, instead of all peers.
     DroppedAfterOneReport,
-    /// Deliberate bug: a member forgets a delete after some time, even if other members do not know of it
-    /// yet.
+    /// Deliberate bug: a member drops a tombstone after a timeout, even if peers have not received it.
     DroppedByAge,
-    /// Deliberate bug: a member that restarts from an older snapshot behaves as if it had its latest state.
+    /// Deliberate bug: a member that restarts from an old snapshot behaves as if it had lost nothing.
     SnapshotCountsAsLatest,
-    /// Deliberate bug: a member can restart from any old snapshot, even from one that it took before an
-    /// earlier loss of its data.
+    /// Deliberate bug: a member restarts from a snapshot that is older than its previous incarnation.
     OldSnapshotAccepted,
-    /// Deliberate bug: a member drops an expired value at the deadline by its own clock, although the clocks
-    /// of others may be behind.
+    /// Deliberate bug: a member drops an expired value by its own clock, while slower peers still serve it.
     DroppedAtDeadline,
-    /// Deliberate bug: a member deletes an expired value with a new write, which can replace a value that a
-    /// client has written in the meantime.
+    /// Deliberate bug: expiry writes a new delete, which can overwrite a concurrent put.
     ExpiryWritesDelete,
-    /// Deliberate bug: in a new cluster, a member takes part after it has asked every other one once. It must
-    /// ask twice, because another one may have accepted writes in the meantime.
+    /// Deliberate bug: a member joins a new cluster after one round of state requests instead of two.
+    ///
+    /// The second round detects a peer that has joined and accepted writes during the first round.
     JoinAfterOneRound,
-    /// Deliberate bug: members accept single writes from a sender with another version of the member list.
+    /// Deliberate bug: members accept pushed writes from a different membership epoch.
     OtherEpochPushes,
-    /// Deliberate bug: members copy the state of a member with another version of the member list.
+    /// Deliberate bug: members accept syncs (full states) from a different membership epoch.
     OtherEpochSyncs,
-    /// Deliberate bug: members accept reports of received writes from a sender with another version of the
-    /// member list.
+    /// Deliberate bug: members accept digests (lists of received writes) from a different membership epoch.
     OtherEpochDigests,
     /// Deliberate bug: members accept messages from members that were removed from the cluster.
     RemovedSendersAccepted,
     /// Deliberate bug: members send their state to members that were removed from the cluster.
     RemovedAskersAnswered,
-    /// Deliberate bug: a member that has lost its data returns to an earlier version of the member list.
+    /// Deliberate bug: a member that has lost its data falls back to an old member list.
     OldListRestored,
-    /// Deliberate bug: a member still trusts earlier reports of received writes after the member list has
-    /// changed.
+    /// Deliberate bug: digests (lists of received writes) still count after the member list has changed.
     DigestsOfOldList,
-    /// Deliberate bug: when the member list changes, a member takes part in the cluster although the members
-    /// that it has asked may have had no data.
+    /// Deliberate bug: a change of the member list lets a restarted member join before it has caught up.
     JoinAtListChange,
-    /// Deliberate bug: a member forgets a delete without waiting for new members, which may have the deleted
-    /// value.
+    /// Deliberate bug: a member drops a tombstone before newly added members have received it.
     NewMembersIgnored,
 }
 
-/// All deliberate bugs, in the order of the rules that they break. Each has the violation that the search
-/// must find.
+/// One test for each deliberate bug, with the violation that the model checker must find.
 pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     MutantTest {
         mutant: Mutant::SnapshotCountsAsLatest,
         name: "old-snapshot-counts-as-the-latest-state",
         model: "collection",
         weakens: "rule 1",
-        bounds: Bounds { snapshot_restarts: 1, ..BASE },
+        bounds: Bounds { snapshot_restarts: 1, ..DEFAULT_BOUNDS },
         events: 6,
         violates: "buried",
     },
@@ -125,7 +103,12 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "snapshot-from-before-an-earlier-data-loss-is-used",
         model: "collection",
         weakens: "rule 1",
-        bounds: Bounds { empty_restarts: 1, snapshot_restarts: 1, omitted_messages: 2, ..BASE },
+        bounds: Bounds {
+            empty_restarts: 1,
+            snapshot_restarts: 1,
+            omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+            ..DEFAULT_BOUNDS
+        },
         events: 10,
         violates: "kept",
     },
@@ -134,7 +117,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "replicas-do-not-share-which-members-lost-data",
         model: "collection",
         weakens: "rule 2",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "buried",
     },
@@ -143,7 +126,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "report-still-counts-after-its-sender-lost-data",
         model: "collection",
         weakens: "rule 3",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "buried",
     },
@@ -152,7 +135,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "write-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 9,
         violates: "covered",
     },
@@ -161,7 +144,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "answer-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
-        bounds: Bounds { empty_restarts: 1, ..LATE },
+        bounds: Bounds { empty_restarts: 1, ..DELAYED_MESSAGE_BOUNDS },
         events: 9,
         violates: "buried",
     },
@@ -170,7 +153,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "report-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
-        bounds: Bounds { empty_restarts: 1, ..LATE },
+        bounds: Bounds { empty_restarts: 1, ..DELAYED_MESSAGE_BOUNDS },
         events: 9,
         violates: "buried",
     },
@@ -179,7 +162,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "forwarded-write-from-before-a-data-loss-is-ignored",
         model: "collection",
         weakens: "rule 3",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 3,
         violates: "converges",
     },
@@ -188,7 +171,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "replica-without-data-accepts-reads-and-writes",
         model: "collection",
         weakens: "rule 4",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 5,
         violates: "buried",
     },
@@ -197,7 +180,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "replica-accepts-reads-after-copying-one-that-does-not",
         model: "collection",
         weakens: "rule 4",
-        bounds: Bounds { empty_restarts: 2, ..BASE },
+        bounds: Bounds { empty_restarts: 2, ..DEFAULT_BOUNDS },
         events: 7,
         violates: "buried",
     },
@@ -206,7 +189,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "new-replicas-wait-for-each-other-forever",
         model: "collection",
         weakens: "rule 4",
-        bounds: Bounds { first_start: 1, ..Bounds::NONE },
+        bounds: Bounds { first_start: 1, ..Bounds::NO_EVENTS },
         events: 0,
         violates: "joins",
     },
@@ -215,7 +198,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "new-replicas-ask-each-other-only-once",
         model: "all-restart",
         weakens: "rule 4",
-        bounds: Bounds { empty_restarts: 3, ..BASE },
+        bounds: Bounds { empty_restarts: 3, ..DEFAULT_BOUNDS },
         events: 10,
         violates: "buried",
     },
@@ -224,7 +207,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "replica-without-data-accepts-unrequested-messages",
         model: "collection",
         weakens: "rule 4",
-        bounds: Bounds { empty_restarts: 2, ..BASE },
+        bounds: Bounds { empty_restarts: 2, ..DEFAULT_BOUNDS },
         events: 10,
         violates: "kept",
     },
@@ -233,7 +216,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "data-loss-of-a-requesting-member-is-ignored",
         model: "collection",
         weakens: "rule 5",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "buried",
     },
@@ -242,7 +225,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "replica-accepts-answers-requested-before-it-lost-data",
         model: "collection",
         weakens: "rule 5",
-        bounds: Bounds { empty_restarts: 1, ..LATE },
+        bounds: Bounds { empty_restarts: 1, ..DELAYED_MESSAGE_BOUNDS },
         events: 7,
         violates: "buried",
     },
@@ -251,7 +234,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "replica-drops-tombstones-before-copying-all-others",
         model: "collection",
         weakens: "rule 6",
-        bounds: Bounds { empty_restarts: 2, ..LATE },
+        bounds: Bounds { empty_restarts: 2, ..DELAYED_MESSAGE_BOUNDS },
         events: 10,
         violates: "buried",
     },
@@ -260,7 +243,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "report-counts-before-its-sender-has-copied-all-others",
         model: "collection",
         weakens: "rule 6",
-        bounds: Bounds { empty_restarts: 2, ..BASE },
+        bounds: Bounds { empty_restarts: 2, ..DEFAULT_BOUNDS },
         events: 9,
         violates: "buried",
     },
@@ -269,7 +252,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "report-leaves-out-writes-after-a-missing-one",
         model: "collection",
         weakens: "rule 7",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 4,
         violates: "collected",
     },
@@ -278,7 +261,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "writes-count-as-received-before-they-arrive",
         model: "collection",
         weakens: "rule 7",
-        bounds: Bounds { omitted_messages: 0, ..BASE },
+        bounds: Bounds { omitted_messages: OMIT_NOTHING, ..DEFAULT_BOUNDS },
         events: 2,
         violates: "covered",
     },
@@ -287,7 +270,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "replica-drops-tombstones-while-it-lacks-reported-writes",
         model: "collection",
         weakens: "rule 8",
-        bounds: Bounds { omitted_messages: 0, ..BASE },
+        bounds: Bounds { omitted_messages: OMIT_NOTHING, ..DEFAULT_BOUNDS },
         events: 7,
         violates: "covered",
     },
@@ -296,7 +279,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "tombstone-is-dropped-once-one-other-member-has-it",
         model: "collection",
         weakens: "rule 8",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 4,
         violates: "buried",
     },
@@ -305,7 +288,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "tombstone-is-dropped-before-other-members-have-it",
         model: "collection",
         weakens: "rule 8",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 3,
         violates: "buried",
     },
@@ -314,7 +297,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "tombstone-is-dropped-without-waiting-for-new-members",
         model: "addition",
         weakens: "rule 8",
-        bounds: Bounds { members: 2, additions: 1, ..BASE },
+        bounds: Bounds { members: 2, additions: 1, ..DEFAULT_BOUNDS },
         events: 7,
         violates: "buried",
     },
@@ -323,7 +306,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "repeated-write-brings-a-deleted-value-back",
         model: "collection",
         weakens: "rule 9",
-        bounds: Bounds { empty_restarts: 1, ..BASE },
+        bounds: Bounds { empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 7,
         violates: "covered",
     },
@@ -332,7 +315,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "replica-keeps-entries-deleted-on-the-copied-one",
         model: "collection",
         weakens: "rule 9",
-        bounds: Bounds { snapshot_restarts: 1, ..BASE },
+        bounds: Bounds { snapshot_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "converges",
     },
@@ -341,7 +324,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "restarted-replica-uses-an-old-member-list",
         model: "removal",
         weakens: "rule 10",
-        bounds: Bounds { removals: 1, empty_restarts: 1, ..BASE },
+        bounds: Bounds { removals: 1, empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "buried",
     },
@@ -350,7 +333,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "writes-are-accepted-despite-different-member-lists",
         model: "removal",
         weakens: "rule 11",
-        bounds: Bounds { members: 2, removals: 1, empty_restarts: 1, ..BASE },
+        bounds: Bounds { members: 2, removals: 1, empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "covered",
     },
@@ -359,7 +342,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "data-is-exchanged-despite-different-member-lists",
         model: "removal",
         weakens: "rule 11",
-        bounds: Bounds { removals: 1, empty_restarts: 1, ..BASE },
+        bounds: Bounds { removals: 1, empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "covered",
     },
@@ -368,7 +351,12 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "reports-are-accepted-despite-different-member-lists",
         model: "removal",
         weakens: "rule 11",
-        bounds: Bounds { removals: 1, empty_restarts: 1, omitted_messages: 0, ..BASE },
+        bounds: Bounds {
+            removals: 1,
+            empty_restarts: 1,
+            omitted_messages: OMIT_NOTHING,
+            ..DEFAULT_BOUNDS
+        },
         events: 9,
         violates: "buried",
     },
@@ -377,7 +365,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "message-from-a-removed-member-is-accepted",
         model: "removal",
         weakens: "rule 11",
-        bounds: Bounds { removals: 1, ..BASE },
+        bounds: Bounds { removals: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "covered",
     },
@@ -386,7 +374,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "request-from-a-removed-member-is-answered",
         model: "removal",
         weakens: "rule 11",
-        bounds: Bounds { removals: 1, empty_restarts: 1, ..BASE },
+        bounds: Bounds { removals: 1, empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "covered",
     },
@@ -395,7 +383,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "reports-still-count-after-the-member-list-changes",
         model: "removal",
         weakens: "rule 12",
-        bounds: Bounds { removals: 1, empty_restarts: 1, ..BASE },
+        bounds: Bounds { removals: 1, empty_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "buried",
     },
@@ -404,7 +392,12 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "new-member-list-lets-a-waiting-replica-accept-reads",
         model: "removal",
         weakens: "rule 12",
-        bounds: Bounds { removals: 1, empty_restarts: 2, omitted_messages: 2, ..BASE },
+        bounds: Bounds {
+            removals: 1,
+            empty_restarts: 2,
+            omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+            ..DEFAULT_BOUNDS
+        },
         events: 10,
         violates: "buried",
     },
@@ -413,7 +406,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "value-is-dropped-before-all-clocks-reach-its-deadline",
         model: "expiry",
         weakens: "rule 8",
-        bounds: Bounds { expiring_puts: 1, deletes: 0, ..BASE },
+        bounds: Bounds { expiring_puts: 1, deletes: 0, ..DEFAULT_BOUNDS },
         events: 2,
         violates: "kept",
     },
@@ -422,15 +415,16 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "expiry-writes-a-delete-that-replaces-newer-values",
         model: "expiry",
         weakens: "expiry",
-        bounds: Bounds { expiring_puts: 1, deletes: 0, ..BASE },
+        bounds: Bounds { expiring_puts: 1, deletes: 0, ..DEFAULT_BOUNDS },
         events: 6,
         violates: "kept",
     },
 ];
 
-/// Number of events in the tests of most deliberate bugs: one put and one delete. The members omit the rarer
-/// kinds of messages.
-const BASE: Bounds = Bounds { puts: 1, deletes: 1, omitted_messages: 1, ..Bounds::NONE };
+/// Default bounds for the tests that inject a bug: one put and one delete.
+const DEFAULT_BOUNDS: Bounds =
+    Bounds { puts: 1, deletes: 1, omitted_messages: OMIT_RARE_MESSAGES, ..Bounds::NO_EVENTS };
 
-/// Number of events in the tests of deliberate bugs that do harm only if a message is delayed.
-const LATE: Bounds = Bounds { delayed_messages: 1, omitted_messages: 2, ..BASE };
+/// Bounds for bugs that need a delayed message to cause harm.
+const DELAYED_MESSAGE_BOUNDS: Bounds =
+    Bounds { delayed_messages: 1, omitted_messages: OMIT_ALL_BUT_FULL_STATES, ..DEFAULT_BOUNDS };

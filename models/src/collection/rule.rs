@@ -48,192 +48,182 @@
 //! | 7, 9 | [`merge_partial_state`], [`merge_state`], [`merge_entry`] |
 //! | 11, 12 | [`accepts_sender`], [`set_list`] |
 //!
+//! The functions use plainer words than the rules: a *report* is a digest, a member's *received writes* are its
+//! coverage, and a whole member [has exchanged with all](has_exchanged_with_all).
+//!
+//! Rule 4 needs two rounds of requests to detect a new cluster, because one peer can join and accept writes
+//! while the member asks the next peer.
+//!
 //! The model has a single key, and ignores the values. A write is therefore only its [`Stamp`]. All functions
 //! depend only on their arguments.
 //!
-//! Tests weaken one rule at a time by a deliberate bug, which the search must find. Functions therefore call
+//! Tests weaken one rule at a time by a deliberate bug, which the checker must find. Functions therefore call
 //! other rules through [`Rules`], which contains that bug.
 //!
 //! Rule 12 is stricter than necessary in two details: after a member was added, the others must exchange with
 //! it before they drop tombstones again, and members forget which others they found not joined.
 
 use super::types::{
-    Coverage, EpochSet, Incarnation, KeyState, MEMBERS_MAX, MemberList, MemberSet, Payload,
-    Replica, Request, SenderState, Stamp, UnjoinedMembers,
+    EpochSet, Incarnation, KeyState, MEMBERS_MAX, MemberList, MemberSet, Payload, Replica, Request,
+    SenderState, Stamp, WriteSet,
 };
 use super::weakened_rules::Rules;
 
-/// Lets a member adopt a later version of the member list.
-///
-/// The reports of the other members are deleted and must arrive again, because new members have sent none.
+/// Switches a member to a newer version of the member list.
 pub fn set_list(replica: &mut Replica, own_index: usize, list: MemberList) {
-    // Some decisions need a report of every member: which writes it has received, or that it has no data yet.
-    // New members have not reported, so all reports are collected again.
+    // Discard what the peers reported under the old list. All peers must report again.
     replica.reported_writes = Default::default();
-    replica.unjoined_members = Default::default();
-    replica.confirmed_unjoined = MemberSet::default();
+    replica.reset_join_rounds();
 
-    // The state of a member that stays in the list need not be copied again.
+    // Completed exchanges remain valid for the peers that stay in the cluster.
     replica.exchanged_with = replica.exchanged_with.intersection(list.members);
     replica.list = list;
 
-    // Before a member takes part in the cluster (it *joins*), it waits for the data of another member. The
-    // only member has none to wait for.
+    // A member without peers has no data to copy, so it joins at once.
     if is_alone(replica, own_index) {
         replica.has_joined = true;
     }
 }
 
-/// Returns true if a member sends its state to another one that has requested it.
-///
-/// Both must use the same version of the member list. `request_epoch` is the version that the requesting
-/// member uses.
+/// Returns true if the server would answer a request: the requester must be a member in the same epoch.
 #[must_use]
 pub fn answers_request(server: &Replica, requester: usize, request_epoch: u8) -> bool {
     server.list.members.contains(requester) && server.list.epoch == request_epoch
 }
 
-/// Returns true if a member accepts messages of this sender.
+/// Returns true if the sender is a member, and the receiver's epoch is among `sender_epochs`.
 ///
-/// Both must use the same version of the member list. `epochs` contains the versions that the sender may have
-/// used for the message.
+/// A message has several epochs if its sender has resent it after a membership change.
 #[must_use]
-pub fn accepts_sender(replica: &Replica, sender: usize, epochs: EpochSet) -> bool {
-    replica.list.members.contains(sender) && epochs.contains(replica.list.epoch)
+pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet) -> bool {
+    receiver.list.members.contains(sender) && sender_epochs.contains(receiver.list.epoch)
 }
 
-/// Returns true if a member may use a message that was sent in this incarnation of the sender.
+/// Returns true if the receiver accepts a message from the given incarnation of the sender.
 ///
-/// A member begins a new incarnation when it loses its state. Messages from before are out of date. A
-/// receiver that has lost its own state uses only complete states of others, until it takes part in the
-/// cluster again.
+/// Messages from before the sender's last data loss are stale. Until the receiver has joined, it accepts
+/// only full states.
 #[must_use]
 pub fn accepts_incarnation(
-    replica: &Replica,
+    receiver: &Replica,
     sender: usize,
     incarnation: Incarnation,
     payload: Payload,
 ) -> bool {
-    let is_up_to_date = incarnation >= replica.incarnations[sender];
-    is_up_to_date && (replica.has_joined || payload == Payload::Sync)
+    let is_stale = incarnation < receiver.incarnations[sender];
+    if is_stale {
+        return false;
+    }
+    // Until the receiver has joined the cluster, it accepts only full states.
+    receiver.has_joined || payload == Payload::Sync
 }
 
-/// Records that a member has lost its state, if its incarnation is newer than the known one.
-///
-/// The incarnation is a number that increases with each loss. The member may now lack writes that it has
-/// reported to have received, so its earlier reports are deleted.
-pub fn record_incarnation(replica: &mut Replica, member: usize, incarnation: Incarnation) {
-    if incarnation > replica.incarnations[member] {
-        replica.incarnations[member] = incarnation;
-        replica.reported_writes[member] = Coverage::default();
+/// Records a peer's incarnation (data loss counter), if it is newer than the known one.
+pub fn record_incarnation(replica: &mut Replica, peer: usize, incarnation: Incarnation) {
+    if incarnation > replica.incarnations[peer] {
+        replica.incarnations[peer] = incarnation;
+        // The peer has lost its data, so it may no longer have the writes that it reported.
+        replica.reported_writes[peer] = WriteSet::default();
     }
 }
 
-/// Records which members have lost their state, as far as the sender of a message knows.
+/// Records the incarnations (data loss counters) of all peers from a received message.
 pub fn record_incarnations(
     rules: Rules,
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
 ) {
-    // The *incarnation* of a member is the number of times that it has lost its state.
-    for member in (0..MEMBERS_MAX).filter(|member| *member != own_index) {
-        rules.record_incarnation(replica, member, sender.incarnations[member]);
+    for peer in (0..MEMBERS_MAX).filter(|peer| *peer != own_index) {
+        rules.record_incarnation(replica, peer, sender.incarnations[peer]);
     }
 }
 
-/// Merges a single write, and records that the member has received it.
-///
-/// A write that arrives again must not bring a deleted value back.
+/// Merges a write into a member's entry, and marks the write as received.
 pub fn merge_entry(replica: &mut Replica, write: Stamp) {
-    replica.entry = newer_entry(replica.entry, replica.coverage, write);
-    replica.coverage.insert(write);
+    replica.entry = merged_entry(replica.entry, replica.received_writes(), write);
+    replica.mark_received(WriteSet::single(write));
 }
 
-/// Merges the complete state of another member: its entry, and the list of all writes that it has received.
-///
-/// If the sender had received the entry of this member, but no longer stores it, the key was deleted. This
-/// member then removes its entry, too.
-pub fn merge_state(rules: Rules, replica: &mut Replica, entry: Option<Stamp>, coverage: Coverage) {
-    // Some time after a delete, members forget it: they have no entry for the key any more. If the sender
-    // has received the entry of this member, but now has neither this entry nor a newer one, it has
-    // forgotten such a delete. The entry is then out of date.
-    let own_entry = replica.entry;
-    let has_sender_received_it = own_entry.is_some_and(|own_entry| coverage.covers(own_entry));
-    let was_deleted = has_sender_received_it && entry < own_entry;
+/// Merges a peer's full state, which consists of its stored entry and its set of received writes.
+pub fn merge_state(
+    rules: Rules,
+    replica: &mut Replica,
+    peer_entry: Option<Stamp>,
+    peer_received_writes: WriteSet,
+) {
+    // If the peer received our entry but stores nothing as new, a delete has replaced the entry, and the peer
+    // has already dropped the tombstone.
+    let was_deleted_on_peer = replica.entry.is_some_and(|own_entry| {
+        let peer_stores_nothing_as_new = peer_entry.is_none_or(|entry| entry < own_entry);
+        peer_received_writes.contains(own_entry) && peer_stores_nothing_as_new
+    });
 
-    if let Some(entry) = entry {
+    if let Some(entry) = peer_entry {
         rules.merge_entry(replica, entry);
     }
-    if was_deleted {
+    if was_deleted_on_peer {
         replica.entry = None;
     }
-
-    // All writes that the sender has received now count as received, also those that newer ones replaced.
-    replica.coverage = replica.coverage.union(coverage);
+    replica.mark_received(peer_received_writes);
 }
 
-/// Merges the part of a member's state that arrived before the connection failed.
-///
-/// Only this part counts as received, because the receiver may lack other writes of the sender.
+/// Merges the part of a peer's state that arrived before the connection failed.
 pub fn merge_partial_state(
     rules: Rules,
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
 ) {
-    // The connection failed while this member copied the state of another one. The first part has arrived:
-    // how often each member has lost its state (the *incarnations*), and the newest write to the key
-    // (`entry`). The other writes that the sender has received do not count as received yet.
     rules.record_incarnations(replica, own_index, sender);
+
+    // Merge only the entry. The transfer is incomplete, so the sender's other writes do not count as received.
     if let Some(entry) = sender.entry {
         rules.merge_entry(replica, entry);
     }
 }
 
-/// Records that a member may have lost its state, because it requests the state of another one, the server.
+/// Records the incarnation (data loss counter) of a joining member that requests the server's state.
 ///
-/// The server must call this before it reads its state for the answer. Otherwise, reports that the member
-/// sent before it lost its own state would still count.
+/// The server calls this before it builds its answer, so that it stops trusting the joiner's old reports.
 pub fn record_joiner(rules: Rules, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
     rules.record_incarnation(server, joiner, incarnation);
 }
 
-/// Handles the complete state of another member, with which the receiver may be able to join the cluster.
+/// Merges a peer's full state, and lets the receiver join the cluster if it has now caught up.
 ///
-/// `request` is the request that the message answers. None if the receiver has sent no such request since it
-/// last lost its own state.
+/// `answered_request` is None if the receiver has not requested the state since its last data loss.
 pub fn receive_sync(
     rules: Rules,
-    replica: &mut Replica,
+    receiver: &mut Replica,
     own_index: usize,
     sender: &SenderState,
-    request: Option<Request>,
+    answered_request: Option<Request>,
 ) {
-    // A member that has lost its state must copy that of another member before it takes part in the cluster
-    // again (before it *joins*). Until then, it uses only states that it has requested since the loss.
-    if !replica.has_joined && request.is_none() {
+    // Until the receiver has joined the cluster, it accepts only answers to its own requests.
+    let was_requested = answered_request.is_some();
+    if !receiver.has_joined && !was_requested {
         return;
     }
-    rules.record_incarnations(replica, own_index, sender);
-    if request.is_some() {
-        replica.exchanged_with.insert(usize::from(sender.member));
+    rules.record_incarnations(receiver, own_index, sender);
+    if was_requested {
+        receiver.exchanged_with.insert(sender.index());
     }
 
-    // The state of a sender that has not joined may contain deleted values, so a joined member ignores it.
-    if replica.has_joined && !sender.has_joined {
+    // A joined receiver ignores a sender that is still catching up, which may store deleted values.
+    if receiver.has_joined && !sender.has_joined {
         return;
     }
-    rules.merge_state(replica, sender.entry, sender.coverage);
-    if let Some(request) = request
-        && !replica.has_joined
+    rules.merge_state(receiver, sender.entry, sender.received_writes());
+    if !receiver.has_joined
+        && let Some(request) = answered_request
     {
-        try_to_join(rules, replica, own_index, sender, &request);
+        try_to_join(rules, receiver, own_index, sender, &request);
     }
-    rules.record_reported_writes(replica, sender);
+    rules.record_reported_writes(receiver, sender);
 }
 
-/// Lets a member join the cluster if the state that it has just copied from another one is sufficient.
+/// Lets a member join the cluster if it has caught up by copying the sender's state.
 fn try_to_join(
     rules: Rules,
     replica: &mut Replica,
@@ -241,161 +231,145 @@ fn try_to_join(
     sender: &SenderState,
     request: &Request,
 ) {
-    // A member that has lost its state does not take part in the cluster until it has the data of the
-    // others. It has just copied the state of the sender, which is sufficient if the sender takes part (has
-    // *joined*). If the sender has not joined either, perhaps no member has, because the cluster is new.
+    // Track the peers that have not joined either. If that holds for all peers, the cluster is new.
     if !sender.has_joined {
-        record_unjoined(replica, own_index, sender, &request.unjoined_members);
+        record_unjoined_peer(replica, own_index, sender, request);
     }
     if rules.may_join(replica, own_index, sender) {
         replica.has_joined = true;
-        replica.unjoined_members = Default::default();
-        replica.confirmed_unjoined = MemberSet::default();
+        replica.reset_join_rounds();
     }
 }
 
-/// Returns true if a member may take part in the cluster, after it has copied the state of the sender.
-///
-/// The copied state is sufficient if the sender takes part itself. In a new cluster, no member does. This
-/// member may then start once it has asked all others twice.
+/// Returns true if a member may join the cluster: it has copied a joined peer, or the cluster is new.
 #[must_use]
 pub fn may_join(replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
-    let mut others = others(replica, own_index);
-    sender.has_joined || others.all(|member| replica.confirmed_unjoined.contains(member))
+    // If all peers have confirmed that they have not joined, the cluster is new and has no data to copy.
+    let is_new_cluster =
+        peers(replica, own_index).all(|peer| replica.confirmed_unjoined.contains(peer));
+    sender.has_joined || is_new_cluster
 }
 
-/// Records that the sender had not joined the cluster yet when it answered a request for its state.
+/// Records a peer's answer that it has not joined the cluster yet.
 ///
-/// A member asks all others for their state, and then a second time. If none of them has joined in the
-/// meantime, the cluster is new, and the member joins without the data of another one.
-///
-/// `unjoined_at_request` is a copy of [`Replica::unjoined_members`] from the time of the request.
-fn record_unjoined(
+/// Each peer must give this answer in two rounds, because a peer can join right after its first answer.
+fn record_unjoined_peer(
     replica: &mut Replica,
     own_index: usize,
-    sender: &SenderState,
-    unjoined_at_request: &UnjoinedMembers,
+    peer: &SenderState,
+    request: &Request,
 ) {
-    // In a new cluster, no member has data yet, so a member may *join* it (take part) without copying any.
-    // To detect this, it asks every other member twice, because one of them can join while it asks the next.
-    //
-    // An answer counts for the second round only if the first answers of all others had arrived before its
-    // request was sent. The request contains a copy of them, and they must not have changed since.
-    let is_unchanged_since_request = *unjoined_at_request == replica.unjoined_members;
+    let first_round_at_request = request.unjoined_members;
+    let is_first_round_unchanged = first_round_at_request == replica.unjoined_members;
 
-    // Record the answer for the first round. The *incarnation* of the sender increases when it loses its
-    // state. Before such a loss it may have joined, so the second round starts again.
-    let member = usize::from(sender.member);
-    let incarnation = Some(sender.incarnations[member]);
-    if replica.unjoined_members[member] != incarnation {
-        replica.unjoined_members[member] = incarnation;
+    // Round one collects a "not joined" answer from each peer. A new or restarted peer resets round two.
+    let first_round = &mut replica.unjoined_members;
+    if first_round[peer.index()] != Some(peer.incarnation()) {
+        first_round[peer.index()] = Some(peer.incarnation());
         replica.confirmed_unjoined = MemberSet::default();
     }
 
-    // Record the answer for the second round.
+    // Round two confirms the answers, because a peer could have joined during round one. An answer counts
+    // only if round one is complete and no other answer has changed it since the request was sent.
     let is_first_round_complete =
-        others(replica, own_index).all(|other| replica.unjoined_members[other].is_some());
-    if is_first_round_complete && is_unchanged_since_request {
-        replica.confirmed_unjoined.insert(member);
+        peers(replica, own_index).all(|index| replica.unjoined_members[index].is_some());
+    if is_first_round_complete && is_first_round_unchanged {
+        replica.confirmed_unjoined.insert(peer.index());
     }
 }
 
-/// Records which writes another member reports to have received.
-///
-/// The report counts only if that member has copied the state of every other one since it last lost its own.
+/// Records which writes a peer reports as received, unless the peer is still catching up.
 pub fn record_reported_writes(replica: &mut Replica, sender: &SenderState) {
-    if sender.has_joined && sender.has_exchanged_with_all {
-        let reported_writes = &mut replica.reported_writes[usize::from(sender.member)];
+    let has_sender_caught_up = sender.has_joined && sender.has_exchanged_with_all;
+    if has_sender_caught_up {
+        let reported_writes = &mut replica.reported_writes[sender.index()];
         *reported_writes = reported_writes.union(sender.reported_writes);
     }
 }
 
-/// Returns true if a member may drop its tombstone (the marker of a deleted key).
-///
-/// This is safe when no member can bring the deleted value back.
+/// Returns true if a member may drop its tombstone, because no peer can bring the deleted value back.
 #[must_use]
 pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeyState) -> bool {
-    // A tombstone marks a deleted key. As long as a member has it, the member ignores older values.
     let Some(tombstone) = replica.entry else { return false };
-    if key_state != KeyState::Tombstone || !replica.has_joined {
+    let has_caught_up = replica.has_joined && has_exchanged_with_all(replica, own_index);
+    if key_state != KeyState::Tombstone || !has_caught_up {
         return false;
     }
 
-    // Each other member must have reported that it knows of the delete. Otherwise, it may still have the old
-    // value. This member must have received everything that the others report, because it would accept an old
-    // value that arrives for the first time after the tombstone is gone.
-    has_exchanged_with_all(replica, own_index)
-        && others(replica, own_index).all(|member| {
-            let reported_writes = replica.reported_writes[member];
-            reported_writes.covers(tombstone) && reported_writes.is_within(replica.coverage)
-        })
+    peers(replica, own_index).all(|peer| {
+        let peer_writes = replica.reported_writes[peer];
+        // A peer without the tombstone may still store the deleted value.
+        let peer_has_tombstone = peer_writes.contains(tombstone);
+        // A write that we have not received yet could be the deleted value, and arrive later.
+        let has_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
+        peer_has_tombstone && has_all_peer_writes
+    })
 }
 
-/// Returns the state of a member that restarts after it has lost its latest state.
+/// Returns a member's state after a restart with data loss, which begins a new incarnation.
 ///
-/// `before` is the lost state, and `saved` an older snapshot or an empty state.
+/// `snapshot` is the surviving data, which may be empty. `before_restart` provides only the last incarnation
+/// number.
 #[must_use]
 pub fn new_incarnation(
-    before: &Replica,
-    saved: &Replica,
+    before_restart: &Replica,
+    snapshot: &Replica,
     own_index: usize,
     list: MemberList,
 ) -> Replica {
-    // A member counts how often it has lost its state: this is its incarnation. A snapshot from before an
-    // earlier loss is too old, so the member then starts without data.
-    let last_incarnation = before.incarnations[own_index];
-    let is_usable = saved.incarnations[own_index] == last_incarnation;
-    let saved = if is_usable { *saved } else { Replica::default() };
+    let last_incarnation = before_restart.incarnations[own_index];
+    let mut replica = Replica { list, ..Replica::default() };
 
-    let mut replica = Replica {
-        entry: saved.entry,
-        coverage: saved.coverage,
-        incarnations: saved.incarnations,
-        list,
-        ..Replica::default()
-    };
+    // Restore the snapshot only if it is from the last incarnation. Otherwise, start empty.
+    if snapshot.incarnations[own_index] == last_incarnation {
+        replica.entry = snapshot.entry;
+        replica.mark_received(snapshot.received_writes());
+        replica.incarnations = snapshot.incarnations;
+    }
     replica.incarnations[own_index] = last_incarnation.next();
 
-    // The member must copy the state of another one before it takes part in the cluster again.
+    // The member must copy a peer's state before it rejoins, unless it has no peers.
     replica.has_joined = is_alone(&replica, own_index);
     replica
 }
 
-/// Returns the state of a member after a restart with its complete data.
-///
-/// The member loses only what it has not saved: the reports that it had received from other members.
+/// Returns a member's state after a restart without data loss.
 #[must_use]
-pub fn restart_with_latest_state(before: &Replica) -> Replica {
-    Replica {
-        reported_writes: Default::default(),
-        unjoined_members: Default::default(),
-        confirmed_unjoined: MemberSet::default(),
-        ..*before
+pub fn restart_with_latest_state(before_restart: &Replica) -> Replica {
+    // What the peers have reported is kept only in memory, so it is lost.
+    let mut replica = *before_restart;
+    replica.reported_writes = Default::default();
+    replica.reset_join_rounds();
+    replica
+}
+
+/// Returns the entry to store after a write arrives: the last writer wins, and duplicates are ignored.
+#[must_use]
+pub fn merged_entry(
+    entry: Option<Stamp>,
+    received_writes: WriteSet,
+    write: Stamp,
+) -> Option<Stamp> {
+    // Ignore a duplicate, which could revive a deleted value after its tombstone was dropped.
+    if received_writes.contains(write) {
+        return entry;
     }
+    entry.max(Some(write))
 }
 
-/// Returns the entry of a key after a write to this key has arrived: the newer one of both.
-///
-/// `received` contains all writes that arrived earlier. If one of them arrives again, it is ignored, because
-/// its value may have been deleted since.
-#[must_use]
-pub fn newer_entry(entry: Option<Stamp>, received: Coverage, write: Stamp) -> Option<Stamp> {
-    if received.covers(write) { entry } else { entry.max(Some(write)) }
-}
-
-/// Returns true if a member has copied the state of every other member since it last lost its own state.
+/// Returns true if a member has copied the state of all its peers since its last data loss.
 #[must_use]
 pub fn has_exchanged_with_all(replica: &Replica, own_index: usize) -> bool {
-    others(replica, own_index).all(|member| replica.exchanged_with.contains(member))
+    peers(replica, own_index).all(|peer| replica.exchanged_with.contains(peer))
 }
 
-/// Returns true if no other member is on the member list of this one.
+/// Returns true if a member has no peers on its member list.
 #[must_use]
 pub fn is_alone(replica: &Replica, own_index: usize) -> bool {
-    others(replica, own_index).next().is_none()
+    peers(replica, own_index).next().is_none()
 }
 
-/// Returns the indexes of all other members on the member list of this one.
-pub(super) fn others(replica: &Replica, own_index: usize) -> impl Iterator<Item = usize> + use<> {
+/// Returns the indexes of all other members on a member's list.
+pub(super) fn peers(replica: &Replica, own_index: usize) -> impl Iterator<Item = usize> + use<> {
     replica.list.members.iter().filter(move |member| *member != own_index)
 }

@@ -1,19 +1,18 @@
 //! The state of the model: up to four replicas, the writes so far, and messages in transit.
 //!
-//! A *stamp* is the position of a write in the order of all writes. A member *covers* the writes that it has
-//! received, including those that others have replaced. A new write can have any position after the writes
-//! that its member covers, because the clocks of the members can differ.
+//! A *stamp* is the rank of a write in the timestamp order of all writes. Clocks differ, so a new write can
+//! have any rank above the writes that its author has received. The stamps of all newer writes then shift up.
 //!
-//! All members follow the same rules. States that differ only in the numbers of the members are therefore
-//! equivalent, and the search visits only one of them ([`State::representative`]).
-//!
-//! **Invariant:** equal states have equal fields. Unused positions contain defaults.
+//! **Invariant:** equivalent states have equal fields. Unused array slots contain defaults.
 
 use super::bounds::{Bounds, DELAYED_MAX, LISTS_MAX, WRITES_MAX};
 use super::types::{
-    Coverage, EpochSet, Incarnation, KeyState, MEMBERS_MAX, MemberList, MemberSet, Replica,
-    Request, SenderState, Stamp,
+    EpochSet, Incarnation, KeyState, MEMBERS_MAX, MemberList, MemberSet, Replica, Request,
+    SenderState, Stamp, WriteSet,
 };
+
+/// Epoch of the member list with which the cluster starts.
+pub(super) const INITIAL_EPOCH: u8 = 0;
 
 /// The state of the modelled cluster. The model has a single key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,33 +23,32 @@ pub struct State {
     pub lists: [MemberSet; LISTS_MAX],
     /// Version number (*epoch*) of the latest member list.
     pub epoch: u8,
-    /// All writes so far, from the oldest to the newest. The message with a write can arrive at any later
-    /// time.
+    /// All writes so far, from the oldest to the newest.
     pub writes: [Option<Write>; WRITES_MAX],
-    /// Members whose clock has passed the deadline of the only value that can expire.
+    /// Members whose clocks have passed the expiry deadline. The model has at most one expiring value.
     pub clocks_past_deadline: MemberSet,
     /// Delayed messages, which can arrive at any time.
     pub delayed_messages: [Option<Message>; DELAYED_MAX],
     /// Snapshot of one member, from which this member can restart.
     pub snapshot: Option<Snapshot>,
-    /// Newest delete that is final: from now on, no member may show an older value.
+    /// Newest delete that is final, which means that no member may serve an older value again.
     ///
-    /// A delete becomes final when all members know of it, or when a member forgets it.
+    /// A delete becomes final once all members have received it, or once any member drops its tombstone.
     pub final_delete: Option<Stamp>,
     /// Number of events of each kind that can still happen.
     pub remaining_events: Bounds,
 }
 
-/// A write to the key of the model, with its author.
+/// A put or a delete, with the member that accepted it from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Write {
     /// Index of the member that accepted the write from a client.
     pub member: u8,
-    /// Incarnation of the member that accepted the write. It increases each time the member loses its state.
+    /// Incarnation (data loss counter) of the accepting member at the time of the write.
     pub incarnation: Incarnation,
     /// Kind of the write: a value or a delete.
     pub kind: WriteKind,
-    /// Versions of the member list that the author has used since the write.
+    /// Membership epochs in which the accepting member may have pushed this write to its peers.
     pub epochs: EpochSet,
 }
 
@@ -63,8 +61,7 @@ pub enum WriteKind {
     ExpiringPut,
     /// A delete by a client.
     Delete,
-    /// A delete of an expired entry. Correct members never write it, only those with the deliberate bug
-    /// `expiry-writes-a-delete-that-replaces-newer-values`.
+    /// A delete that a member writes when a value expires. Only a deliberate bug creates this kind.
     ExpiryDelete,
 }
 
@@ -73,9 +70,7 @@ pub enum WriteKind {
 pub struct Message {
     /// State of the sender at the time of sending.
     pub sender: SenderState,
-    /// The request that this message answers. Only the member that sent the request receives the answer.
-    ///
-    /// None if the message answers no request. All members can then receive it.
+    /// The request that this message answers, or None if the message is a broadcast to all members.
     pub request: Option<Request>,
 }
 
@@ -92,28 +87,25 @@ impl State {
     /// Returns a cluster before its first write.
     #[must_use]
     pub fn new(bounds: &Bounds) -> Self {
-        // The members of the cluster can change later. All versions of the member list are stored.
         let members = MemberSet::first(bounds.members);
         let mut lists = [MemberSet::default(); LISTS_MAX];
-        lists[0] = members;
+        lists[usize::from(INITIAL_EPOCH)] = members;
 
-        // In a new cluster, no member has joined yet. Otherwise, the members already work together: each has
-        // joined, and has copied the state of all others.
         let mut replicas = [Replica::default(); MEMBERS_MAX];
         for member in members.iter() {
             let replica = &mut replicas[member];
-            replica.list = MemberList { epoch: 0, members };
+            replica.list = MemberList { epoch: INITIAL_EPOCH, members };
+            // In a running cluster, each member has already joined and exchanged state with all peers.
             if !bounds.is_new_cluster() {
                 replica.has_joined = true;
                 replica.exchanged_with = members;
             }
         }
 
-        // Nothing has been written, no message is in transit, and no value has expired.
         Self {
             replicas,
             lists,
-            epoch: 0,
+            epoch: INITIAL_EPOCH,
             writes: [None; WRITES_MAX],
             clocks_past_deadline: MemberSet::default(),
             delayed_messages: [None; DELAYED_MAX],
@@ -129,7 +121,7 @@ impl State {
         self.list_of(self.epoch)
     }
 
-    /// Returns the member list with this epoch, which is its version number.
+    /// Returns the member list with the given epoch (version number).
     #[must_use]
     pub fn list_of(&self, epoch: u8) -> MemberList {
         MemberList { epoch, members: self.lists[usize::from(epoch)] }
@@ -138,159 +130,128 @@ impl State {
     /// Returns all members that the cluster has ever had, including removed ones.
     #[must_use]
     pub fn all_members(&self) -> MemberSet {
-        MemberSet(self.lists.iter().fold(0, |all, list| all | list.0))
+        MemberSet(self.lists.iter().fold(0, |bits, members| bits | members.0))
     }
 
-    /// Returns the states of the members on the latest member list.
-    pub fn listed_replicas(&self) -> impl Iterator<Item = &Replica> {
+    /// Returns the replicas of the current members, without removed members.
+    pub fn current_replicas(&self) -> impl Iterator<Item = &Replica> {
         self.latest_list().members.iter().map(|member| &self.replicas[member])
     }
 
-    /// Returns the write with this stamp. The stamp is the position of the write in the order of all writes.
+    /// Returns the write with the given stamp.
     #[must_use]
     pub fn write(&self, stamp: Stamp) -> Write {
-        self.writes[usize::from(stamp.0) - 1].expect("each stamp belongs to a write")
+        self.writes[stamp.index()].expect("each stamp belongs to a write")
     }
 
-    /// Returns all writes from the oldest to the newest, each with its position in this order (its *stamp*).
+    /// Returns all writes with their stamps, from the oldest to the newest.
     pub fn stamped_writes(&self) -> impl Iterator<Item = (Stamp, Write)> + '_ {
-        (1..).zip(&self.writes).filter_map(|(stamp, write)| Some((Stamp(stamp), (*write)?)))
+        let stamps = (1..).map(Stamp);
+        stamps.zip(self.writes.iter().flatten().copied())
     }
 
-    /// Returns the possible positions for the next write of a member in the order of all writes.
+    /// Returns every stamp (rank in timestamp order) that a member's next write could get.
     ///
-    /// The write must be newer than all writes that the member has received, but can be older than others,
-    /// because clocks differ.
+    /// Clocks differ, so the write may rank below any write that the member has not received yet.
     pub fn next_stamps(&self, member: usize) -> impl Iterator<Item = Stamp> + use<> {
-        let newest = self.replicas[member].coverage.newest();
-        let first = newest.map_or(1, |newest| newest.0 + 1);
+        let write_count = self.stamped_writes().count();
+        let has_room = write_count < WRITES_MAX;
 
-        // There is no position if the state has no room for another write.
-        let count = self.stamped_writes().count();
-        let last = if count < WRITES_MAX { count + 1 } else { 0 };
-        (first..=u8::try_from(last).expect("few writes")).map(Stamp)
+        // A stamp is a rank in timestamp order. The new write must rank above all received writes.
+        let newest_received = self.replicas[member].received_writes().newest();
+        let lowest_rank = newest_received.map_or(1, |Stamp(rank)| rank + 1);
+        let highest_rank = u8::try_from(write_count + 1).expect("the model has few writes");
+        (lowest_rank..=highest_rank).filter(move |_| has_room).map(Stamp)
     }
 
-    /// Returns the state of the key for a member that stores this entry: a value, expired or deleted.
+    /// Returns whether a stored write is live, expired or a tombstone from the given member's point of view.
     #[must_use]
     pub fn key_state(&self, member: usize, entry: Stamp) -> KeyState {
-        // A value that expires counts as deleted only when the clocks of all members have passed its
-        // deadline. Before that, some members may still show it.
-        let is_past_deadline = self.clocks_past_deadline.contains(member);
-        let have_all_passed_deadline = self.clocks_past_deadline == self.all_members();
-        match self.write(entry).kind {
-            WriteKind::Put => KeyState::Live,
-            WriteKind::ExpiringPut if have_all_passed_deadline => KeyState::Tombstone,
-            WriteKind::ExpiringPut if is_past_deadline => KeyState::Expired,
-            WriteKind::ExpiringPut => KeyState::Live,
-            WriteKind::Delete | WriteKind::ExpiryDelete => KeyState::Tombstone,
+        if self.is_tombstone(entry) {
+            return KeyState::Tombstone;
+        }
+        let has_deadline = self.write(entry).kind == WriteKind::ExpiringPut;
+        if has_deadline && self.clocks_past_deadline.contains(member) {
+            return KeyState::Expired;
+        }
+        KeyState::Live
+    }
+
+    /// Returns true if a write is a delete, or a put that has expired on every member's clock.
+    #[must_use]
+    pub fn is_tombstone(&self, stamp: Stamp) -> bool {
+        match self.write(stamp).kind {
+            WriteKind::Put => false,
+            WriteKind::ExpiringPut => self.clocks_past_deadline == self.all_members(),
+            WriteKind::Delete | WriteKind::ExpiryDelete => true,
         }
     }
 
-    /// Returns true if an entry is a delete, or a value that has expired by the clocks of all members.
-    #[must_use]
-    pub fn is_tombstone(&self, entry: Stamp) -> bool {
-        self.key_state(0, entry) == KeyState::Tombstone
-    }
-
-    /// Inserts a write at a position in the order of all writes (its *stamp*). Later writes move by one
-    /// position.
+    /// Inserts a write into the timestamp order at the rank `stamp`. All newer writes move up by one rank.
     pub fn insert_write(&mut self, stamp: Stamp, write: Write) {
-        // A stamp is the position of a write in the order of all writes. Each later write moves by one
-        // position. The last position is free, because the bounds limit the number of writes.
-        let index = usize::from(stamp.0) - 1;
-        self.writes[index..].rotate_right(1);
-        self.writes[index] = Some(write);
+        // Shift the newer writes right to make room. The last slot is always free.
+        self.writes[stamp.index()..].rotate_right(1);
+        self.writes[stamp.index()] = Some(write);
 
-        // Members and messages contain the stamps of the writes that they know, so these change too.
+        // A stamp is a position in `writes`, so all stored stamps of the newer writes must shift too.
         for replica in &mut self.replicas {
-            replica.update_stamps(stamp);
+            replica.shift_stamps_from(stamp);
         }
         if let Some(snapshot) = &mut self.snapshot {
-            snapshot.replica.update_stamps(stamp);
+            snapshot.replica.shift_stamps_from(stamp);
         }
         for message in self.delayed_messages.iter_mut().flatten() {
-            message.sender.update_stamps(stamp);
+            message.sender.shift_stamps_from(stamp);
         }
-        self.final_delete = self.final_delete.map(|delete| delete.after_insertion(stamp));
+        self.final_delete = self.final_delete.map(|delete| delete.shifted_from(stamp));
     }
 
-    /// Resets all fields that can no longer influence the cluster, so that equivalent states become equal.
+    /// Resets details without any further effect, so that the model checker sees equivalent states as equal.
     pub fn normalize(&mut self) {
-        // The search visits equal states only once. States that differ only in details without any further
-        // effect are equivalent, so these details are reset to make the states equal.
-        //
-        // `final_delete` is a delete after which no member may show an older value. It has no further effect
-        // if all members that knew of it have lost their state.
-        if let Some(delete) = self.final_delete {
-            let is_known = self.listed_replicas().any(|replica| replica.coverage.covers(delete));
-            if !is_known {
-                self.final_delete = None;
-            }
+        // A delete no longer matters once every member that received it has lost its data.
+        if let Some(delete) = self.final_delete
+            && !self.current_replicas().any(|replica| replica.has_received(delete))
+        {
+            self.final_delete = None;
         }
 
-        // A snapshot has no further effect if no member can restart from it any more.
+        // The snapshot no longer matters once no member can restart from it.
         if self.remaining_events.snapshot_restarts == 0 {
             self.snapshot = None;
         }
 
-        // Delayed messages can arrive in any order, so it does not matter where the array contains them.
+        // Delayed messages arrive in any order, so sort them, with the empty slots last.
         self.delayed_messages.sort_unstable_by_key(|message| (message.is_none(), *message));
     }
+}
 
-    /// Returns the state that the search visits instead of this one.
-    ///
-    /// It is the same for all states that differ only in the numbers of the members.
+impl Write {
+    /// Returns the index of the member that accepted the write from a client.
     #[must_use]
-    pub fn representative(&self) -> Self {
-        // All members follow the same rules, so states that differ only in the numbers of the members are
-        // equivalent. This returns the smallest state of all possible numberings.
-        let numberings = match self.all_members().iter().count() {
-            0 | 1 => 1,
-            2 => 2,
-            3 => 6,
-            _ => 24,
-        };
-        let mut smallest = self.clone();
-        for new_index in &PERMUTATIONS[1..numberings] {
-            smallest = smallest.min(self.renumbered(new_index));
-        }
-        smallest
+    pub fn author(&self) -> usize {
+        usize::from(self.member)
     }
+}
 
-    /// Returns the same state with other numbers for the members: member `m` gets the number `new_index[m]`.
-    #[must_use]
-    pub fn renumbered(&self, new_index: &[usize; MEMBERS_MAX]) -> Self {
-        // All members follow the same rules, so it does not matter which of them has which number. The
-        // search compares a state with its renumbered copies, to visit only one of them.
-        let mut state = self.clone();
-
-        // Each replica moves to the new number of its member, and itself contains the numbers of others.
-        let replicas = self.replicas.map(|replica| replica.renumbered(new_index));
-        state.replicas = reordered(&replicas, new_index);
-        state.lists = self.lists.map(|members| members.renumbered(new_index));
-        state.clocks_past_deadline = self.clocks_past_deadline.renumbered(new_index);
-        if let Some(snapshot) = &mut state.snapshot {
-            snapshot.member = new_number(snapshot.member, new_index);
-            snapshot.replica = snapshot.replica.renumbered(new_index);
+impl Message {
+    /// Returns true if the given member is a recipient of this message.
+    pub(super) fn is_addressed_to(&self, member: usize) -> bool {
+        // An answer goes only to the requester. Any other message goes to all peers of the sender.
+        match self.request {
+            Some(request) => member == usize::from(request.member),
+            None => member != self.sender.index(),
         }
+    }
+}
 
-        // Writes and messages name their author, and messages also contain the numbers of other members.
-        for write in state.writes.iter_mut().flatten() {
-            write.member = new_number(write.member, new_index);
+impl Request {
+    /// Creates a member's request for the full state of a peer.
+    pub(super) fn new(requester: &Replica, requester_index: usize) -> Self {
+        Self {
+            member: member_byte(requester_index),
+            incarnation: requester.incarnations[requester_index],
+            unjoined_members: requester.unjoined_members,
         }
-        for Message { sender, request } in state.delayed_messages.iter_mut().flatten() {
-            sender.member = new_number(sender.member, new_index);
-            sender.incarnations = reordered(&sender.incarnations, new_index);
-            if let Some(request) = request {
-                request.member = new_number(request.member, new_index);
-                request.unjoined_members = reordered(&request.unjoined_members, new_index);
-            }
-        }
-
-        // Delayed messages are sorted, and their order depends on the numbers of the members.
-        state.normalize();
-        state
     }
 }
 
@@ -303,123 +264,44 @@ impl WriteKind {
 }
 
 impl Stamp {
-    /// Returns the stamp of an existing write after another write was inserted with the stamp `inserted`.
-    ///
-    /// A stamp is a position in the order of all writes, so the stamps of later writes increase by one.
-    fn after_insertion(self, inserted: Self) -> Self {
-        if self >= inserted { Self(self.0 + 1) } else { self }
+    /// Returns this stamp plus one if it is at least `first_shifted`, and the unchanged stamp otherwise.
+    fn shifted_from(self, first_shifted: Self) -> Self {
+        if self >= first_shifted { Self(self.0 + 1) } else { self }
     }
 }
 
-impl Coverage {
-    /// Returns a set of existing writes after another write was inserted with the stamp `inserted`.
-    ///
-    /// The set contains the same writes as before, but the stamps of later writes have increased by one.
-    fn after_insertion(self, inserted: Stamp) -> Self {
-        let older = Self((1 << (inserted.0 - 1)) - 1);
-        let newer = self.difference(older);
-        self.intersection(older).union(Self(newer.0 << 1))
-    }
-}
-
-impl MemberSet {
-    /// Returns the same members after member `m` has got the number `new_index[m]`.
-    fn renumbered(self, new_index: &[usize; MEMBERS_MAX]) -> Self {
-        let mut renumbered = Self::default();
-        for member in self.iter() {
-            renumbered.insert(new_index[member]);
-        }
-        renumbered
+impl WriteSet {
+    /// Returns the set with every stamp from `first_shifted` upwards increased by one.
+    fn shifted_from(self, first_shifted: Stamp) -> Self {
+        // The set has one bit for each stamp, with the oldest stamp in the lowest bit.
+        let older_mask = (1 << first_shifted.index()) - 1;
+        let older_bits = self.0 & older_mask;
+        let newer_bits = self.0 & !older_mask;
+        Self(older_bits | (newer_bits << 1))
     }
 }
 
 impl Replica {
-    /// Updates the stamps of the writes that this replica knows, after another write was inserted.
-    ///
-    /// A stamp is a position in the order of all writes, so the stamps of later writes increase by one.
-    fn update_stamps(&mut self, inserted: Stamp) {
-        self.entry = self.entry.map(|entry| entry.after_insertion(inserted));
-        self.coverage = self.coverage.after_insertion(inserted);
-        self.reported_writes = self.reported_writes.map(|writes| writes.after_insertion(inserted));
-    }
-
-    /// Returns the same replica after member `m` of the cluster has got the number `new_index[m]`.
-    fn renumbered(&self, new_index: &[usize; MEMBERS_MAX]) -> Self {
-        // It does not matter which member has which number. The search therefore compares states with other
-        // numbers, to visit only one of them.
-        //
-        // These fields describe what this replica knows about the members. Each is a set of members, or an
-        // array with one value for each member. All other fields contain no numbers of members.
-        Self {
-            incarnations: reordered(&self.incarnations, new_index),
-            exchanged_with: self.exchanged_with.renumbered(new_index),
-            unjoined_members: reordered(&self.unjoined_members, new_index),
-            confirmed_unjoined: self.confirmed_unjoined.renumbered(new_index),
-            list: MemberList { members: self.list.members.renumbered(new_index), ..self.list },
-            reported_writes: reordered(&self.reported_writes, new_index),
-            ..*self
-        }
+    /// Increases every stamp from `first_shifted` upwards by one, to make room for a new write.
+    fn shift_stamps_from(&mut self, first_shifted: Stamp) {
+        self.entry = self.entry.map(|stamp| stamp.shifted_from(first_shifted));
+        self.coverage = self.received_writes().shifted_from(first_shifted);
+        self.reported_writes =
+            self.reported_writes.map(|writes| writes.shifted_from(first_shifted));
     }
 }
 
 impl SenderState {
-    /// Updates the stamps of the writes in this message, after another write was inserted.
-    ///
-    /// A stamp is a position in the order of all writes, so the stamps of later writes increase by one.
-    fn update_stamps(&mut self, inserted: Stamp) {
-        self.entry = self.entry.map(|entry| entry.after_insertion(inserted));
-        self.coverage = self.coverage.after_insertion(inserted);
-        self.reported_writes = self.reported_writes.after_insertion(inserted);
+    /// Increases every stamp from `first_shifted` upwards by one, to make room for a new write.
+    fn shift_stamps_from(&mut self, first_shifted: Stamp) {
+        self.entry = self.entry.map(|stamp| stamp.shifted_from(first_shifted));
+        self.coverage = self.received_writes().shifted_from(first_shifted);
+        self.reported_writes = self.reported_writes.shifted_from(first_shifted);
     }
 }
 
-/// Returns the same values with other indexes: the value at index `m` moves to index `new_index[m]`.
-fn reordered<T: Copy>(
-    values: &[T; MEMBERS_MAX],
-    new_index: &[usize; MEMBERS_MAX],
-) -> [T; MEMBERS_MAX] {
-    let mut reordered = *values;
-    for (value, index) in values.iter().zip(new_index) {
-        reordered[*index] = *value;
-    }
-    reordered
-}
-
-/// Returns the index of a member as the state stores it, in a single byte.
+/// Converts a member index to a single byte, which keeps the stored states small.
 #[must_use]
-pub fn member_number(index: usize) -> u8 {
-    u8::try_from(index).expect("there are few members")
+pub fn member_byte(index: usize) -> u8 {
+    u8::try_from(index).expect("the model has few members")
 }
-
-/// Returns the new number of a member, which is `new_index[member]`.
-fn new_number(member: u8, new_index: &[usize; MEMBERS_MAX]) -> u8 {
-    member_number(new_index[usize::from(member)])
-}
-
-/// All ways to number four members. The first 2 renumber only two members, and the first 6 only three.
-const PERMUTATIONS: &[[usize; MEMBERS_MAX]] = &[
-    [0, 1, 2, 3],
-    [1, 0, 2, 3],
-    [0, 2, 1, 3],
-    [1, 2, 0, 3],
-    [2, 0, 1, 3],
-    [2, 1, 0, 3],
-    [0, 1, 3, 2],
-    [0, 2, 3, 1],
-    [0, 3, 1, 2],
-    [0, 3, 2, 1],
-    [1, 0, 3, 2],
-    [1, 2, 3, 0],
-    [1, 3, 0, 2],
-    [1, 3, 2, 0],
-    [2, 0, 3, 1],
-    [2, 1, 3, 0],
-    [2, 3, 0, 1],
-    [2, 3, 1, 0],
-    [3, 0, 1, 2],
-    [3, 0, 2, 1],
-    [3, 1, 0, 2],
-    [3, 1, 2, 0],
-    [3, 2, 0, 1],
-    [3, 2, 1, 0],
-];

@@ -1,6 +1,8 @@
-//! Text output of a trace: one event per line, with the replicas that it changed.
-
-use std::fmt::Write as _;
+//! Prints a counterexample: one event per line, with the replicas that the event changed.
+//!
+//! `n1.2` is member 1 in incarnation 2. The name of a write is a letter for its kind, and a number that counts
+//! the writes in the order of the events. `n1.0 holds T2 {X1 T2}, n0.0: {X1}` means that member 1 stores the
+//! delete T2, has received X1 and T2, and knows that member 0 has received X1.
 
 use stateright::Model;
 
@@ -8,122 +10,123 @@ use super::TombstoneModel;
 use super::events::{Event, RestartData};
 use super::properties::INVARIANTS;
 use super::state::{Message, State, WriteKind};
-use super::types::{Coverage, Payload, Replica, Stamp};
+use super::types::{Incarnation, Payload, Replica, Stamp, WriteSet};
 use crate::group::{ModelGroup as _, violation_line};
+use crate::trace_format::{
+    DELETE_LETTER, EXPIRING_PUT_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line,
+};
 
-/// Describes the events that lead through a sequence of states, one per line.
-///
-/// `violated` is the name of the invariant that the last state violates.
+/// First letter in the printed name of a delete that a buggy member writes for an expired value.
+const EXPIRY_DELETE_LETTER: char = 'S';
+
+/// Formats a counterexample for printing: one line for each event, then the violated invariant.
 #[must_use]
 pub fn describe(model: &TombstoneModel, states: &[State], violated: &str) -> Vec<String> {
-    // To visit fewer states, the search may give the members other indexes after each event. A reader wants
-    // to see each member under the same index in all lines. The loop therefore finds the event that leads to
-    // each state, and repeats it with a model that never changes the indexes.
-    let model_with_fixed_numbers = model.for_browser();
-    let mut writer = TraceWriter::default();
+    let mut formatter = TraceFormatter::default();
     let mut state = states[0].clone();
-    let mut lines = vec![start_line(&state).to_owned()];
-    for (number, target) in states.iter().enumerate().skip(1) {
-        let (event, next) = find_event(&model_with_fixed_numbers, &state, target);
-        let description = writer.describe_event(&state, event);
-        writer.add_write(event);
-        let changes = writer.describe_changes(event, &state, &next);
-        lines.push(format!("{number:>4}  {description:<54} {changes}").trim_end().to_owned());
-        state = next;
+    let mut lines = vec![step_line(INITIAL_STEP, describe_initial_state(&state))];
+
+    // Symmetry reduction permutes the member ids between states. Replay each step to get stable ids.
+    for (step, target) in states.iter().enumerate().skip(1) {
+        let (event, next_state) = replay_step(model, &state, target);
+        let event_text = formatter.describe_event(&state, event);
+        formatter.register_write_name(event);
+        let changes = formatter.describe_changes(event, &state, &next_state);
+        lines.push(step_line(step, &format!("{event_text:<54} {changes}")));
+        state = next_state;
     }
 
-    // The numbers of the writes show when they happened, and this line shows which of them is newer.
-    if writer.write_names.len() > 1 {
-        lines.push(format!("      stamps in order: {}", writer.write_names.join(" < ")));
+    // Clocks differ, so the timestamp order of the writes can differ from the order of the events.
+    if formatter.write_names.len() > 1 {
+        lines.push(format!("      stamps in order: {}", formatter.write_names.join(" < ")));
     }
     lines.push(violation_line(INVARIANTS, violated));
     lines
 }
 
-/// Describes a single event for the web browser, where writes have no names.
+/// Formats an event for the model checker's interactive explorer.
 #[must_use]
 pub fn describe_event(event: Event) -> String {
-    let Event::Write { member, kind, stamp } = event else { return format!("{event:?}") };
-    format!("n{member} {} at place {}", verb(kind), stamp.0)
-}
-
-/// Describes a single state for the web browser, where writes are named by their position in the order of
-/// all writes.
-#[must_use]
-pub fn describe_state(state: &State) -> String {
-    let names = state.stamped_writes().map(|(stamp, write)| name(write.kind, stamp.0.into()));
-    let writer = TraceWriter { write_names: names.collect() };
-    let members = state.all_members().iter();
-    let members: Vec<_> = members.map(|member| writer.describe_member(state, member)).collect();
-    members.join("\n")
-}
-
-fn start_line(state: &State) -> &'static str {
-    if state.listed_replicas().all(|replica| replica.has_joined) {
-        "   0  all members have joined and met, and nothing is written"
-    } else {
-        "   0  all members start for the first time"
+    match event {
+        Event::Write { member, kind, stamp: Stamp(rank) } => {
+            format!("n{member} {} at place {rank}", write_verb(kind))
+        }
+        _ => format!("{event:?}"),
     }
 }
 
-/// Returns the event that leads from `state` to `target`, and the state after this event.
+/// Formats a state for the model checker's interactive explorer, with one line for each member.
+#[must_use]
+pub fn describe_state(state: &State) -> String {
+    let write_names =
+        state.stamped_writes().map(|(Stamp(rank), write)| new_write_name(write.kind, rank.into()));
+    let formatter = TraceFormatter { write_names: write_names.collect() };
+    let members = state.all_members().iter();
+    let lines: Vec<_> = members.map(|member| formatter.describe_member(state, member)).collect();
+    lines.join("\n")
+}
+
+fn describe_initial_state(state: &State) -> &'static str {
+    if state.current_replicas().all(|replica| replica.has_joined) {
+        "all members have joined and met, and nothing is written"
+    } else {
+        "all members start for the first time"
+    }
+}
+
+/// Finds the event that leads from `state` to `target`, up to a permutation of the member ids.
 ///
-/// The members may be numbered differently in `target`. The returned state has the same numbers as `state`.
-fn find_event(model: &TombstoneModel, state: &State, target: &State) -> (Event, State) {
-    // The search returns only states, so this tries all events until one of them leads to the target. Two
-    // states have the same representative if they differ only in the numbers of the members.
-    let target = target.representative();
+/// Returns the event and the resulting state, which keeps the member ids of `state`.
+fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event, State) {
+    let model_with_stable_ids = model.for_browser();
     let mut events = Vec::new();
-    model.actions(state, &mut events);
+    model_with_stable_ids.actions(state, &mut events);
+
+    // Compare canonical forms, because the member ids of `target` may be permuted.
+    let canonical_target = target.canonical();
     for event in events {
-        if let Some(next) = model.next_state(state, event)
-            && next.representative() == target
+        if let Some(next_state) = model_with_stable_ids.next_state(state, event)
+            && next_state.canonical() == canonical_target
         {
-            return (event, next);
+            return (event, next_state);
         }
     }
     panic!("each state of a trace follows from the one before")
 }
 
-/// Describes events and members in a trace, and gives each write a name.
-///
-/// A name consists of a letter for the kind of the write and the number of the write, such as `T3`.
+/// Formats the events and members of a counterexample, and gives each write a short name.
 #[derive(Default)]
-struct TraceWriter {
-    /// Names of the writes, from the oldest write to the newest.
+struct TraceFormatter {
+    /// Names of the writes, in timestamp order.
     write_names: Vec<String>,
 }
 
-impl TraceWriter {
-    /// Gives a name to the new write if this event is one.
-    fn add_write(&mut self, event: Event) {
+impl TraceFormatter {
+    /// Stores a name for the write that an event creates. Ignores events that create no write.
+    fn register_write_name(&mut self, event: Event) {
         let (kind, stamp) = match event {
             Event::Write { kind, stamp, .. } => (kind, stamp),
             Event::DeleteExpired { stamp, .. } => (WriteKind::ExpiryDelete, stamp),
             _ => return,
         };
-        let name = self.next_name(kind);
-        self.write_names.insert(usize::from(stamp.0) - 1, name);
+        let name = self.next_write_name(kind);
+        self.write_names.insert(stamp.index(), name);
     }
 
-    fn next_name(&self, kind: WriteKind) -> String {
-        name(kind, self.write_names.len() + 1)
+    fn next_write_name(&self, kind: WriteKind) -> String {
+        new_write_name(kind, self.write_names.len() + 1)
     }
 
-    /// Describes an event that happens in this state.
+    /// Describes an event. `state` is the state before the event.
     fn describe_event(&self, state: &State, event: Event) -> String {
-        // The text names each member by its index, and each write by its kind and number: `n1 deletes: T2`.
         match event {
-            // Each new write gets the next number.
-            Event::Write { member, kind, .. } => {
-                format!("n{member} {} {}", verb(kind), self.next_name(kind))
-            }
+            Event::Write { member, kind, .. } => self.describe_write(member, kind),
             Event::DeleteExpired { member, .. } => {
-                let kind = WriteKind::ExpiryDelete;
-                format!("n{member} {} {}", verb(kind), self.next_name(kind))
+                self.describe_write(member, WriteKind::ExpiryDelete)
             }
             Event::DropTombstone { member } => {
-                format!("n{member} collects {}", self.entry(state.replicas[member].entry))
+                let tombstone = self.entry_name(state.replicas[member].entry);
+                format!("n{member} collects {tombstone}")
             }
             Event::PassDeadline { member } => {
                 format!("the deadline passes by the clock of n{member}")
@@ -137,146 +140,142 @@ impl TraceWriter {
                 format!("epoch {} is agreed on, with n{member}", state.epoch + 1)
             }
             Event::AdoptList { member, epoch } => format!("n{member} moves on to epoch {epoch}"),
-            _ => self.describe_message(state, event),
+            _ => self.describe_message_event(state, event),
         }
     }
 
+    fn describe_write(&self, member: usize, kind: WriteKind) -> String {
+        format!("n{member} {} {}", write_verb(kind), self.next_write_name(kind))
+    }
+
     /// Describes an event in which a member sends or receives a message.
-    fn describe_message(&self, state: &State, event: Event) -> String {
-        // The name of the sender includes its *incarnation*, the number of times that it has lost its state:
-        // messages from before such a loss are out of date.
-        let sender = |from: usize| incarnation_name(state, from);
+    fn describe_message_event(&self, state: &State, event: Event) -> String {
+        let name = |member: usize| current_member_name(state, member);
         match event {
+            // Single writes, sent by their author or forwarded by another member.
             Event::Push { stamp, to } => {
                 let write = state.write(stamp);
-                let author = format!("n{}.{}", write.member, write.incarnation.0);
-                format!("n{to} gets the push of {} from {author}", self.name(stamp))
+                let author = member_name(write.author(), write.incarnation);
+                format!("n{to} gets the push of {} from {author}", self.write_name(stamp))
             }
             Event::Relay { from, to } => {
-                let entry = self.entry(state.replicas[from].entry);
-                format!("n{to} gets a push of {entry} from {}", sender(from))
+                let entry = self.entry_name(state.replicas[from].entry);
+                format!("n{to} gets a push of {entry} from {}", name(from))
             }
-            Event::Exchange { from, to } => format!("n{to} exchanges with {}", sender(from)),
+            // Transfers of the full state.
+            Event::Exchange { from, to } => format!("n{to} exchanges with {}", name(from)),
             Event::PartialExchange { from, to } => {
-                format!("n{to} exchanges with {}, and is cut off", sender(from))
+                format!("n{to} exchanges with {}, and is cut off", name(from))
             }
-            Event::Digest { from, to } => format!("n{to} gets a digest of {}", sender(from)),
+            // Reports of received writes.
+            Event::Digest { from, to } => format!("n{to} gets a digest of {}", name(from)),
+            // Delayed messages.
             Event::DelaySync { from } => {
-                let content = self.describe_replica(&state.replicas[from]);
-                format!("{} sends a sync that will be late: {content}", sender(from))
+                let data = self.describe_data(&state.replicas[from]);
+                format!("{} sends a sync that will be late: {data}", name(from))
             }
             Event::DelayAnswer { from, to } => {
-                let asker = incarnation_name(state, to);
-                format!("{} answers {asker}, which will be late", sender(from))
+                format!("{} answers {}, which will be late", name(from), name(to))
             }
-            Event::ReceiveDelayed { message, to, payload } => {
-                let message = state.delayed_messages[message].expect("the message is in transit");
-                self.describe_delayed(&message, to, payload)
+            Event::ReceiveDelayed { message: index, to, payload } => {
+                let message = state.delayed_messages[index].expect("the message is in transit");
+                self.describe_delayed_arrival(&message, to, payload)
             }
             _ => unreachable!("all other events involve no message"),
         }
     }
 
-    /// Describes the arrival of a delayed message.
-    fn describe_delayed(&self, message: &Message, to: usize, payload: Payload) -> String {
-        // The model stores the complete state of the sender. `payload` is the part that arrives.
-        let Message { sender, request } = message;
-        let content = match payload {
-            Payload::Push => format!("push of {}", self.entry(sender.entry)),
-            Payload::Sync if request.is_some() => "answer".to_owned(),
+    fn describe_delayed_arrival(&self, message: &Message, to: usize, payload: Payload) -> String {
+        let sender = &message.sender;
+        let is_answer = message.request.is_some();
+        let message_kind = match payload {
+            Payload::Push => format!("push of {}", self.entry_name(sender.entry)),
+            Payload::Sync if is_answer => "answer".to_owned(),
             Payload::Sync => "sync".to_owned(),
             Payload::Digest => "digest".to_owned(),
         };
-
-        // The name of the sender contains how often it had lost its state when it sent the message.
-        let incarnation = sender.incarnations[usize::from(sender.member)];
-        format!("n{to} gets the late {content} of n{}.{}", sender.member, incarnation.0)
+        let sender_name = member_name(sender.index(), sender.incarnation());
+        format!("n{to} gets the late {message_kind} of {sender_name}")
     }
 
     /// Describes the members that an event changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
-        // A write is new only for the member that accepts it (its author), so only this member is printed.
-        // The model numbers all writes by their age. A new write can increase the numbers of others, which
-        // then also change in the states of the other members. That is no change for the reader.
-        let author = match event {
-            Event::Write { member, .. } | Event::DeleteExpired { member, .. } => Some(member),
-            _ => None,
-        };
+        // A write changes only its author. A comparison would also list members whose stamps merely shifted.
+        if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
+            return self.describe_member(after, member);
+        }
+
         let mut changes = Vec::new();
         for member in after.all_members().iter() {
-            let is_changed = match author {
-                Some(author) => member == author,
-                None => before.replicas[member] != after.replicas[member],
-            };
-            if is_changed {
+            if before.replicas[member] != after.replicas[member] {
                 changes.push(self.describe_member(after, member));
             }
         }
         changes.join("; ")
     }
 
-    /// Describes the state of a member, and which writes it believes the other members to have.
+    /// Describes a member's own data, followed by the writes that its peers have reported as received.
     fn describe_member(&self, state: &State, member: usize) -> String {
-        // For example, `n1.0 holds T2 {X1 T2}, n0.0: {X1}` means that member 1 stores the delete T2, has
-        // received X1 and T2, and believes that member 0 has received X1.
         let replica = &state.replicas[member];
-        let mut text = incarnation_name(state, member);
+        let mut name = current_member_name(state, member);
         if replica.list.epoch > 0 {
-            write!(text, " in epoch {}", replica.list.epoch).expect("a string accepts any text");
+            name = format!("{name} in epoch {}", replica.list.epoch);
         }
-        write!(text, " {}", self.describe_replica(replica)).expect("a string accepts any text");
 
-        // Members that have reported no writes are omitted.
-        for (other, reported_writes) in replica.reported_writes.iter().enumerate() {
-            if *reported_writes != Coverage::default() {
-                let incarnation = replica.incarnations[other].0;
-                let writes = self.writes(*reported_writes);
-                write!(text, ", n{other}.{incarnation}: {writes}")
-                    .expect("a string accepts any text");
+        let mut parts = vec![format!("{name} {}", self.describe_data(replica))];
+        for (peer, reported_writes) in replica.reported_writes.iter().enumerate() {
+            if !reported_writes.is_empty() {
+                let peer_name = member_name(peer, replica.incarnations[peer]);
+                parts.push(format!("{peer_name}: {}", self.format_writes(*reported_writes)));
             }
         }
         if !replica.has_joined {
-            text.push_str(", not joined");
+            parts.push("not joined".to_owned());
         }
-        text
+        parts.join(", ")
     }
 
-    fn describe_replica(&self, replica: &Replica) -> String {
-        format!("holds {} {}", self.entry(replica.entry), self.writes(replica.coverage))
+    fn describe_data(&self, replica: &Replica) -> String {
+        let entry = self.entry_name(replica.entry);
+        let received_writes = self.format_writes(replica.received_writes());
+        format!("holds {entry} {received_writes}")
     }
 
-    fn writes(&self, coverage: Coverage) -> String {
-        let stamps = (1..).take(self.write_names.len()).map(Stamp);
-        let names = stamps.filter(|stamp| coverage.covers(*stamp)).map(|stamp| self.name(stamp));
-        format!("{{{}}}", names.collect::<Vec<_>>().join(" "))
+    fn format_writes(&self, writes: WriteSet) -> String {
+        format_set(writes.iter().map(|stamp| self.write_name(stamp).to_owned()))
     }
 
-    fn entry(&self, entry: Option<Stamp>) -> &str {
-        entry.map_or("nothing", |stamp| self.name(stamp))
+    fn entry_name(&self, entry: Option<Stamp>) -> &str {
+        entry.map_or("nothing", |stamp| self.write_name(stamp))
     }
 
-    fn name(&self, stamp: Stamp) -> &str {
-        &self.write_names[usize::from(stamp.0) - 1]
+    fn write_name(&self, stamp: Stamp) -> &str {
+        &self.write_names[stamp.index()]
     }
 }
 
-/// Returns the name of a member in its current incarnation. `n1.2` is member 1 after it lost its state twice.
-fn incarnation_name(state: &State, member: usize) -> String {
-    format!("n{member}.{}", state.replicas[member].incarnations[member].0)
+fn current_member_name(state: &State, member: usize) -> String {
+    let current_incarnation = state.replicas[member].incarnations[member];
+    member_name(member, current_incarnation)
 }
 
-/// Returns the name of a write: a letter for its kind, and a number.
-fn name(kind: WriteKind, number: usize) -> String {
+/// Formats a member's index and incarnation (data loss counter), such as `n1.2`.
+fn member_name(member: usize, Incarnation(incarnation): Incarnation) -> String {
+    format!("n{member}.{incarnation}")
+}
+
+/// Builds the printed name of a write: a letter for its kind, followed by a number.
+fn new_write_name(kind: WriteKind, number: usize) -> String {
     let letter = match kind {
-        WriteKind::Put => 'X',
-        WriteKind::ExpiringPut => 'L',
-        WriteKind::Delete => 'T',
-        WriteKind::ExpiryDelete => 'S',
+        WriteKind::Put => PUT_LETTER,
+        WriteKind::ExpiringPut => EXPIRING_PUT_LETTER,
+        WriteKind::Delete => DELETE_LETTER,
+        WriteKind::ExpiryDelete => EXPIRY_DELETE_LETTER,
     };
     format!("{letter}{number}")
 }
 
-fn verb(kind: WriteKind) -> &'static str {
+fn write_verb(kind: WriteKind) -> &'static str {
     match kind {
         WriteKind::Put => "puts",
         WriteKind::ExpiringPut => "puts, with a deadline,",
@@ -285,8 +284,8 @@ fn verb(kind: WriteKind) -> &'static str {
     }
 }
 
-fn describe_restart(data: RestartData) -> &'static str {
-    match data {
+fn describe_restart(surviving_data: RestartData) -> &'static str {
+    match surviving_data {
         RestartData::Latest => "restarts with its state",
         RestartData::Nothing => "restarts without its state",
         RestartData::Snapshot => "restarts from its snapshot",

@@ -1,17 +1,19 @@
 //! Types of the rules for dropping tombstones: writes, member lists, and the state of a member.
 //!
-//! Sets are stored as bits of a number, because the search keeps millions of states in memory.
+//! Sets are stored as bits of a number, because the model checker keeps millions of states in memory.
+
+pub use crate::old_names::collection_types::*;
 
 /// Maximum number of members that the modelled cluster ever has, including removed ones.
 pub const MEMBERS_MAX: usize = 4;
 
-/// Identifier of a write: its position in the order of all writes, from 1. A newer write has a greater stamp.
+/// Identifies a write by its rank in timestamp order. The oldest write has stamp 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u8);
 
-/// A set of writes, such as all writes that a replica has received. Bit `n` stands for the stamp `n + 1`.
+/// A set of writes, stored as one bit for each write. The lowest bit is the oldest write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Coverage(pub u8);
+pub struct WriteSet(pub u8);
 
 /// A set of members. Bit `n` stands for the member with index `n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,95 +22,87 @@ pub struct MemberSet(pub u8);
 /// The members of the cluster, as the cluster has agreed on them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberList {
-    /// Number of the list. Each later list has a greater one.
+    /// Version of the member list, which increases with each membership change.
     pub epoch: u8,
-    /// The members. A removed member is in no later list.
+    /// Members of the cluster in this version. A removed member never returns.
     pub members: MemberSet,
 }
 
-/// A set of epochs, which are the numbers of the member lists. Bit `n` stands for epoch `n`.
+/// A set of epochs (versions of the member list). Bit `n` stands for epoch `n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EpochSet(pub u8);
 
-/// Number of times that a member has started without its latest state.
+/// A counter that increases whenever a member restarts with data loss.
 ///
-/// Messages that the member sent with an earlier number are out of date.
+/// Messages from an earlier incarnation of their sender are stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u8);
 
-/// For each member that had not joined the cluster when it answered a request, its incarnation at that time.
-///
-/// The incarnation increases when the member loses its state. None for all other members.
+/// The incarnation of each peer that has answered "not joined yet". None for all other peers.
 pub type UnjoinedMembers = [Option<Incarnation>; MEMBERS_MAX];
 
-/// State of a member: its entry for the only key of the model, and its knowledge of the other members.
+/// State of a cluster member: its entry for the single modelled key, and what it knows about its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica {
-    /// Newest write to the key. None if there is none, or if it was a delete that the member has forgotten.
+    /// Newest stored write. None if the key was never written, or if its tombstone was dropped.
     pub entry: Option<Stamp>,
-    /// All writes that the member has received, including those that newer writes replaced.
-    pub coverage: Coverage,
-    /// For each member, how often it has lost its state, as far as this one knows.
+    /// The writes that the member covers: all that it has received, including overwritten ones.
+    pub coverage: WriteSet,
+    /// Newest known incarnation (data loss counter) of each member.
     pub incarnations: [Incarnation; MEMBERS_MAX],
-    /// True if the member takes part in the cluster: it accepts writes, and sends its state to others.
+    /// True if the member has joined the cluster and serves clients.
     ///
-    /// A member that has lost its state must first copy the state of another one.
+    /// After a data loss, a member must copy the state of a peer before it joins again.
     pub has_joined: bool,
-    /// Members whose complete state this member has copied since it last lost its own state.
+    /// Peers whose full state this member has copied since its last data loss.
     pub exchanged_with: MemberSet,
-    /// Other members that had not joined the cluster when this one first requested their state.
+    /// Peers that answered "not joined yet" in the first round of this member's join requests.
     ///
     /// Empty once this member has joined.
     pub unjoined_members: UnjoinedMembers,
-    /// Other members that had not joined the cluster when this one requested their state for the second time.
+    /// Peers that have confirmed "not joined yet" in a second round of join requests.
     ///
-    /// If the set contains all others, the cluster is new, and no member has data that this one must copy.
+    /// Once all peers have confirmed, the cluster is known to be new, with no data to copy.
     pub confirmed_unjoined: MemberSet,
     /// Latest member list that this member knows.
     pub list: MemberList,
-    /// For each other member, the writes that it has reported to have received.
-    ///
-    /// When a member loses its state, its earlier reports are deleted.
-    pub reported_writes: [Coverage; MEMBERS_MAX],
+    /// The writes that each peer has reported as received. Reset when the peer loses its data.
+    pub reported_writes: [WriteSet; MEMBERS_MAX],
 }
 
-/// State of a member when it sends a message. Each kind of message contains a part of it.
+/// A copy of a member's state at the time when it sends a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SenderState {
     /// Index of the sender.
     pub member: u8,
-    /// Number of the member list that the sender uses.
+    /// Epoch (version) of the sender's member list.
     pub epoch: u8,
-    /// Newest write to the key that the sender stores.
+    /// The sender's newest stored write, or None if the sender stores no entry.
     pub entry: Option<Stamp>,
-    /// All writes that the sender has received.
-    pub coverage: Coverage,
-    /// The writes that the sender reports to have received. This is `coverage`, unless a test has injected a
-    /// bug into the reports.
-    pub reported_writes: Coverage,
-    /// For each member, how often it has lost its state, as far as the sender knows.
+    /// The writes that the sender covers: all that it has received, including overwritten ones.
+    pub coverage: WriteSet,
+    /// The writes that the sender reports as received. Only a deliberate bug makes the report inexact.
+    pub reported_writes: WriteSet,
+    /// Newest incarnation (data loss counter) of each member, as known to the sender.
     pub incarnations: [Incarnation; MEMBERS_MAX],
-    /// True if the sender had joined the cluster: it had the data of the other members.
+    /// True if the sender had joined the cluster at the time of sending.
     pub has_joined: bool,
-    /// True if the sender had copied the complete state of every other member.
+    /// True if the sender had copied the full state of all its peers.
     pub has_exchanged_with_all: bool,
 }
 
-/// A request of one member for the complete state of another one.
+/// A member's request for the full state of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Request {
     /// Index of the member that sent the request.
     pub member: u8,
-    /// Incarnation of the requesting member, which increases when the member loses its state.
-    ///
-    /// If it has increased since the request, the member ignores the answer.
+    /// The requester's incarnation (data loss counter) when it sent the request, to detect stale answers.
     pub incarnation: Incarnation,
-    /// Copy of [`Replica::unjoined_members`] of the requesting member: the others that, as far as it knows,
-    /// have not joined the cluster yet.
+    /// Peers that had already answered "not joined yet" when the request was sent.
     pub unjoined_members: UnjoinedMembers,
 }
 
-/// State of the model's only key, as one member sees it.
+/// Whether a key is live, expired or deleted, from one member's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
     /// The key has a value that clients can read.
@@ -122,37 +116,98 @@ pub enum KeyState {
 /// Kind of a message, which determines what it contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Payload {
-    /// A single write.
+    /// A message that pushes a single write to a peer.
     Push,
-    /// The complete state of the sender.
+    /// A message that contains the sender's full state.
     Sync,
-    /// A list of the writes that the sender has received, without their values.
+    /// A message that reports which writes the sender has received, without their values.
     Digest,
 }
 
-impl Stamp {
-    /// Returns the bit that stands for this write in a [`Coverage`].
-    fn bit(self) -> u8 {
-        1 << (self.0 - 1)
+impl Replica {
+    /// Returns all writes that the member has received, including overwritten ones.
+    #[must_use]
+    pub fn received_writes(&self) -> WriteSet {
+        self.coverage
+    }
+
+    /// Returns true if the member has received the given write.
+    #[must_use]
+    pub fn has_received(&self, write: Stamp) -> bool {
+        self.received_writes().contains(write)
+    }
+
+    /// Adds the given writes to the member's set of received writes.
+    pub fn mark_received(&mut self, writes: WriteSet) {
+        self.coverage = self.received_writes().union(writes);
+    }
+
+    /// Discards the progress of both rounds of requests by which a member detects a new cluster.
+    pub(super) fn reset_join_rounds(&mut self) {
+        self.unjoined_members = Default::default();
+        self.confirmed_unjoined = MemberSet::default();
     }
 }
 
-impl Coverage {
+impl SenderState {
+    /// Returns the index of the sender.
+    #[must_use]
+    pub fn index(&self) -> usize {
+        usize::from(self.member)
+    }
+
+    /// Returns the sender's own incarnation at the time of sending.
+    #[must_use]
+    pub fn incarnation(&self) -> Incarnation {
+        self.incarnations[self.index()]
+    }
+
+    /// Returns all writes that the sender has received, including overwritten ones.
+    #[must_use]
+    pub fn received_writes(&self) -> WriteSet {
+        self.coverage
+    }
+}
+
+impl Stamp {
+    /// Returns the zero-based index of the write in timestamp order. Stamps start at 1.
+    #[must_use]
+    pub fn index(self) -> usize {
+        usize::from(self.0) - 1
+    }
+
+    /// Returns a mask with only the bit that represents this stamp in a [`WriteSet`].
+    fn bit_mask(self) -> u8 {
+        1 << self.index()
+    }
+}
+
+impl WriteSet {
+    /// Maximum number of writes in a set, which stores one bit for each write in a byte.
+    const CAPACITY: u8 = 8;
+
+    /// Creates a set with all writes from the oldest one up to and including `newest`.
+    #[must_use]
+    pub fn up_to(Stamp(newest): Stamp) -> Self {
+        // Set the lowest `newest` bits.
+        Self(u8::MAX >> (Self::CAPACITY - newest))
+    }
+
     /// Creates a set with a single write.
     #[must_use]
-    pub fn of(stamp: Stamp) -> Self {
-        Self(stamp.bit())
+    pub fn single(stamp: Stamp) -> Self {
+        Self(stamp.bit_mask())
     }
 
-    /// Returns true if the set contains a write.
+    /// Returns true if the set contains the write with the given stamp.
     #[must_use]
-    pub fn covers(self, stamp: Stamp) -> bool {
-        self.0 & stamp.bit() != 0
+    pub fn contains(self, stamp: Stamp) -> bool {
+        self.0 & stamp.bit_mask() != 0
     }
 
-    /// Adds a write to the set.
+    /// Adds the write with the given stamp to the set.
     pub fn insert(&mut self, stamp: Stamp) {
-        self.0 |= stamp.bit();
+        self.0 |= stamp.bit_mask();
     }
 
     /// Returns the writes that are in at least one of two sets.
@@ -175,14 +230,27 @@ impl Coverage {
 
     /// Returns true if the other set contains all writes of this one.
     #[must_use]
-    pub fn is_within(self, other: Self) -> bool {
-        self.difference(other) == Self::default()
+    pub fn is_subset_of(self, other: Self) -> bool {
+        self.difference(other).is_empty()
+    }
+
+    /// Returns true if the set contains no writes.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Returns the writes in the set, from the oldest to the newest.
+    pub fn iter(self) -> impl Iterator<Item = Stamp> + use<> {
+        (1..=Self::CAPACITY).map(Stamp).filter(move |stamp| self.contains(*stamp))
     }
 
     /// Returns the newest write in the set, or None if the set is empty.
     #[must_use]
     pub fn newest(self) -> Option<Stamp> {
-        self.0.checked_ilog2().map(|bit| Stamp(u8::try_from(bit + 1).expect("at most eight bits")))
+        // Stamps start at 1, and bit positions at 0.
+        let highest_bit = self.0.checked_ilog2()?;
+        Some(Stamp(u8::try_from(highest_bit + 1).expect("a set has at most eight bits")))
     }
 }
 
@@ -198,7 +266,7 @@ impl MemberSet {
         (0..MEMBERS_MAX).filter(move |member| self.contains(*member))
     }
 
-    /// Returns true if the set contains a member.
+    /// Returns true if the set contains the given member.
     #[must_use]
     pub fn contains(self, member: usize) -> bool {
         self.0 >> member & 1 == 1
@@ -224,11 +292,11 @@ impl MemberSet {
 impl EpochSet {
     /// Creates a set with a single epoch.
     #[must_use]
-    pub fn of(epoch: u8) -> Self {
+    pub fn single(epoch: u8) -> Self {
         Self(1 << epoch)
     }
 
-    /// Returns true if the set contains an epoch.
+    /// Returns true if the set contains the given epoch.
     #[must_use]
     pub fn contains(self, epoch: u8) -> bool {
         self.0 >> epoch & 1 == 1
@@ -241,7 +309,7 @@ impl EpochSet {
 }
 
 impl Incarnation {
-    /// Returns the incarnation that follows this one.
+    /// Returns the incarnation number that a member uses after its next data loss.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)

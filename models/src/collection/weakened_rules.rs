@@ -1,21 +1,20 @@
 //! The rules that the members of the model follow: the correct ones, or with a deliberate bug in one of them.
 //!
-//! The search must find a violation for each bug. This shows that the rule is necessary, and that the search
-//! notices such a mistake. Each method of [`Rules`] calls the correct function in the module [`rule`]. With a
-//! bug, it also changes the arguments or the result.
+//! The model checker must find a violation for each bug. This shows that the rule is necessary, and that the
+//! checker notices such a mistake. Each method of [`Rules`] calls the correct function of the same name in the
+//! module [`rule`]. With a bug, the method also changes the arguments or the result.
 
 use super::mutants::Mutant;
-use super::rule::{self, has_exchanged_with_all, others};
-use super::state::member_number;
+use super::rule::{self, has_exchanged_with_all, peers};
 use super::types::{
-    Coverage, EpochSet, Incarnation, KeyState, MEMBERS_MAX, MemberList, Payload, Replica, Request,
-    SenderState, Stamp,
+    EpochSet, Incarnation, KeyState, MEMBERS_MAX, MemberList, Payload, Replica, Request,
+    SenderState, Stamp, WriteSet,
 };
 
-/// The rules for dropping tombstones, with at most one deliberate bug.
+/// The rules for dropping tombstones, into which a test can inject one deliberate bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// Bug that a test has injected into the rules. None if they are correct.
+    /// The injected bug, or None for the correct rules.
     pub mutant: Option<Mutant>,
 }
 
@@ -23,25 +22,21 @@ impl Rules {
     /// The correct rules, without a deliberate bug.
     pub const CORRECT: Self = Self { mutant: None };
 
-    /// Returns true if a test has injected this bug into the rules.
+    /// Returns true if a test has injected the given bug into the rules.
     #[must_use]
     pub fn has_injected_bug(self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 
-    /// Lets a member adopt a later version of the member list.
-    ///
-    /// Works like [`rule::set_list`], unless a test has injected a bug.
+    /// Switches a member to a newer member list. Calls [`rule::set_list`] and applies any injected bug.
     pub fn set_list(self, replica: &mut Replica, own_index: usize, list: MemberList) {
-        // When the list of members changes, a member must collect the reports of all others again.
-        let earlier_reports = replica.reported_writes;
+        let old_reported_writes = replica.reported_writes;
         rule::set_list(replica, own_index, list);
 
-        // Tests inject one of these bugs, which the search must find.
         match self.mutant {
-            // The member still trusts the reports from before the list changed.
-            Some(Mutant::DigestsOfOldList) => replica.reported_writes = earlier_reports,
-            // The member joins although the states that it has copied may be incomplete.
+            // Bug: keep trusting the writes that peers reported under the old member list.
+            Some(Mutant::DigestsOfOldList) => replica.reported_writes = old_reported_writes,
+            // Bug: join after copying from all peers, even if none of the peers had the data.
             Some(Mutant::JoinAtListChange) => {
                 replica.has_joined |= has_exchanged_with_all(replica, own_index);
             }
@@ -49,314 +44,283 @@ impl Rules {
         }
     }
 
-    /// Returns true if a member sends its state to another one that has requested it.
+    /// Returns true if the server would answer a request for its state.
     ///
-    /// Works like [`rule::answers_request`], unless a test has injected a bug.
+    /// Calls [`rule::answers_request`] and applies any injected bug.
     #[must_use]
     pub fn answers_request(self, server: &Replica, requester: usize, request_epoch: u8) -> bool {
-        // A server should answer only listed members that use the same version of the member list. Tests
-        // inject a bug that skips one of the two checks.
-        let is_listed = server.list.members.contains(requester);
+        let is_member = server.list.members.contains(requester);
         match self.mutant {
-            Some(Mutant::RemovedAskersAnswered) if !is_listed => true,
-            Some(Mutant::OtherEpochSyncs) => is_listed,
+            // Bug: answer removed members.
+            Some(Mutant::RemovedAskersAnswered) if !is_member => true,
+            // Bug: skip the epoch check.
+            Some(Mutant::OtherEpochSyncs) => is_member,
             _ => rule::answers_request(server, requester, request_epoch),
         }
     }
 
-    /// Returns the version of the member list that a member names when it answers a request.
-    ///
-    /// A correct member names the version of its own list. `request_epoch` is the version that the
-    /// requesting member uses.
+    /// Returns the membership epoch that the server puts into its answer, which is normally its own epoch.
     #[must_use]
     pub fn answer_epoch(self, server: &Replica, requester: usize, request_epoch: u8) -> u8 {
-        // Tests inject a bug: the server also answers removed members, which accept only their own version.
-        let is_listed = server.list.members.contains(requester);
-        if self.has_injected_bug(Mutant::RemovedAskersAnswered) && !is_listed {
+        let is_member = server.list.members.contains(requester);
+        if self.has_injected_bug(Mutant::RemovedAskersAnswered) && !is_member {
+            // Bug: echo the epoch of a removed requester, so that the requester accepts the answer.
             return request_epoch;
         }
         server.list.epoch
     }
 
-    /// Returns true if a member accepts messages of this sender.
+    /// Returns true if the receiver accepts messages from the given sender.
     ///
-    /// Works like [`rule::accepts_sender`], unless a test has injected a bug.
+    /// Calls [`rule::accepts_sender`] and applies any injected bug.
     #[must_use]
     pub fn accepts_sender(
         self,
-        replica: &Replica,
+        receiver: &Replica,
         sender: usize,
-        epochs: EpochSet,
+        sender_epochs: EpochSet,
         payload: Payload,
     ) -> bool {
-        // A member should accept messages only from listed members that use the same version of the member
-        // list. Tests inject a bug that skips one of the two checks.
-        let is_listed = replica.list.members.contains(sender);
+        let is_member = receiver.list.members.contains(sender);
         match (self.mutant, payload) {
-            (Some(Mutant::RemovedSendersAccepted), _) if !is_listed => true,
+            // Bug: accept messages from removed members.
+            (Some(Mutant::RemovedSendersAccepted), _) if !is_member => true,
+            // Bug: skip the epoch check for one kind of message.
             (Some(Mutant::OtherEpochPushes), Payload::Push)
             | (Some(Mutant::OtherEpochSyncs), Payload::Sync)
-            | (Some(Mutant::OtherEpochDigests), Payload::Digest) => is_listed,
-            _ => rule::accepts_sender(replica, sender, epochs),
+            | (Some(Mutant::OtherEpochDigests), Payload::Digest) => is_member,
+            _ => rule::accepts_sender(receiver, sender, sender_epochs),
         }
     }
 
-    /// Returns true if a message is still valid, although its sender may have lost its state since.
+    /// Returns true if the receiver accepts a message from the given incarnation of the sender.
     ///
-    /// Works like [`rule::accepts_incarnation`], unless a test has injected a bug.
+    /// Calls [`rule::accepts_incarnation`] and applies any injected bug.
     #[must_use]
     pub fn accepts_incarnation(
         self,
-        replica: &Replica,
+        receiver: &Replica,
         sender: usize,
         incarnation: Incarnation,
         payload: Payload,
     ) -> bool {
-        // Each time a member loses its state, it begins a new *incarnation*. Others ignore its messages from
-        // before. Tests inject a bug: the receiver does not know that the sender has lost its state, or it
-        // uses messages before it has joined the cluster.
-        let mut replica = *replica;
+        // An injected bug passes a falsified copy of the receiver to the correct rule.
+        let mut receiver = *receiver;
         match (self.mutant, payload) {
+            // Bug: pretend that the sender never restarted, so that its stale messages pass.
             (Some(Mutant::PushesOfEndedIncarnations), Payload::Push)
             | (Some(Mutant::SyncsOfEndedIncarnations), Payload::Sync)
             | (Some(Mutant::DigestsOfEndedIncarnations), Payload::Digest) => {
-                replica.incarnations[sender] = Incarnation::default();
+                receiver.incarnations[sender] = Incarnation::default();
             }
-            (Some(Mutant::MessagesBeforeJoin), _) => replica.has_joined = true,
+            // Bug: pretend that the receiver has already joined the cluster.
+            (Some(Mutant::MessagesBeforeJoin), _) => receiver.has_joined = true,
             _ => {}
         }
-        rule::accepts_incarnation(&replica, sender, incarnation, payload)
+        rule::accepts_incarnation(&receiver, sender, incarnation, payload)
     }
 
-    /// Records that a member has begun a new incarnation, because it has lost its state.
+    /// Records a peer's incarnation (data loss counter).
     ///
-    /// Works like [`rule::record_incarnation`], unless a test has injected a bug.
-    pub fn record_incarnation(
-        self,
-        replica: &mut Replica,
-        member: usize,
-        incarnation: Incarnation,
-    ) {
-        // A new *incarnation* means that the other member has lost its state. This deletes its earlier
-        // report of the writes that it has received.
-        let earlier_report = replica.reported_writes[member];
-        rule::record_incarnation(replica, member, incarnation);
+    /// Calls [`rule::record_incarnation`] and applies any injected bug.
+    pub fn record_incarnation(self, replica: &mut Replica, peer: usize, incarnation: Incarnation) {
+        let old_reported_writes = replica.reported_writes[peer];
+        rule::record_incarnation(replica, peer, incarnation);
 
-        // Tests inject a bug: the member still trusts the earlier report.
         if self.has_injected_bug(Mutant::OldDigestsKept) {
-            replica.reported_writes[member] = earlier_report;
+            // Bug: keep trusting the writes that the peer reported before it lost its data.
+            replica.reported_writes[peer] = old_reported_writes;
         }
     }
 
-    /// Records which members have lost their state, as far as the sender of a message knows.
+    /// Records the incarnations (data loss counters) of all peers from a received message.
     ///
-    /// Works like [`rule::record_incarnations`], unless a test has injected a bug.
+    /// Calls [`rule::record_incarnations`] and applies any injected bug.
     pub fn record_incarnations(
         self,
         replica: &mut Replica,
         own_index: usize,
         sender: &SenderState,
     ) {
-        // A message contains how often each member has lost its state: the *incarnations*, as far as the
-        // sender knows them. Tests inject a bug: the message contains only the incarnation of the sender
-        // itself.
         if self.has_injected_bug(Mutant::IncarnationsNotShared) {
-            let sender_index = usize::from(sender.member);
-            self.record_incarnation(replica, sender_index, sender.incarnations[sender_index]);
+            // Bug: record only the sender's own incarnation, not those of the other members.
+            self.record_incarnation(replica, sender.index(), sender.incarnation());
             return;
         }
         rule::record_incarnations(self, replica, own_index, sender);
     }
 
-    /// Merges a single write.
-    ///
-    /// Works like [`rule::merge_entry`], unless a test has injected a bug.
+    /// Merges a write into a member's entry. Calls [`rule::merge_entry`] and applies any injected bug.
     pub fn merge_entry(self, replica: &mut Replica, write: Stamp) {
-        // Tests inject a bug: the member has forgotten that it has already received this write.
         if self.has_injected_bug(Mutant::ReplacedWritesReturn) {
-            replica.coverage = replica.coverage.difference(Coverage::of(write));
+            // Bug: remove the write from the received writes, so that a duplicate looks new.
+            replica.coverage = replica.received_writes().difference(WriteSet::single(write));
         }
         rule::merge_entry(replica, write);
     }
 
-    /// Merges the complete state of another member.
-    ///
-    /// Works like [`rule::merge_state`], unless a test has injected a bug.
-    pub fn merge_state(self, replica: &mut Replica, entry: Option<Stamp>, coverage: Coverage) {
-        let own_entry = replica.entry;
-        rule::merge_state(self, replica, entry, coverage);
+    /// Merges a peer's full state. Calls [`rule::merge_state`] and applies any injected bug.
+    pub fn merge_state(
+        self,
+        replica: &mut Replica,
+        peer_entry: Option<Stamp>,
+        peer_received_writes: WriteSet,
+    ) {
+        let old_entry = replica.entry;
+        rule::merge_state(self, replica, peer_entry, peer_received_writes);
 
-        // Tests inject a bug: the member keeps its entry although the sender knows that it was deleted.
         if self.has_injected_bug(Mutant::DroppedEntriesKept) && replica.entry.is_none() {
-            replica.entry = own_entry;
+            // Bug: keep the entry although the peer has deleted it.
+            replica.entry = old_entry;
         }
     }
 
-    /// Merges the part of a member's state that arrived before the connection failed.
+    /// Merges the part of a peer's state that arrived before the connection failed.
     ///
-    /// Works like [`rule::merge_partial_state`], unless a test has injected a bug.
+    /// Calls [`rule::merge_partial_state`] and applies any injected bug.
     pub fn merge_partial_state(
         self,
         replica: &mut Replica,
         own_index: usize,
         sender: &SenderState,
     ) {
-        // The connection failed while a member copied the state of another one. Only those writes count as
-        // received that have arrived. Tests inject a bug: all writes that the sender has received (its
-        // *coverage*) count as received by this member too, although none of them has arrived.
         if self.has_injected_bug(Mutant::CoverageBeforeEntries) {
+            // Bug: mark all of the sender's writes as received, although none has arrived.
             self.record_incarnations(replica, own_index, sender);
-            replica.coverage = replica.coverage.union(sender.coverage);
+            replica.mark_received(sender.received_writes());
             return;
         }
         rule::merge_partial_state(self, replica, own_index, sender);
     }
 
-    /// Records that a member may have lost its state, because it requests the state of another one, the
-    /// server.
+    /// Records the incarnation (data loss counter) of a joining member that requests the server's state.
     ///
-    /// Works like [`rule::record_joiner`], unless a test has injected a bug.
+    /// Calls [`rule::record_joiner`] and applies any injected bug.
     pub fn record_joiner(self, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
-        // Tests inject a bug: the server does not record that the other member has lost its state.
-        if !self.has_injected_bug(Mutant::JoinerNotRecorded) {
-            rule::record_joiner(self, server, joiner, incarnation);
+        if self.has_injected_bug(Mutant::JoinerNotRecorded) {
+            // Bug: ignore that the joining member has lost its data.
+            return;
         }
+        rule::record_joiner(self, server, joiner, incarnation);
     }
 
-    /// Handles the complete state of another member, with which the receiver may join the cluster.
-    ///
-    /// Works like [`rule::receive_sync`], unless a test has injected a bug.
+    /// Handles a message with a peer's full state. Calls [`rule::receive_sync`] and applies any injected bug.
     pub fn receive_sync(
         self,
-        replica: &mut Replica,
+        receiver: &mut Replica,
         own_index: usize,
         sender: &SenderState,
-        request: Option<Request>,
+        mut answered_request: Option<Request>,
     ) {
-        // A member that has lost its state can join the cluster only with the answer to a new request. Tests
-        // inject a bug: the member treats every message as such an answer.
-        let mut request = request;
-        if self.has_injected_bug(Mutant::JoinByOldAnswer) && !replica.has_joined {
-            request = request.or(Some(Request {
-                member: member_number(own_index),
-                incarnation: replica.incarnations[own_index],
-                unjoined_members: replica.unjoined_members,
-            }));
+        let is_unrequested = answered_request.is_none();
+        if self.has_injected_bug(Mutant::JoinByOldAnswer) && !receiver.has_joined && is_unrequested
+        {
+            // Bug: forge a request, so that a stale message looks like a fresh answer.
+            answered_request = Some(Request::new(receiver, own_index));
         }
-        rule::receive_sync(self, replica, own_index, sender, request);
+        rule::receive_sync(self, receiver, own_index, sender, answered_request);
     }
 
-    /// Returns true if a member that has just copied the state of the sender may join the cluster.
+    /// Returns true if a member may join the cluster after it has copied the sender's state.
     ///
-    /// Works like [`rule::may_join`], unless a test has injected a bug.
+    /// Calls [`rule::may_join`] and applies any injected bug.
     #[must_use]
     pub fn may_join(self, replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
-        // A member that has lost its state may take part in the cluster again (it *joins*) after it has
-        // copied the state of a joined member.
-        if sender.has_joined {
-            return true;
-        }
-
-        // The sender does not take part in the cluster itself. In a new cluster, no member does yet. The
-        // correct rule is therefore: this member may take part after it has asked all others twice. Tests
-        // inject one of three bugs.
         match self.mutant {
-            // The member waits until another one takes part. A new cluster then never starts.
-            Some(Mutant::JoinNeedsJoinedMember) => false,
-            // The member takes part at once, although the copied state may lack data.
+            // Bug: always require a joined peer, so that a new cluster never starts.
+            Some(Mutant::JoinNeedsJoinedMember) => sender.has_joined,
+            // Bug: join even if the sender lacks the cluster's data too.
             Some(Mutant::JoinWithUnjoined) => true,
-            // The member takes part after it has asked all others only once.
-            Some(Mutant::JoinAfterOneRound) => has_exchanged_with_all(replica, own_index),
+            // Bug: treat the cluster as new after one answer from each peer, without confirmation.
+            Some(Mutant::JoinAfterOneRound) => {
+                sender.has_joined || has_exchanged_with_all(replica, own_index)
+            }
             _ => rule::may_join(replica, own_index, sender),
         }
     }
 
-    /// Records which writes another member reports to have received.
+    /// Records which writes a peer reports as received.
     ///
-    /// Works like [`rule::record_reported_writes`], unless a test has injected a bug.
+    /// Calls [`rule::record_reported_writes`] and applies any injected bug.
     pub fn record_reported_writes(self, replica: &mut Replica, sender: &SenderState) {
-        // Tests inject a bug: the report counts even if the sender has not copied the state of all others.
         let mut sender = *sender;
-        sender.has_exchanged_with_all |= self.has_injected_bug(Mutant::DigestsBeforeAllExchanges);
+        if self.has_injected_bug(Mutant::DigestsBeforeAllExchanges) {
+            // Bug: trust the report even if the sender has not yet copied the state of all its peers.
+            sender.has_exchanged_with_all = true;
+        }
         rule::record_reported_writes(replica, &sender);
     }
 
-    /// Returns true if a member may drop its tombstone, the marker of a deleted key.
+    /// Returns true if a member may drop its tombstone.
     ///
-    /// Works like [`rule::may_drop_tombstone`], unless a test has injected a bug.
+    /// Calls [`rule::may_drop_tombstone`] and applies any injected bug.
     #[must_use]
     pub fn may_drop_tombstone(
         self,
         replica: &Replica,
         own_index: usize,
-        key_state: KeyState,
+        mut key_state: KeyState,
     ) -> bool {
-        // A member may drop a tombstone (the marker of a deleted key) after it has copied the states of all
-        // others, and each of them has reported that it knows of the delete. Tests inject one of these bugs:
-        // the member wrongly assumes one of the following, so that it drops the tombstone too early.
+        // An injected bug passes falsified inputs to the correct rule, which then drops too early.
         let mut replica = *replica;
-        let mut key_state = key_state;
+        let own_writes = replica.received_writes();
         match self.mutant {
-            // A value has expired for all members as soon as it has expired by the clock of this one.
+            // Bug: pretend that a value has expired everywhere once it has expired locally.
             Some(Mutant::DroppedAtDeadline) if key_state == KeyState::Expired => {
                 key_state = KeyState::Tombstone;
             }
-            // This member has copied the states of all others.
+            // Bug: pretend to have exchanged state with all peers.
             Some(Mutant::DroppedBeforeAllExchanges) => {
                 replica.exchanged_with = replica.list.members;
             }
-            // The cluster consists only of the members whose states this one has copied.
+            // Bug: ignore new peers, with which no state has been exchanged yet.
             Some(Mutant::NewMembersIgnored) => {
                 replica.list.members = replica.list.members.intersection(replica.exchanged_with);
             }
-            // After some time, all others have received the same writes as this member.
-            Some(Mutant::DroppedByAge) => replica.reported_writes = [replica.coverage; MEMBERS_MAX],
-            // The others have received only writes that this member has received, too.
+            // Bug: pretend that all peers have received our writes by now.
+            Some(Mutant::DroppedByAge) => replica.reported_writes = [own_writes; MEMBERS_MAX],
+            // Bug: ignore the reported writes that we have not received.
             Some(Mutant::DigestsWithUnknownWrites) => {
-                let coverage = replica.coverage;
                 replica.reported_writes =
-                    replica.reported_writes.map(|writes| writes.intersection(coverage));
+                    replica.reported_writes.map(|writes| writes.intersection(own_writes));
             }
-            // All others have received the writes that one of them has reported. The member therefore does
-            // not wait for the reports of members that are down.
+            // Bug: pretend that all peers have the writes that any one peer has reported.
             Some(Mutant::DroppedAfterOneReport) => {
-                let reported_writes = writes_reported_by_any(&replica, own_index);
-                replica.reported_writes = [reported_writes; MEMBERS_MAX];
+                replica.reported_writes =
+                    [union_of_usable_reports(&replica, own_index); MEMBERS_MAX];
             }
             _ => {}
         }
         rule::may_drop_tombstone(&replica, own_index, key_state)
     }
 
-    /// Returns the state of a member that restarts after it has lost its latest state.
+    /// Returns a member's state after a restart with data loss, which begins a new incarnation.
     ///
-    /// Works like [`rule::new_incarnation`], unless a test has injected a bug.
+    /// Calls [`rule::new_incarnation`] and applies any injected bug.
     #[must_use]
     pub fn new_incarnation(
         self,
-        before: &Replica,
-        saved: &Replica,
+        before_restart: &Replica,
+        snapshot: &Replica,
         own_index: usize,
         list: MemberList,
     ) -> Replica {
-        // A member counts how often it has lost its state: this is its *incarnation*. After a loss, it
-        // restarts from a snapshot, but only if the snapshot names the last incarnation. Any other is too
-        // old. Tests inject one of three bugs.
-        let last_incarnation = before.incarnations[own_index];
-        let mut saved = *saved;
+        let last_incarnation = before_restart.incarnations[own_index];
+        let mut snapshot = *snapshot;
         if self.has_injected_bug(Mutant::OldSnapshotAccepted) {
-            // Every snapshot seems to be from the last incarnation, so the member accepts it.
-            saved.incarnations[own_index] = last_incarnation;
+            // Bug: make an outdated snapshot look recent, so that it is restored.
+            snapshot.incarnations[own_index] = last_incarnation;
         }
-        let mut replica = rule::new_incarnation(before, &saved, own_index, list);
+
+        let mut replica = rule::new_incarnation(before_restart, &snapshot, own_index, list);
         match self.mutant {
-            // The member takes part in the cluster before it has copied the state of another member.
+            // Bug: rejoin the cluster without copying a peer's state first.
             Some(Mutant::JoinWithoutData) => replica.has_joined = true,
-            // The member behaves as if the snapshot was its latest state.
+            // Bug: continue from the snapshot as if no data had been lost.
             Some(Mutant::SnapshotCountsAsLatest) => {
                 replica.incarnations[own_index] = last_incarnation;
-                replica.has_joined = saved.has_joined;
-                replica.exchanged_with = saved.exchanged_with;
+                replica.has_joined = snapshot.has_joined;
+                replica.exchanged_with = snapshot.exchanged_with;
             }
             _ => {}
         }
@@ -364,16 +328,17 @@ impl Rules {
     }
 }
 
-/// Returns the writes that at least one other member has reported to have received.
+/// Returns the union of the writes that peers have reported as received.
 ///
-/// Ignores members that have reported writes that this one has not received.
-fn writes_reported_by_any(replica: &Replica, own_index: usize) -> Coverage {
-    let mut writes = Coverage::default();
-    for member in others(replica, own_index) {
-        let reported_writes = replica.reported_writes[member];
-        if reported_writes.is_within(replica.coverage) {
-            writes = writes.union(reported_writes);
+/// Skips any report that contains writes unknown to this member, because such a report blocks every drop.
+fn union_of_usable_reports(replica: &Replica, own_index: usize) -> WriteSet {
+    let mut all_reported = WriteSet::default();
+    for peer in peers(replica, own_index) {
+        // A report is usable only if we have received all of its writes ourselves.
+        let reported_writes = replica.reported_writes[peer];
+        if reported_writes.is_subset_of(replica.received_writes()) {
+            all_reported = all_reported.union(reported_writes);
         }
     }
-    writes
+    all_reported
 }

@@ -1,5 +1,5 @@
-//! The model `exchange`: one replica, the *asker*, requests the complete state of another one, the
-//! *server*, in many messages.
+//! The model `exchange`: one replica, the *requester*, copies the full state of another one, the *server*, in
+//! many messages. The protocol and the printed traces call the requester the *asker*.
 //!
 //! This transfer is called an *exchange*. In the model `collection`, an exchange is a single event. In the
 //! engine, it takes some time, during which both replicas change. This model checks that the result is the
@@ -13,13 +13,13 @@
 //! | [`events`] | the events, and their effects |
 //! | [`properties`] | the invariants |
 //! | [`bounds`] | limits for the number of events |
-//! | [`mutants`] | deliberate bugs, for which the search must find a violation |
-//! | [`trace`] | text output |
+//! | [`mutants`] | deliberate bugs, for which the checker must find a violation |
+//! | [`trace`] | printing of counterexamples |
 //!
 //! There are no other replicas. Instead, any write can arrive at both replicas at any time and in any
 //! order, and the server can drop any tombstone. Real replicas can do less, so the exchange does not depend
-//! on their rules. The model uses one result of `collection`: a replica that drops a tombstone covers all
-//! older writes to the key.
+//! on their rules. The model uses one result of `collection`: a replica that drops a tombstone has received
+//! all older writes to the key.
 
 pub mod bounds;
 pub mod events;
@@ -34,7 +34,7 @@ use stateright::{Model, Property};
 
 use crate::catalogue::{self, NamedModel};
 use crate::group::{Invariant, ModelGroup, MutantTest};
-use crate::search::Usage;
+use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
 use mutants::Mutant;
@@ -43,14 +43,14 @@ use weakened_rules::Rules;
 
 /// A model of two replicas, of which one copies the state of the other while both receive writes.
 ///
-/// A search visits every state that the replicas can reach, and checks the invariants in each of them.
+/// The model checker visits every state that the replicas can reach, and checks the invariants in each of them.
 #[derive(Clone, Debug)]
 pub struct ExchangeModel {
     /// The rules that both replicas follow, with at most one deliberate bug.
     pub rules: Rules,
-    /// Maximum number of events of each kind in a search.
+    /// Limits for the number of writes and faults, which keep the state space finite.
     pub bounds: Bounds,
-    usage: Usage,
+    mode: RunMode,
 }
 
 impl Model for ExchangeModel {
@@ -58,6 +58,7 @@ impl Model for ExchangeModel {
     type Action = Event;
 
     fn init_states(&self) -> Vec<State> {
+        // Each possible sequence of writes is a separate initial state.
         let histories = History::all(&self.bounds).into_iter();
         histories.map(|history| State::new(history, &self.bounds)).collect()
     }
@@ -67,7 +68,7 @@ impl Model for ExchangeModel {
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
-        // An event without an effect does not lead to another state.
+        // Skip events that change nothing.
         let next = events::after(state, self.rules, event);
         (next != *state).then_some(next)
     }
@@ -86,11 +87,11 @@ impl ModelGroup for ExchangeModel {
     const MUTANTS: &'static [MutantTest<Mutant, Bounds>] = mutants::MUTANTS;
 
     fn for_search(mutant: Option<Mutant>, bounds: Bounds) -> Self {
-        Self { rules: Rules { mutant }, bounds, usage: Usage::new_search() }
+        Self { rules: Rules { mutant }, bounds, mode: RunMode::new_search() }
     }
 
     fn for_browser(&self) -> Self {
-        Self { usage: Usage::Browser, ..self.clone() }
+        Self { mode: RunMode::Browser, ..self.clone() }
     }
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {

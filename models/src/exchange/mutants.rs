@@ -1,59 +1,54 @@
 //! Deliberate bugs in the rules for copying the state of a replica, called *mutants*.
 //!
-//! Each mutant breaks one of the rules in `docs/design/crdt.md`. The search must then find a violated
-//! invariant.
+//! Each mutant breaks one of the rules in `docs/design/crdt.md`. The model checker must then find a
+//! violated invariant.
 
 use super::bounds::Bounds;
 use crate::group::MutantTest;
 
-/// A deliberate bug in the rules for copying the state of a replica. The search must find a violation for
-/// each.
+/// A deliberate bug in the state transfer between two replicas, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutant {
-    /// Deliberate bug: the server, the replica that is copied, sends its entries in the order in which they
-    /// were written, not sorted by key. The copying replica then misses some.
+    /// Deliberate bug: the server sends chunks in write order instead of key order, so pagination skips keys.
     ChunksUnordered,
-    /// Deliberate bug: a replica that copies another one accepts answers to earlier requests.
+    /// Deliberate bug: the requester accepts late answers to requests that it has abandoned.
     LateAnswersAccepted,
-    /// Deliberate bug: at the end of a copy, all writes count as received that the copied replica had at its
-    /// last answer. Some of them may be missing: the copy is complete only up to the first answer.
+    /// Deliberate bug: a state transfer marks the writes listed in the server's last answer as received.
+    ///
+    /// Only the writes listed in the first answer are guaranteed to be transferred.
     CoverageOfLastAnswer,
-    /// Deliberate bug: at the end of a copy, only the writes that were sent count as received, not those that
-    /// newer ones had replaced before.
+    /// Deliberate bug: a state transfer ignores the server's coverage (its set of received writes).
+    ///
+    /// Writes that the server had already overwritten then never count as received.
     ServerCoverageIgnored,
-    /// Deliberate bug: while a replica copies another one, it also merges all single writes that arrive.
+    /// Deliberate bug: during a state transfer, the requester merges pushed writes that the server already has.
+    ///
+    /// The server may have deleted such a write, which then reappears.
     PushesMerged,
-    /// Deliberate bug: a replica that copies another one does not look for keys that were deleted there.
+    /// Deliberate bug: the requester does not compare its keys with the server's, so it misses deleted keys.
     KeysNotCompared,
-    /// Deliberate bug: a replica that copies another one removes keys that were deleted there at once, and
-    /// not only when the copy is complete.
+    /// Deliberate bug: the requester drops deleted keys before the end of the state transfer.
     DroppedBeforeEnd,
-    /// Deliberate bug: a replica that copies another one removes all keys that are missing there, even new
-    /// ones that have never arrived there.
+    /// Deliberate bug: the requester drops all keys missing on the server, including brand-new keys.
     UncoveredDropped,
-    /// Deliberate bug: a replica that copies another one does not request what was written there during the
-    /// copy.
+    /// Deliberate bug: the requester does not fetch writes that reached the server during the state transfer.
     NewWritesNotRequested,
-    /// Deliberate bug: a replica that copies another one does not start again if deletes are forgotten there
-    /// during the copy.
+    /// Deliberate bug: a state transfer never restarts, even if the server drops tombstones during it.
     NeverRestarted,
-    /// Deliberate bug: a replica that copies another one starts again whenever deletes were forgotten there,
-    /// even before the copy. The copy then never ends.
+    /// Deliberate bug: a state transfer restarts endlessly because of tombstones dropped before it began.
     AlwaysRestarted,
-    /// Deliberate bug: a replica that copies another one does not start again if that one loses its data
-    /// during the copy.
+    /// Deliberate bug: a state transfer continues although the server has restarted without its data.
     OtherIncarnationsAccepted,
 }
 
-/// All deliberate bugs, in the order of the rules that they break. Each has the violation that the search
-/// must find.
+/// One test for each deliberate bug, with the violation that the model checker must find.
 pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     MutantTest {
         mutant: Mutant::ChunksUnordered,
         name: "chunks-unordered",
         model: "exchange",
         weakens: "rule 1",
-        bounds: Bounds { deletes: 0, ..BASE },
+        bounds: Bounds { deletes: 0, ..DEFAULT_BOUNDS },
         events: 7,
         violates: "covered",
     },
@@ -62,7 +57,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "late-answers",
         model: "exchange",
         weakens: "rule 1",
-        bounds: Bounds { deletes: 0, ..BASE },
+        bounds: Bounds { deletes: 0, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "covered",
     },
@@ -71,7 +66,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "last-coverage",
         model: "exchange",
         weakens: "rule 2",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 8,
         violates: "covered",
     },
@@ -80,7 +75,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "coverage-not-taken",
         model: "exchange",
         weakens: "rule 2",
-        bounds: Bounds { puts: 1, ..BASE },
+        bounds: Bounds { puts: 1, ..DEFAULT_BOUNDS },
         events: 4,
         violates: "moment",
     },
@@ -89,7 +84,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "pushes-merged",
         model: "exchange",
         weakens: "rule 3",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 10,
         violates: "covered",
     },
@@ -98,7 +93,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "no-walk",
         model: "exchange",
         weakens: "rule 4",
-        bounds: Bounds { puts: 1, ..BASE },
+        bounds: Bounds { puts: 1, ..DEFAULT_BOUNDS },
         events: 5,
         violates: "covered",
     },
@@ -107,7 +102,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "dropped-at-once",
         model: "exchange",
         weakens: "rule 4",
-        bounds: Bounds { puts: 1, ..BASE },
+        bounds: Bounds { puts: 1, ..DEFAULT_BOUNDS },
         events: 7,
         violates: "covered",
     },
@@ -116,7 +111,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "uncovered-dropped",
         model: "exchange",
         weakens: "rule 4",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 9,
         violates: "covered",
     },
@@ -125,7 +120,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "hidden-not-asked",
         model: "exchange",
         weakens: "rule 4",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 10,
         violates: "covered",
     },
@@ -134,7 +129,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "never-anew",
         model: "exchange",
         weakens: "rule 5",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 8,
         violates: "covered",
     },
@@ -143,7 +138,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "always-anew",
         model: "exchange",
         weakens: "rule 5",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 2,
         violates: "ends",
     },
@@ -152,11 +147,11 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "other-incarnations",
         model: "exchange-anew",
         weakens: "rule 6",
-        bounds: Bounds { deletes: 0, server_restarts: 1, ..BASE },
+        bounds: Bounds { deletes: 0, server_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "covered",
     },
 ];
 
-/// Number of events in the tests of most deliberate bugs: two puts and one delete.
-const BASE: Bounds = Bounds { puts: 2, deletes: 1, ..Bounds::NONE };
+/// Default bounds for the tests that inject a bug: two puts and one delete.
+const DEFAULT_BOUNDS: Bounds = Bounds { puts: 2, deletes: 1, ..Bounds::NO_EVENTS };

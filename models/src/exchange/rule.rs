@@ -1,20 +1,26 @@
-//! The rules by which one replica, the *asker*, copies the state of another one, the *server*.
+//! The rules by which one replica, the *requester*, copies the state of another one, the *server*.
 //!
-//! This is called an *exchange*, and takes many messages.
+//! This state transfer is called an *exchange*. It has up to three phases:
 //!
-//! The asker first requests all entries that it does not cover, one chunk after the other. If the server
-//! has dropped entries that the asker may still hold, the asker compares its keys with those of the server.
-//! At the end, the asker merges the result.
+//! 1. The requester fetches the entries that it has not received, in key order.
+//! 2. The server cannot send tombstones that it has dropped. If the requester may have missed such a delete,
+//!    it asks for each key whether the server still has it.
+//! 3. The comparison overlooks a key that was deleted and then written again. If the server has received
+//!    writes since its first answer, the requester therefore fetches those too.
+//!
+//! At the end, all writes that the server had at its first answer count as received.
 //!
 //! `src/crdt/exchange.rs` implements this in the engine, function by function. `docs/design/crdt.md`
 //! explains the rules. In the model, a chunk contains one entry, and each comparison concerns one key.
 //!
-//! Tests weaken one rule at a time by a deliberate bug, which the search must find. Functions therefore call
+//! Tests weaken one rule at a time by a deliberate bug, which the checker must find. Functions therefore call
 //! other rules through [`Rules`], which contains that bug.
 
 use super::weakened_rules::Rules;
-use crate::collection::rule::newer_entry;
-use crate::collection::types::{Coverage, Incarnation, Stamp};
+use crate::collection::rule::merged_entry;
+use crate::collection::types::{Incarnation, Stamp, WriteSet};
+
+pub use crate::old_names::exchange_rule::*;
 
 /// Number of keys in the model.
 pub const KEYS: usize = 2;
@@ -22,388 +28,415 @@ pub const KEYS: usize = 2;
 /// The entries of a replica, and the writes that it has received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Map {
-    /// Newest write to each key. None if there is none, or if it was a delete that the replica has forgotten.
+    /// Newest stored write for each key. None if the key was never written, or if its tombstone was dropped.
     pub entries: [Option<Stamp>; KEYS],
-    /// All writes that the replica has received, including those that newer writes have replaced.
-    pub coverage: Coverage,
+    /// The writes that the replica covers: all that it has received, including overwritten ones.
+    pub coverage: WriteSet,
 }
 
-/// The replica that copies the state of another one, the server.
+/// The replica that requests a copy of the server's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Asker {
+pub struct Requester {
     /// Entries of this replica, and the writes that it has received.
     pub map: Map,
-    /// True if this replica takes part in the cluster.
-    ///
-    /// Before that, it accepts no single writes from others, and merges the copied entries only at the end.
+    /// True if this replica has joined the cluster. After a restart, it must finish a state transfer first.
     pub has_joined: bool,
-    /// Progress of the copy. None while the replica copies nothing.
+    /// The running exchange (state transfer) with the server, if any.
     pub exchange: Option<Exchange>,
 }
 
-/// The progress of a replica (the *asker*) that copies the state of another one (the *server*).
+/// The requester's progress in an exchange, which transfers the server's state in many messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Exchange {
-    /// Writes that the copying replica had at the start. They are not sent to it again.
-    known: Coverage,
-    /// State of the other replica at its first answer. At the end, the copying replica must have all writes
-    /// of this state.
-    pub first_answer: Option<ServerState>,
-    /// Key of the last received entry. The next request continues after this key.
+    /// Writes that the requester had before the transfer began. The server does not send them again.
+    received_at_start: WriteSet,
+    /// The server's status in its first answer. It defines the writes that the transfer must deliver.
+    pub first_answer: Option<ServerStatus>,
+    /// Pagination cursor: the key of the last received entry.
     last_key: Option<usize>,
-    /// Copied entries, if the copying replica has not joined the cluster yet. It merges them at the end.
-    staged: Map,
-    /// For each key, true if the copying replica must still ask whether the other one has it, too.
-    ///
-    /// It thereby finds keys that were deleted on the other replica. None while it does not ask.
+    /// Buffer for the received entries of a requester that has not joined the cluster yet.
+    buffered: Map,
+    /// For each key, true if it still has to be compared with the server. None outside the comparison phase.
     uncompared_keys: Option<[bool; KEYS]>,
-    /// True in the last part of the copy, which follows a comparison of all keys.
-    ///
-    /// The copying replica then requests the writes that the other one has received since its first answer.
+    /// True in the final phase, which fetches the writes that reached the server during the transfer.
     pub requests_new_writes: bool,
-    /// Entries of the copying replica that were deleted on the other one. They are removed at the end of the
-    /// copy.
+    /// The requester's entries that the server has deleted. They are removed when the transfer completes.
     pub dropped_by_server: [Option<Stamp>; KEYS],
 }
 
-/// A description of the state of the server, the replica that is copied. Each of its answers contains one.
+/// Metadata about itself that the server attaches to every answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ServerState {
-    /// Number of times that the server has lost its state.
+pub struct ServerStatus {
+    /// Number of times that the server has lost its data.
     pub incarnation: Incarnation,
-    /// Writes that the server has received.
-    pub coverage: Coverage,
-    /// Writes that may have been dropped: for each author, all writes up to its last dropped one.
-    pub maybe_dropped: Coverage,
-    /// Number of entries that the server itself has dropped.
+    /// The writes that the server covers: all that it has received, including overwritten ones.
+    pub coverage: WriteSet,
+    /// A superset of the dropped tombstones, which the server can no longer send.
+    ///
+    /// The superset contains each dropped tombstone and all older writes by the same author.
+    pub maybe_dropped: WriteSet,
+    /// Number of entries that the server has garbage-collected.
     pub drop_count: u8,
 }
 
-/// A request of a replica that copies the state of another one.
+/// A request to the server during a state transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Requests the next entry that the copying replica does not have, in the order of the keys.
+    /// Requests the next entry that the requester lacks, in key order.
     NextEntry {
-        /// Writes that the copying replica has. The other one skips them.
-        known: Coverage,
-        /// Key of the last received entry. The answer continues after this key.
+        /// Writes that the requester already has, and that the server therefore skips.
+        known: WriteSet,
+        /// Key of the last received entry. The server continues after this key.
         last_key: Option<usize>,
     },
-    /// Asks whether the other replica has an entry for a key.
+    /// Asks whether the server has an entry for a key.
     CompareKey {
         /// Index of the key.
         key: usize,
-        /// Newest write to this key that the requesting replica has. None if it does not have the key.
+        /// The requester's own entry for the key, if any.
         own_entry: Option<Stamp>,
     },
 }
 
-/// An answer to a replica that copies the state of the answering one.
+/// The server's answer to a request during a state transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
-    /// State of the answering replica at that time.
-    pub server: ServerState,
-    /// The requested entry, or the information whether the answering replica has the requested key.
+    /// The server's status at the time of the answer.
+    pub server: ServerStatus,
+    /// The requested data.
     pub reply: Reply,
 }
 
-/// The part of an answer that depends on the request.
+/// The data in the server's answer: the next entry, or the result of a key comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reply {
-    /// The next entry that the copying replica does not have.
+    /// The next entry that the requester lacks.
     NextEntry {
-        /// The entry with its key. None if the copying replica has all entries.
+        /// The key index and its newest write, or None if the requester lacks nothing.
         entry: Option<(usize, Stamp)>,
         /// True if no further entries follow.
         is_last: bool,
     },
-    /// The answer to the question whether the answering replica has an entry for a key.
+    /// The result of comparing one key between the requester and the server.
     ComparedKey {
         /// Index of the key.
         key: usize,
-        /// True if the copying replica has an entry for the key, but the answering one has none.
+        /// True if the requester has the key, but the key is missing on the server.
         is_missing: bool,
     },
 }
 
-/// The next step of a replica that copies the state of another one, after it has processed an answer.
+/// How a state transfer proceeds after an answer.
 enum Progress {
-    /// The copying replica sends the next request.
+    /// The requester sends the next request.
     Continue,
-    /// The copy starts again from the beginning, because the other replica has changed too much.
+    /// The transfer starts over, because the server has lost its data or dropped a needed tombstone.
     Restart,
-    /// The complete state of the other replica has been copied.
+    /// The requester has copied the server's full state.
     Complete,
 }
 
-/// Lets a replica merge a single write, which can arrive while it copies the state of another replica.
+/// Merges a write that a peer has pushed, possibly in the middle of a state transfer.
 ///
-/// `replaced` contains older writes to the same key. They then count as received, too.
-pub fn receive_push(asker: &mut Asker, key: usize, write: Stamp, replaced: Coverage) {
-    // While a replica (the *asker*) copies the state of another one, it ignores writes that the other one had
-    // at its first answer. The copy will contain these writes, unless they have been deleted since.
-    let first_answer = asker.exchange.and_then(|exchange| exchange.first_answer);
-    let is_in_copy = first_answer.is_some_and(|server| server.coverage.covers(write));
-    let is_new = !asker.map.coverage.covers(write);
-    if is_in_copy && is_new {
+/// `overwritten` lists older writes to the same key, which then count as received too.
+pub fn receive_push(requester: &mut Requester, key: usize, write: Stamp, overwritten: WriteSet) {
+    // Ignore a new write that the server has already seen, because the server may have deleted it since.
+    // The running state transfer delivers the write if it is still valid.
+    let server_at_start = requester.exchange.and_then(|exchange| exchange.first_answer);
+    let has_server_seen_write = server_at_start.is_some_and(|server| server.has_received(write));
+    if has_server_seen_write && !requester.map.has_received(write) {
         return;
     }
 
-    asker.map.merge(key, write);
-    asker.map.coverage = asker.map.coverage.union(replaced);
+    requester.map.merge(key, write);
+    requester.map.mark_received(overwritten);
 }
 
-/// Returns the answer to a replica that copies the state of this one. `server` contains the entries of this
-/// replica.
+/// Computes the server's reply to a request during a state transfer.
 #[must_use]
-pub fn reply(server: &Map, request: Request) -> Reply {
-    // Another replica (the *asker*) copies the state of this one (the *server*).
+pub fn reply(server_map: &Map, request: Request) -> Reply {
     match request {
-        // The asker requests one entry after the other.
-        Request::NextEntry { known, last_key } => {
-            // The entries are sorted by key, so the asker misses none if others change between two requests.
-            let mut missing = missing_entries(server, known, last_key);
-            let entry = missing.next();
-            Reply::NextEntry { entry, is_last: missing.next().is_none() }
+        // Page through the entries in key order, which concurrent writes cannot disturb.
+        Request::NextEntry { known: requester_writes, last_key } => {
+            let mut remaining = entries_to_send(server_map, requester_writes, last_key);
+            let entry = remaining.next();
+            let is_last = remaining.next().is_none();
+            Reply::NextEntry { entry, is_last }
         }
-        // The server cannot send deletes that it has forgotten. To find them, the asker also compares each
-        // key: it is missing if only the asker has an entry for it.
-        Request::CompareKey { key, own_entry: asker_entry } => {
-            let is_missing = asker_entry.is_some() && server.entries[key].is_none();
+        // A key that only the requester has may have been deleted and garbage-collected on the server.
+        Request::CompareKey { key, own_entry: requester_entry } => {
+            let is_missing = requester_entry.is_some() && server_map.entries[key].is_none();
             Reply::ComparedKey { key, is_missing }
         }
     }
 }
 
-/// Returns the entries that another replica lacks, sorted by key.
-///
-/// `server` contains the entries of this replica, and `known` the writes that the other one has. `last_key`
-/// is the last key that the other one has received.
-pub(super) fn missing_entries(
-    server: &Map,
-    known: Coverage,
-    last_key: Option<usize>,
-) -> impl Iterator<Item = (usize, Stamp)> + use<> {
-    // The other replica requests the entries one after the other, in the order of their keys.
-    let first_key = last_key.map_or(0, |last_key| last_key + 1);
-    let entries = server.entries;
-    let next_entries = (first_key..KEYS).filter_map(move |key| Some((key, entries[key]?)));
-    next_entries.filter(move |(_, write)| !known.covers(*write))
+/// Returns the server's entries after `last_sent_key` that the requester lacks, in key order.
+pub(super) fn entries_to_send(
+    server_map: &Map,
+    requester_writes: WriteSet,
+    last_sent_key: Option<usize>,
+) -> impl Iterator<Item = (usize, Stamp)> {
+    let first_key = last_sent_key.map_or(0, |key| key + 1);
+    (first_key..KEYS).filter_map(move |key| {
+        let write = server_map.entries[key]?;
+        let is_new_to_requester = !requester_writes.contains(write);
+        is_new_to_requester.then_some((key, write))
+    })
 }
 
-/// Lets a replica process the answer to its last request, while it copies the state of another one.
-///
-/// Starts the copy again if the other replica has changed too much.
-pub fn receive_answer(rules: Rules, asker: &mut Asker, answer: &Answer) {
-    let Some(mut exchange) = asker.exchange.take() else { return };
-    match process_answer(rules, asker, &mut exchange, answer) {
-        Progress::Continue => asker.exchange = Some(exchange),
-        Progress::Restart => asker.exchange = Some(Exchange::new(&asker.map)),
-        Progress::Complete => rules.complete(asker, &exchange),
+/// Handles the server's answer, and then continues, restarts or completes the state transfer.
+pub fn receive_answer(rules: Rules, requester: &mut Requester, answer: &Answer) {
+    let Some(mut exchange) = requester.exchange.take() else { return };
+    match process_answer(rules, requester, &mut exchange, answer) {
+        Progress::Continue => requester.exchange = Some(exchange),
+        Progress::Restart => requester.exchange = Some(Exchange::new(&requester.map)),
+        Progress::Complete => rules.complete_exchange(requester, &exchange),
     }
 }
 
-/// Processes an answer, and returns whether the copy continues, starts again or is complete.
+/// Applies the server's answer, and returns how the state transfer proceeds.
 fn process_answer(
     rules: Rules,
-    asker: &mut Asker,
+    requester: &mut Requester,
     exchange: &mut Exchange,
     answer: &Answer,
 ) -> Progress {
-    // A replica (the *asker*) copies the state of another one (the *server*), which changes in the meantime.
-    // Each answer describes the server's current state. The copy must contain everything from the first one.
-    let server = &answer.server;
-    let first = *exchange.first_answer.get_or_insert(*server);
-    let has_server_lost_data = first.incarnation != server.incarnation;
+    // Remember the server's status from its first answer, to detect changes during the transfer.
+    let server_now = &answer.server;
+    let server_at_start = *exchange.first_answer.get_or_insert(*server_now);
+    let has_server_lost_data = server_at_start.incarnation != server_now.incarnation;
     if has_server_lost_data {
         return Progress::Restart;
     }
 
     let progress = match answer.reply {
         Reply::NextEntry { entry, is_last } => {
-            receive_entry(rules, asker, exchange, entry, is_last)
+            receive_entry(rules, requester, exchange, entry, is_last)
         }
         Reply::ComparedKey { key, is_missing } => {
-            receive_comparison(rules, asker, exchange, server, key, is_missing)
+            receive_comparison(rules, requester, exchange, server_now, key, is_missing)
         }
     };
 
-    // If the server has forgotten a delete in the meantime, the asker may have missed it, and starts again.
-    if rules.must_restart(asker, &first, server) { Progress::Restart } else { progress }
+    // Start over if the server has meanwhile dropped a tombstone that the requester may need.
+    if rules.must_restart(requester, &server_at_start, server_now) {
+        return Progress::Restart;
+    }
+    progress
 }
 
-/// Handles the next copied entry. `is_last` is true if no further ones follow.
+/// Stores an entry from the server. After the last entry, starts the key comparison if necessary.
 fn receive_entry(
     rules: Rules,
-    asker: &mut Asker,
+    requester: &mut Requester,
     exchange: &mut Exchange,
     entry: Option<(usize, Stamp)>,
     is_last: bool,
 ) -> Progress {
-    // One replica (the *asker*) copies the entries of another one (the *server*). If it has not joined the
-    // cluster yet, it may use only a complete copy, so it keeps the entry aside.
     if let Some((key, write)) = entry {
         exchange.last_key = Some(key);
-        let map = if asker.has_joined { &mut asker.map } else { &mut exchange.staged };
-        map.merge(key, write);
+        if requester.has_joined {
+            requester.map.merge(key, write);
+        } else {
+            // A joining replica must not use a partial copy, so buffer the entry until the end.
+            exchange.buffered.merge(key, write);
+        }
     }
     if !is_last {
         return Progress::Continue;
     }
 
-    // The server cannot send deletes that it has forgotten. To find them, the asker then compares its keys
-    // with those of the server.
-    if rules.must_compare_keys(asker, exchange) {
+    // The server cannot send tombstones that it has dropped. Compare the keys to find those deletes.
+    if rules.must_compare_keys(requester, exchange) {
         exchange.uncompared_keys = Some([true; KEYS]);
         return Progress::Continue;
     }
     Progress::Complete
 }
 
-/// Returns true if a replica may still have keys that were deleted on the one that it copies.
-///
-/// After it has copied all entries, it must then compare its keys with those of the other replica.
+/// Returns true if the requester must compare its keys with the server's, to find deletes that it missed.
 #[must_use]
-pub fn must_compare_keys(asker: &Asker, exchange: &Exchange) -> bool {
-    // One comparison is sufficient. The last part of the exchange follows it.
-    let has_entries = asker.map.entries.iter().any(Option::is_some);
-    let first = exchange.first_answer.unwrap_or_default();
-    !exchange.requests_new_writes && has_entries && asker.map.may_have_missed_delete(&first)
+pub fn must_compare_keys(requester: &Requester, exchange: &Exchange) -> bool {
+    // New writes are requested only after the comparison, which runs at most once.
+    let has_already_compared = exchange.requests_new_writes;
+    let has_entries = requester.map.entries.iter().any(Option::is_some);
+    let may_have_missed_delete = requester.map.may_have_missed_delete(&exchange.server_at_start());
+    !has_already_compared && has_entries && may_have_missed_delete
 }
 
-/// Handles the answer to the question whether another replica has a certain key, too.
-///
-/// This replica copies the other one, and looks for keys that were deleted there. `is_missing` is true if
-/// only this replica has an entry for the key. `server` is the current state of the other one.
+/// Handles the server's answer to a key comparison, and ends the comparison phase after the last key.
 fn receive_comparison(
     rules: Rules,
-    asker: &mut Asker,
+    requester: &mut Requester,
     exchange: &mut Exchange,
-    server: &ServerState,
+    server_now: &ServerStatus,
     key: usize,
-    is_missing: bool,
+    is_missing_on_server: bool,
 ) -> Progress {
-    // One replica (the *asker*) has copied all entries of another one (the *server*). The server cannot send
-    // deletes that it has forgotten. To find them, the asker asks for each key whether the server still has
-    // it. `is_missing` is true if only the asker has an entry for this key.
+    // Ignore a stray answer outside the comparison phase.
     let Some(uncompared_keys) = &mut exchange.uncompared_keys else { return Progress::Continue };
     uncompared_keys[key] = false;
     let has_more_keys = uncompared_keys.contains(&true);
-    rules.record_comparison(asker, exchange, key, is_missing);
+    rules.mark_if_deleted(requester, exchange, key, is_missing_on_server);
     if has_more_keys {
         return Progress::Continue;
     }
-
-    // The comparison does not find a key that was deleted and then written again in the meantime. If the
-    // server has received writes since its first answer, the asker therefore requests these, too.
     exchange.uncompared_keys = None;
-    let first = exchange.first_answer.unwrap_or_default();
-    if !rules.has_new_writes(&first, server) {
-        return Progress::Complete;
+
+    // A key that was deleted and then rewritten still exists on the server, so the comparison overlooks it.
+    // Fetch all writes that reached the server during the transfer, to catch such keys.
+    if rules.has_new_writes(&exchange.server_at_start(), server_now) {
+        exchange.start_requesting_new_writes();
+        return Progress::Continue;
     }
-    exchange.requests_new_writes = true;
-    exchange.last_key = None;
-    Progress::Continue
+    Progress::Complete
 }
 
-/// Records an entry of the copying replica if it was deleted on the other one.
-///
-/// It is removed at the end of the copy. `is_missing` is true if only the copying replica has an entry for
-/// this key.
-pub fn record_comparison(asker: &Asker, exchange: &mut Exchange, key: usize, is_missing: bool) {
-    // If the server had received the write, but no longer has the key, the key was deleted. Otherwise, the
-    // write is new for the server, and the asker keeps it.
-    let server = exchange.first_answer.unwrap_or_default();
-    let missing_entry = if is_missing { asker.map.entries[key] } else { None };
-    exchange.dropped_by_server[key] = missing_entry.filter(|entry| server.coverage.covers(*entry));
+/// Marks the requester's entry for removal if the server has deleted the key.
+pub fn mark_if_deleted(
+    requester: &Requester,
+    exchange: &mut Exchange,
+    key: usize,
+    is_missing_on_server: bool,
+) {
+    // A missing key was deleted only if the server had received the write. Otherwise, the write is just new.
+    let entry = requester.map.entries[key];
+    let had_server_received_entry =
+        entry.is_some_and(|write| exchange.server_at_start().has_received(write));
+    let was_deleted = is_missing_on_server && had_server_received_entry;
+    exchange.dropped_by_server[key] = if was_deleted { entry } else { None };
 }
 
-/// Returns true if the server, the replica that is copied, has received writes since its first answer.
+/// Returns true if the server has received writes since the state transfer began.
 #[must_use]
-pub fn has_new_writes(first: &ServerState, server: &ServerState) -> bool {
-    !server.coverage.is_within(first.coverage)
+pub fn has_new_writes(server_at_start: &ServerStatus, server_now: &ServerStatus) -> bool {
+    !server_now.received_writes().is_subset_of(server_at_start.received_writes())
 }
 
-/// Returns true if a replica must start again to copy the state of another one, the server.
-///
-/// This is so if the server has forgotten further deletes since its first answer, and the copying replica may
-/// need one of them.
+/// Returns true if the state transfer must start over, because the server has meanwhile dropped a tombstone
+/// that the requester may need.
 #[must_use]
-pub fn must_restart(asker: &Asker, first: &ServerState, server: &ServerState) -> bool {
-    first.drop_count != server.drop_count && asker.map.may_have_missed_delete(server)
+pub fn must_restart(
+    requester: &Requester,
+    server_at_start: &ServerStatus,
+    server_now: &ServerStatus,
+) -> bool {
+    let has_dropped_during_transfer = server_now.drop_count != server_at_start.drop_count;
+    has_dropped_during_transfer && requester.map.may_have_missed_delete(server_now)
 }
 
-/// Completes the copy of another replica's state.
-///
-/// All writes that the other replica had at its first answer now count as received.
-pub fn complete(asker: &mut Asker, exchange: &Exchange) {
-    // A replica (the *asker*) has copied the state of another one (the *server*). It now merges the entries
-    // that it has kept aside. It removes its entries that were deleted on the server, if they are unchanged.
-    let map = &mut asker.map;
+/// Completes a state transfer: applies the buffered changes, and lets the requester join the cluster.
+pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
+    let map = &mut requester.map;
     for key in 0..KEYS {
-        if let Some(entry) = exchange.staged.entries[key] {
-            map.merge(key, entry);
+        // Apply the entry that was buffered during the transfer.
+        if let Some(write) = exchange.buffered.entries[key] {
+            map.merge(key, write);
         }
+        // Remove the entry that the server has deleted, unless a newer write has replaced it since.
         let deleted_entry = exchange.dropped_by_server[key];
         if map.entries[key] == deleted_entry {
             map.entries[key] = None;
         }
     }
 
-    // All writes that the server had at its first answer now count as received, even if newer ones have
-    // replaced them.
-    let first = exchange.first_answer.unwrap_or_default();
-    map.coverage = map.coverage.union(exchange.staged.coverage).union(first.coverage);
-    asker.has_joined = true;
+    // The requester now reflects every write that the server had at the start, even overwritten ones.
+    map.mark_received(exchange.buffered.received_writes());
+    map.mark_received(exchange.server_at_start().received_writes());
+    requester.has_joined = true;
 }
 
 impl Exchange {
-    /// Creates the progress of a copy that has not started yet. `map` contains the entries of the copying
-    /// replica.
+    /// Starts a new state transfer for a requester with the given data.
     #[must_use]
-    pub fn new(map: &Map) -> Self {
-        Self { known: map.coverage, ..Self::default() }
+    pub fn new(requester_map: &Map) -> Self {
+        Self { received_at_start: requester_map.received_writes(), ..Self::default() }
     }
 
-    /// Returns the possible next requests of the copying replica. `map` contains its entries.
+    /// Returns every request that the requester could send next.
     #[must_use]
-    pub fn possible_requests(&self, map: &Map) -> Vec<Request> {
-        // A replica copies the state of another one, the server. It requests one entry after the other.
-        let Some(uncompared_keys) = self.uncompared_keys else {
-            let known = self.known_writes();
-            return vec![Request::NextEntry { known, last_key: self.last_key }];
-        };
-
-        // After the last entry, it looks for keys that were deleted on the server: it asks for each key, in
-        // any order, whether the server still has it.
-        let mut requests = Vec::new();
-        for key in (0..KEYS).filter(|key| uncompared_keys[*key]) {
-            requests.push(Request::CompareKey { key, own_entry: map.entries[key] });
+    pub fn possible_requests(&self, requester_map: &Map) -> Vec<Request> {
+        match self.uncompared_keys {
+            // Outside the comparison phase, fetch the next entry.
+            None => {
+                vec![Request::NextEntry { known: self.writes_to_skip(), last_key: self.last_key }]
+            }
+            // In the comparison phase, compare the remaining keys in any order.
+            Some(uncompared_keys) => (0..KEYS)
+                .filter(|key| uncompared_keys[*key])
+                .map(|key| Request::CompareKey { key, own_entry: requester_map.entries[key] })
+                .collect(),
         }
-        requests
     }
 
-    /// Returns the writes that the other replica need not send, because the copying one has them.
-    fn known_writes(&self) -> Coverage {
-        // In the last part of the exchange, only the writes since the first answer are missing.
-        match self.first_answer {
-            Some(first) if self.requests_new_writes => self.known.union(first.coverage),
-            _ => self.known,
+    /// Returns the writes that the server does not need to send.
+    fn writes_to_skip(&self) -> WriteSet {
+        if self.requests_new_writes {
+            // The first pass has already transferred all writes that the server had at the start.
+            return self.received_at_start.union(self.server_at_start().received_writes());
         }
+        self.received_at_start
+    }
+
+    /// Begins a second pass over all keys, for the writes that reached the server during the transfer.
+    fn start_requesting_new_writes(&mut self) {
+        self.requests_new_writes = true;
+        self.last_key = None;
+    }
+
+    /// Returns the server's status from its first answer, or an empty status before any answer.
+    fn server_at_start(&self) -> ServerStatus {
+        self.first_answer.unwrap_or_default()
     }
 }
 
 impl Map {
-    /// Merges a write to a key: a newer entry stays, and the write counts as received.
+    /// Merges a write into a key, where the last writer wins, and marks the write as received.
     pub fn merge(&mut self, key: usize, write: Stamp) {
-        self.entries[key] = newer_entry(self.entries[key], self.coverage, write);
-        self.coverage.insert(write);
+        self.entries[key] = merged_entry(self.entries[key], self.received_writes(), write);
+        self.mark_received(WriteSet::single(write));
     }
 
-    /// Returns true if this replica may have missed a delete that another one, the server, has forgotten.
+    /// Returns all writes that the replica has received, including overwritten ones.
     #[must_use]
-    pub fn may_have_missed_delete(&self, server: &ServerState) -> bool {
-        let maybe_dropped = server.maybe_dropped.intersection(server.coverage);
-        !maybe_dropped.is_within(self.coverage)
+    pub fn received_writes(&self) -> WriteSet {
+        self.coverage
+    }
+
+    /// Returns true if the replica has received the given write.
+    #[must_use]
+    pub fn has_received(&self, write: Stamp) -> bool {
+        self.received_writes().contains(write)
+    }
+
+    /// Returns true if the replica has received all of the given writes.
+    #[must_use]
+    pub fn has_received_all(&self, writes: WriteSet) -> bool {
+        writes.is_subset_of(self.received_writes())
+    }
+
+    /// Adds the given writes to the replica's set of received writes.
+    pub fn mark_received(&mut self, writes: WriteSet) {
+        self.coverage = self.received_writes().union(writes);
+    }
+
+    /// Returns true if the server may have dropped a tombstone that this replica has never received.
+    #[must_use]
+    pub fn may_have_missed_delete(&self, server: &ServerStatus) -> bool {
+        let maybe_dropped = server.maybe_dropped.intersection(server.received_writes());
+        !self.has_received_all(maybe_dropped)
+    }
+}
+
+impl ServerStatus {
+    /// Returns all writes that the server has received, including overwritten ones.
+    #[must_use]
+    pub fn received_writes(&self) -> WriteSet {
+        self.coverage
+    }
+
+    fn has_received(&self, write: Stamp) -> bool {
+        self.received_writes().contains(write)
     }
 }

@@ -1,74 +1,70 @@
-//! The state of the model: asker, server, the answer in transit, and all writes.
+//! The state of the model: the requester, the server, the answer in transit, and all writes.
 //!
-//! The list of writes is fixed from the start, with their keys, kinds and authors. The search tries all
-//! lists. A write has an effect once it arrives at a replica, so the search covers every order of writes and
+//! The writes are chosen in advance, with their keys, kinds and authors, and the model checker tries every
+//! choice. A write has an effect once it arrives at a replica, so the checker covers every order of writes and
 //! arrivals.
 
 use super::bounds::Bounds;
-use super::rule::{Answer, Asker, KEYS, Map, ServerState};
-use crate::collection::types::{Coverage, Incarnation, Stamp};
+use super::rule::{Answer, KEYS, Map, Request, Requester, ServerStatus};
+use super::weakened_rules::Rules;
+use crate::collection::types::{Incarnation, Stamp, WriteSet};
 
 /// The state of the two replicas, and of the messages between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct State {
-    /// All writes that can arrive at the replicas, with their keys and authors. They are fixed from the
-    /// start.
+    /// All writes that clients have made in the cluster. Each can arrive at either replica at any time.
     pub history: History,
-    /// The replica that copies the state of the other one.
-    pub asker: Asker,
-    /// The replica whose state is copied.
+    /// The replica that asks the server for a copy of its state.
+    pub asker: Requester,
+    /// The replica that serves a copy of its state.
     pub server: Server,
-    /// Answer to the last request of the copying replica, while it is in transit.
+    /// The server's answer that is currently in transit, if any.
     pub answer: Option<Answer>,
-    /// Answer to an earlier request of the copying replica. Only a replica with a deliberate bug accepts it.
+    /// A stale answer that is still in transit. Only a requester with a deliberate bug accepts it.
     pub late_answer: Option<Answer>,
-    /// The deletes that a replica has forgotten: it has dropped the tombstone, which marks the deleted key.
-    pub dropped_deletes: Coverage,
-    /// True if the copying replica has finished copying, but lacks a write that the other one had at its
-    /// first answer.
+    /// Deletes whose tombstones were dropped by either replica.
+    pub dropped_deletes: WriteSet,
+    /// True if a state transfer has finished without delivering a write that the server had at its start.
     pub has_missed_write: bool,
     /// Number of events of each kind that can still happen.
     pub remaining_events: Bounds,
 }
 
-/// The replica whose state is copied. It stores nothing about the requests that it answers.
+/// The replica that serves a copy of its state. It keeps no state about individual requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Server {
-    /// Entries of the server, and the writes that it has received.
+    /// The server's key-value data.
     pub map: Map,
-    /// Number of times that the server has lost its state.
+    /// Number of times that the server has lost its data.
     pub incarnation: Incarnation,
-    /// The deletes that the server can no longer send, because it or another replica has dropped the
-    /// tombstone.
-    pub dropped_deletes: Coverage,
-    /// Number of entries that the server itself has dropped.
+    /// Deletes that the server can no longer send, because their tombstones were dropped.
+    pub dropped_deletes: WriteSet,
+    /// Number of entries that the server has garbage-collected.
     pub drop_count: u8,
 }
 
-/// All writes that can arrive at the replicas. The search tries all possible lists of writes.
-///
-/// A write is identified by its position in the order of time.
+/// All writes that clients have made in the cluster, grouped by key, by kind and by author.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct History {
-    /// The writes to each key.
-    pub keys: [Coverage; KEYS],
+    /// For each key, the set of writes to that key.
+    pub keys: [WriteSet; KEYS],
     /// The writes that are deletes.
-    pub deletes: Coverage,
-    /// The writes of each author. An author is a replica that accepted writes from clients.
-    authors: [Coverage; 2],
+    pub deletes: WriteSet,
+    /// For each of two replicas, the set of writes that it accepted from clients.
+    writes_by_author: [WriteSet; 2],
 }
 
 impl State {
-    /// Creates two empty replicas.
+    /// Creates the initial state: two empty replicas, at which no write of `history` has arrived yet.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
         Self {
             history,
-            asker: Asker { map: Map::default(), has_joined: true, exchange: None },
+            asker: Requester { map: Map::default(), has_joined: true, exchange: None },
             server: Server::default(),
             answer: None,
             late_answer: None,
-            dropped_deletes: Coverage::default(),
+            dropped_deletes: WriteSet::default(),
             has_missed_write: false,
             remaining_events: *bounds,
         }
@@ -76,41 +72,46 @@ impl State {
 }
 
 impl Server {
-    /// Returns the description of the server's state that each answer contains.
+    /// Returns the server's answer to a request.
+    pub(super) fn answer(self, rules: Rules, history: &History, request: Request) -> Answer {
+        Answer { server: self.status(history), reply: rules.reply(&self.map, request) }
+    }
+
+    /// Returns the metadata about itself that the server attaches to every answer.
     #[must_use]
-    pub fn state(&self, history: &History) -> ServerState {
-        ServerState {
+    pub fn status(&self, history: &History) -> ServerStatus {
+        ServerStatus {
             incarnation: self.incarnation,
-            coverage: self.map.coverage,
-            maybe_dropped: history.up_to_newest_by_author(self.dropped_deletes),
+            coverage: self.map.received_writes(),
+            maybe_dropped: history.with_older_writes_of_same_authors(self.dropped_deletes),
             drop_count: self.drop_count,
         }
     }
 }
 
 impl History {
-    /// Returns all possible lists of writes within the limits of the search.
+    /// Returns every possible assignment of kinds, keys and authors to the writes that the bounds allow.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
-        // The search tries every possible list of writes (*history*). Three sets determine it: the deletes,
-        // the writes to the second key, and the writes of the second author. Each set is a number whose bits
-        // stand for the writes.
-        let Bounds { puts, deletes, authors, .. } = *bounds;
-        let all = (1_u8 << (puts + deletes)) - 1;
+        // Each set has one bit for each write, so counting up to `all_bits` enumerates all subsets.
+        let all_bits = (1_u8 << (bounds.puts + bounds.deletes)) - 1;
+        let subsets = || (0..=all_bits).map(WriteSet);
+        let complement = |writes| WriteSet(all_bits).difference(writes);
+
+        // The two authors are interchangeable, so the oldest write always belongs to the first author.
+        let oldest_write = Stamp(1);
+        let suits_second_author = |writes: &WriteSet| {
+            writes.is_empty() || (bounds.authors != 1 && !writes.contains(oldest_write))
+        };
+
         let mut histories = Vec::new();
-        for deleted in (0..=all).filter(|set| set.count_ones() == u32::from(deletes)) {
-            for second_key in 0..=all {
-                for second_author in 0..=all {
-                    // The authors are interchangeable, so the first write is always by the first author.
-                    let is_duplicate = second_author & 1 == 1;
-                    let needs_second_author = second_author != 0;
-                    if is_duplicate || needs_second_author && authors == 1 {
-                        continue;
-                    }
+        for deletes in subsets().filter(|set| set.iter().count() == usize::from(bounds.deletes)) {
+            for second_key_writes in subsets() {
+                for second_author_writes in subsets().filter(suits_second_author) {
                     histories.push(Self {
-                        keys: [Coverage(all & !second_key), Coverage(second_key)],
-                        deletes: Coverage(deleted),
-                        authors: [Coverage(all & !second_author), Coverage(second_author)],
+                        keys: [complement(second_key_writes), second_key_writes],
+                        deletes,
+                        writes_by_author: [complement(second_author_writes), second_author_writes],
                     });
                 }
             }
@@ -118,45 +119,41 @@ impl History {
         histories
     }
 
-    /// Returns all writes.
+    /// Returns all writes, from the oldest to the newest.
     pub fn writes(&self) -> impl Iterator<Item = Stamp> + use<> {
-        let all = self.keys[0].union(self.keys[1]);
-        (1..=8).map(Stamp).filter(move |write| all.covers(*write))
+        let [first_key_writes, second_key_writes] = self.keys;
+        first_key_writes.union(second_key_writes).iter()
     }
 
     /// Returns the index of the key that a write changes.
     #[must_use]
     pub fn key_of(&self, write: Stamp) -> usize {
-        usize::from(self.keys[1].covers(write))
+        self.keys.iter().position(|writes| writes.contains(write)).expect("every write has a key")
     }
 
-    /// Returns the newest write to a key in the set `coverage`.
+    /// Returns the newest of the `candidates` that writes to the given key.
     #[must_use]
-    pub fn newest(&self, key: usize, coverage: Coverage) -> Option<Stamp> {
-        self.keys[key].intersection(coverage).newest()
+    pub fn newest(&self, key: usize, candidates: WriteSet) -> Option<Stamp> {
+        let writes_to_key = self.keys[key];
+        writes_to_key.intersection(candidates).newest()
     }
 
-    /// Returns the set of this write and all older writes to the same key.
+    /// Returns the given write and all older writes to the same key.
     #[must_use]
-    pub fn up_to(&self, write: Stamp) -> Coverage {
-        self.keys[self.key_of(write)].intersection(all_up_to(write))
+    pub fn same_key_up_to(&self, write: Stamp) -> WriteSet {
+        let writes_to_key = self.keys[self.key_of(write)];
+        writes_to_key.intersection(WriteSet::up_to(write))
     }
 
-    /// Returns the given writes, and all older writes by the same authors.
-    ///
-    /// An author is the replica that accepted a write from a client.
-    fn up_to_newest_by_author(&self, writes: Coverage) -> Coverage {
-        let mut result = Coverage::default();
-        for written in self.authors {
-            if let Some(newest) = written.intersection(writes).newest() {
-                result = result.union(written.intersection(all_up_to(newest)));
+    /// Extends a set of writes by all older writes that the same replicas accepted from clients.
+    fn with_older_writes_of_same_authors(&self, writes: WriteSet) -> WriteSet {
+        let mut extended = WriteSet::default();
+        for author_writes in self.writes_by_author {
+            // Include this author's writes up to the newest one in the given set.
+            if let Some(newest) = author_writes.intersection(writes).newest() {
+                extended = extended.union(author_writes.intersection(WriteSet::up_to(newest)));
             }
         }
-        result
+        extended
     }
-}
-
-/// Returns the set of this write and all older writes, to any key.
-fn all_up_to(Stamp(position): Stamp) -> Coverage {
-    Coverage(u8::MAX >> (8 - position))
 }

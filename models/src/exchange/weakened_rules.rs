@@ -1,20 +1,18 @@
 //! The rules that both replicas of the model follow: the correct ones, or with a deliberate bug in one of
 //! them.
 //!
-//! One replica (the *asker*) copies the state of the other one (the *server*).
-//!
-//! The search must find a violation for each bug. This shows that the rule is necessary, and that the search
-//! notices such a mistake. Each method of [`Rules`] calls the correct function in the module [`rule`]. With a
-//! bug, it also changes the arguments or the result.
+//! The model checker must find a violation for each bug. This shows that the rule is necessary, and that the
+//! checker notices such a mistake. Each method of [`Rules`] calls the correct function of the same name in the
+//! module [`rule`]. With a bug, the method also changes the arguments or the result.
 
 use super::mutants::Mutant;
-use super::rule::{self, Answer, Asker, Exchange, Map, Reply, Request, ServerState};
-use crate::collection::types::{Coverage, Stamp};
+use super::rule::{self, Answer, Exchange, Map, Reply, Request, Requester, ServerStatus};
+use crate::collection::types::{Stamp, WriteSet};
 
-/// The rules for copying the state of a replica, with at most one deliberate bug.
+/// The rules of the state transfer, into which a test can inject one deliberate bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// Bug that a test has injected into the rules. None if they are correct.
+    /// The injected bug, or None for the correct rules.
     pub mutant: Option<Mutant>,
 }
 
@@ -23,140 +21,136 @@ impl Rules {
         self.mutant == Some(mutant)
     }
 
-    /// Returns true if the copying replica accepts answers to earlier requests.
-    ///
-    /// This is a bug that tests can inject. A correct replica accepts only the answer to its latest request.
+    /// Returns true if an injected bug makes the requester accept stale answers.
     #[must_use]
     pub fn accepts_late_answers(self) -> bool {
         self.has_injected_bug(Mutant::LateAnswersAccepted)
     }
 
-    /// Lets a replica merge a single write, which can arrive while it copies the state of another replica.
-    ///
-    /// Works like [`rule::receive_push`], unless a test has injected a bug.
-    pub fn receive_push(self, asker: &mut Asker, key: usize, write: Stamp, replaced: Coverage) {
-        // Tests inject a bug: the asker merges each write as if it was not copying anything.
-        let exchange = asker.exchange;
+    /// Merges a write that a peer has pushed. Calls [`rule::receive_push`] and applies any injected bug.
+    pub fn receive_push(
+        self,
+        requester: &mut Requester,
+        key: usize,
+        write: Stamp,
+        overwritten: WriteSet,
+    ) {
         if self.has_injected_bug(Mutant::PushesMerged) {
-            asker.exchange = None;
+            // Bug: hide the running state transfer from the rule, so that it merges every pushed write.
+            let exchange = requester.exchange.take();
+            rule::receive_push(requester, key, write, overwritten);
+            requester.exchange = exchange;
+            return;
         }
-        rule::receive_push(asker, key, write, replaced);
-        asker.exchange = exchange;
+        rule::receive_push(requester, key, write, overwritten);
     }
 
-    /// Returns the answer to a replica that copies the state of this one. `server` contains the entries of
-    /// this replica.
-    ///
-    /// Works like [`rule::reply`], unless a test has injected a bug.
+    /// Computes the server's reply to a request. Calls [`rule::reply`] and applies any injected bug.
     #[must_use]
-    pub fn reply(self, server: &Map, request: Request) -> Reply {
-        // Another replica requests the entries of this one, the server. Tests inject a bug: the server sends
-        // them in the order in which they were written, not sorted by key. The next request continues after
-        // the last key, so it skips entries.
-        if let Request::NextEntry { known, last_key } = request
-            && self.has_injected_bug(Mutant::ChunksUnordered)
+    pub fn reply(self, server_map: &Map, request: Request) -> Reply {
+        if self.has_injected_bug(Mutant::ChunksUnordered)
+            && let Request::NextEntry { known: requester_writes, last_key } = request
         {
-            let missing: Vec<_> = rule::missing_entries(server, known, last_key).collect();
-            let oldest = missing.iter().copied().min_by_key(|(_, write)| *write);
-            return Reply::NextEntry { entry: oldest, is_last: missing.len() <= 1 };
+            // Bug: send the oldest entry instead of the one with the smallest key, so pagination skips keys.
+            let remaining: Vec<_> =
+                rule::entries_to_send(server_map, requester_writes, last_key).collect();
+            let oldest = remaining.iter().copied().min_by_key(|(_key, stamp)| *stamp);
+            return Reply::NextEntry { entry: oldest, is_last: remaining.len() <= 1 };
         }
-        rule::reply(server, request)
+        rule::reply(server_map, request)
     }
 
-    /// Lets the copying replica process the answer to its last request.
-    ///
-    /// Works like [`rule::receive_answer`], unless a test has injected a bug.
-    pub fn receive_answer(self, asker: &mut Asker, answer: &Answer) {
-        // One replica (the *asker*) copies the state of another one (the *server*) in many answers. Each
-        // answer also lists the writes that the server has received. At the end, the asker must have all
-        // writes from the first list. If the server loses its data, the copy starts again. Tests inject one
-        // of two bugs.
+    /// Handles the server's answer. Calls [`rule::receive_answer`] and applies any injected bug.
+    pub fn receive_answer(self, requester: &mut Requester, answer: &Answer) {
         let mut answer = *answer;
-        let exchange = asker.exchange.as_mut();
-        if let Some(first) = exchange.and_then(|exchange| exchange.first_answer.as_mut()) {
+        if let Some(exchange) = &mut requester.exchange
+            && let Some(server_at_start) = &mut exchange.first_answer
+        {
             match self.mutant {
-                // The asker uses the list from the last answer instead of the first.
-                Some(Mutant::CoverageOfLastAnswer) => first.coverage = answer.server.coverage,
-                // The asker does not notice that the server has lost its data.
+                // Bug: pretend that the server already had its latest writes when the transfer began.
+                Some(Mutant::CoverageOfLastAnswer) => {
+                    server_at_start.coverage = answer.server.received_writes();
+                }
+                // Bug: hide that the server has restarted without its data.
                 Some(Mutant::OtherIncarnationsAccepted) => {
-                    answer.server.incarnation = first.incarnation;
+                    answer.server.incarnation = server_at_start.incarnation;
                 }
                 _ => {}
             }
         }
-        rule::receive_answer(self, asker, &answer);
+        rule::receive_answer(self, requester, &answer);
     }
 
-    /// Returns true if a replica may still have keys that were deleted on the one that it copies.
+    /// Returns true if the requester must compare its keys with the server's, to find deletes that it missed.
     ///
-    /// Works like [`rule::must_compare_keys`], unless a test has injected a bug.
+    /// Calls [`rule::must_compare_keys`] and applies any injected bug.
     #[must_use]
-    pub fn must_compare_keys(self, asker: &Asker, exchange: &Exchange) -> bool {
-        !self.has_injected_bug(Mutant::KeysNotCompared) && rule::must_compare_keys(asker, exchange)
+    pub fn must_compare_keys(self, requester: &Requester, exchange: &Exchange) -> bool {
+        !self.has_injected_bug(Mutant::KeysNotCompared)
+            && rule::must_compare_keys(requester, exchange)
     }
 
-    /// Records an entry of the copying replica if it was deleted on the other one.
+    /// Marks the requester's entry for removal if the server has deleted the key.
     ///
-    /// Works like [`rule::record_comparison`], unless a test has injected a bug.
-    pub fn record_comparison(
+    /// Calls [`rule::mark_if_deleted`] and applies any injected bug.
+    pub fn mark_if_deleted(
         self,
-        asker: &mut Asker,
+        requester: &mut Requester,
         exchange: &mut Exchange,
         key: usize,
-        is_missing: bool,
+        is_missing_on_server: bool,
     ) {
-        // One replica (the *asker*) copies the state of another one (the *server*). When the copy is
-        // complete, the asker removes those of its entries that were deleted on the server.
-        rule::record_comparison(asker, exchange, key, is_missing);
+        rule::mark_if_deleted(requester, exchange, key, is_missing_on_server);
 
-        // Tests inject one of two bugs.
+        let marked_entry = &mut exchange.dropped_by_server[key];
         match self.mutant {
-            // The asker also removes entries that the server has never received.
-            Some(Mutant::UncoveredDropped) if is_missing => {
-                exchange.dropped_by_server[key] = asker.map.entries[key];
+            // Bug: mark the entry as deleted even if the server has simply never received it.
+            Some(Mutant::UncoveredDropped) if is_missing_on_server => {
+                *marked_entry = requester.map.entries[key];
             }
-            // The asker removes the entry before the copy is complete.
-            Some(Mutant::DroppedBeforeEnd) if exchange.dropped_by_server[key].is_some() => {
-                asker.map.entries[key] = None;
+            // Bug: remove the marked entry now, instead of at the end of the state transfer.
+            Some(Mutant::DroppedBeforeEnd) if marked_entry.is_some() => {
+                requester.map.entries[key] = None;
             }
             _ => {}
         }
     }
 
-    /// Returns true if the server, the replica that is copied, has received writes since its first answer.
+    /// Returns true if the server has received writes since the state transfer began.
     ///
-    /// Works like [`rule::has_new_writes`], unless a test has injected a bug.
+    /// Calls [`rule::has_new_writes`] and applies any injected bug.
     #[must_use]
-    pub fn has_new_writes(self, first: &ServerState, server: &ServerState) -> bool {
-        !self.has_injected_bug(Mutant::NewWritesNotRequested) && rule::has_new_writes(first, server)
+    pub fn has_new_writes(self, server_at_start: &ServerStatus, server_now: &ServerStatus) -> bool {
+        !self.has_injected_bug(Mutant::NewWritesNotRequested)
+            && rule::has_new_writes(server_at_start, server_now)
     }
 
-    /// Returns true if a replica must start again to copy the state of another one, the server.
+    /// Returns true if the state transfer must start over.
     ///
-    /// Works like [`rule::must_restart`], unless a test has injected a bug.
+    /// Calls [`rule::must_restart`] and applies any injected bug.
     #[must_use]
-    pub fn must_restart(self, asker: &Asker, first: &ServerState, server: &ServerState) -> bool {
-        // The copy must start again if the server has dropped a tombstone since its first answer, and the
-        // asker may need it. Tests inject one of two bugs.
+    pub fn must_restart(
+        self,
+        requester: &Requester,
+        server_at_start: &ServerStatus,
+        server_now: &ServerStatus,
+    ) -> bool {
         match self.mutant {
+            // Bug: continue even if the server has dropped a needed tombstone.
             Some(Mutant::NeverRestarted) => false,
-            // The copy also starts again if the tombstone was dropped before the first answer. It then never
-            // ends.
-            Some(Mutant::AlwaysRestarted) => asker.map.may_have_missed_delete(server),
-            _ => rule::must_restart(asker, first, server),
+            // Bug: also restart for tombstones dropped before the transfer began, so every attempt restarts.
+            Some(Mutant::AlwaysRestarted) => requester.map.may_have_missed_delete(server_now),
+            _ => rule::must_restart(requester, server_at_start, server_now),
         }
     }
 
-    /// Completes the copy of another replica's state.
-    ///
-    /// Works like [`rule::complete`], unless a test has injected a bug.
-    pub fn complete(self, asker: &mut Asker, exchange: &Exchange) {
-        // Tests inject a bug: only the writes that were sent count as received, and not those that newer
-        // writes had replaced on the server.
+    /// Completes a state transfer. Calls [`rule::complete_exchange`] and applies any injected bug.
+    pub fn complete_exchange(self, requester: &mut Requester, exchange: &Exchange) {
         let mut exchange = *exchange;
         if self.has_injected_bug(Mutant::ServerCoverageIgnored) {
+            // Bug: discard the first answer, which lists the writes to mark as received.
             exchange.first_answer = None;
         }
-        rule::complete(asker, &exchange);
+        rule::complete_exchange(requester, &exchange);
     }
 }

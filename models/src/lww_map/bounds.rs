@@ -1,4 +1,4 @@
-//! Limits for the writes and replicas of a search, which tries all possible orders of events within them.
+//! Limits for the size of the model. The model checker tries every order of events within them.
 
 use std::str::FromStr;
 
@@ -12,24 +12,21 @@ pub struct Bounds {
     pub replicas: u8,
     /// Number of keys, 1 or 2.
     pub keys: u8,
-    /// Number of writes of a value without a deadline.
+    /// Number of puts without a deadline.
     pub puts: u8,
-    /// Number of writes of a value that expires at a deadline.
+    /// Number of puts with a deadline.
     pub expiring_puts: u8,
     /// Number of deletes.
     pub deletes: u8,
-    /// 1 if replicas can restart from a snapshot, otherwise 0.
+    /// Flag (0 or 1): replicas can restart from a snapshot, any number of times.
     pub snapshot_restarts: u8,
-    /// 1 if the last two writes have the same stamp (time and author), otherwise 0.
-    ///
-    /// Correct members never produce equal stamps.
+    /// Flag (0 or 1): the two newest writes have the same timestamp and author, which simulates a faulty node.
     pub equal_stamps: u8,
 }
 
 impl Bounds {
-    /// Limits that permit no writes, for two replicas of one key. Each search starts from these and changes
-    /// some of them.
-    pub const NONE: Self = Self {
+    /// Bounds for two replicas and one key, without any writes.
+    pub const NO_WRITES: Self = Self {
         replicas: 2,
         keys: 1,
         puts: 0,
@@ -45,53 +42,64 @@ impl Bounds {
         self.puts + self.expiring_puts + self.deletes
     }
 
-    /// Returns the limit with this name on the command line, or None if there is no such limit.
-    fn field(&mut self, name: &str) -> Option<&mut u8> {
-        // A user limits the events of a search with assignments such as `puts=1,leases=1`. These names stay
-        // the same when a field is renamed.
+    /// Returns true if replicas can take snapshots and restart from them.
+    pub(super) const fn allows_snapshots(self) -> bool {
+        self.snapshot_restarts != 0
+    }
+
+    /// Returns true if the two newest writes have the same timestamp and author.
+    pub(super) const fn has_equal_stamps(self) -> bool {
+        self.equal_stamps != 0
+    }
+
+    /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
+    fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
+        // The option names are part of the command line, so some differ from the newer field names.
         Some(match name {
             "replicas" => &mut self.replicas,
             "keys" => &mut self.keys,
             "puts" => &mut self.puts,
-            // A lease is a value that expires.
             "leases" => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
             "snapshots" => &mut self.snapshot_restarts,
-            // A fault means that two writes have the same stamp.
             "faults" => &mut self.equal_stamps,
             _ => return None,
         })
+    }
+
+    fn validate(self) -> Result<(), String> {
+        if !(1..=3).contains(&self.replicas) || !(1..=2).contains(&self.keys) {
+            return Err("use 1 to 3 replicas, and 1 or 2 keys".to_owned());
+        }
+        if self.snapshot_restarts > 1 {
+            return Err("snapshots must be 0 or 1".to_owned());
+        }
+        if self.equal_stamps > 1 {
+            return Err("faults (equal stamps) must be 0 or 1".to_owned());
+        }
+        if self.writes() > WRITES_MAX {
+            return Err(format!("at most {WRITES_MAX} writes"));
+        }
+        if self.has_equal_stamps() && self.writes() < 2 {
+            return Err("equal stamps (faults=1) need at least 2 writes".to_owned());
+        }
+        Ok(())
     }
 }
 
 impl FromStr for Bounds {
     type Err = String;
 
-    /// Parses limits such as `puts=1,leases=1,snapshots=1`. Limits that are not named keep the values of
-    /// [`Bounds::NONE`].
+    /// Parses bounds such as `puts=1,deletes=1`. Omitted fields default to [`Bounds::NO_WRITES`].
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut bounds = Self::NONE;
-        let names = "replicas, keys, puts, leases, deletes, snapshots or faults";
-        parse_bounds(text, names, &mut bounds, Self::field)?;
-
-        // On the command line, `snapshots` and `faults` are switches: 0 or 1. A fault means that two writes
-        // have the same stamp, which correct members never produce.
-        let has_valid_size = (1..=3).contains(&bounds.replicas) && (1..=2).contains(&bounds.keys);
-        if !has_valid_size || bounds.snapshot_restarts > 1 || bounds.equal_stamps > 1 {
-            return Err(
-                "1 to 3 replicas, 1 or 2 keys, at most 1 of snapshots and faults".to_owned()
-            );
-        }
-
-        // A fault needs two writes.
-        let writes = bounds.writes();
-        let has_fault = bounds.equal_stamps > 0;
-        if writes > WRITES_MAX || has_fault && writes < 2 {
-            return Err(format!("at most {WRITES_MAX} writes, and 2 for a fault"));
-        }
+        let mut bounds = Self::NO_WRITES;
+        parse_bounds(text, OPTION_NAMES, &mut bounds, Self::field_by_option_name)?;
+        bounds.validate()?;
         Ok(bounds)
     }
 }
 
-/// Maximum number of writes that can arrive at the replicas in a search.
+/// Maximum number of writes in the model.
 pub const WRITES_MAX: u8 = 5;
+
+const OPTION_NAMES: &str = "replicas, keys, puts, leases, deletes, snapshots or faults";

@@ -9,7 +9,7 @@ use plimsoll::clock::UnixMillis;
 
 use super::bounds::Bounds;
 use super::history::Writes;
-use super::operations::{BOUND_MS, Operations};
+use super::operations::{CLOCK_SKEW_MAX_MS, Operations};
 use super::state::{CLOCK_TIMES, Replica, Snapshot, State};
 
 /// An event at one of the replicas.
@@ -21,7 +21,7 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// The kind of an event at a replica. Other replicas and writes are identified by their index.
+/// The kind of an event at a replica. The fields `write` and `other` are indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum EventKind {
@@ -39,9 +39,8 @@ pub enum EventKind {
     RestartEmpty,
 }
 
-/// Adds all events that can happen in a state to `events`. Some of them may have no effect.
+/// Appends all events that can happen next to `events`. Some of the events may have no effect.
 pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Event>) {
-    // The search tries each of these events, and continues from the state after it.
     for replica in 0..state.replicas.len() {
         let mut add = |kind: EventKind| events.push(Event { replica, kind });
 
@@ -56,9 +55,9 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
             add(EventKind::AdvanceClock { now });
         }
 
-        // A replica can restart at any time, also from the snapshot of another one.
+        // A replica can restart at any time, also from the snapshot of another replica.
         add(EventKind::RestartEmpty);
-        if bounds.snapshot_restarts > 0 {
+        if bounds.allows_snapshots() {
             add(EventKind::TakeSnapshot);
         }
         if state.snapshot.is_some() {
@@ -67,14 +66,16 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
     }
 }
 
-/// Returns the next time that the clock of a replica can show.
+/// Returns the next entry of [`CLOCK_TIMES`] to which a replica's clock can advance.
 ///
-/// None if the model has no later time, or if the clock of another replica would then be too far behind.
+/// Returns None after the last entry, or if the step would exceed the maximum clock skew.
 fn next_clock_time(state: &State, replica: usize) -> Option<UnixMillis> {
     let now = state.replicas[replica].map().now();
-    let next = CLOCK_TIMES.into_iter().find(|time| *time > now)?;
-    let is_within_bound = |other: &Arc<Replica>| other.map().now().after(BOUND_MS) >= next;
-    state.replicas.iter().all(is_within_bound).then_some(next)
+    let next_time = CLOCK_TIMES.into_iter().find(|time| *time > now)?;
+
+    // No clock may run ahead of the slowest clock by more than the maximum skew.
+    let slowest_time = state.replicas.iter().map(|replica| replica.map().now()).min()?;
+    (next_time <= slowest_time.after(CLOCK_SKEW_MAX_MS)).then_some(next_time)
 }
 
 /// Returns the state of all replicas after an event.
@@ -83,10 +84,9 @@ pub fn after(state: &State, operations: Operations, event: Event) -> State {
     let mut next = state.clone();
     let replica = &state.replicas[event.replica];
     let mut map = replica.map().clone();
-    let mut received = replica.received();
+    let mut received = replica.received_writes();
 
-    // Each event changes the map of the replica, and the set of the writes that the replica has received.
-    // The invariants compare the two.
+    // Track the received writes next to the real map, so that the invariants can compute the expected content.
     match event.kind {
         EventKind::ReceiveWrite { write } => {
             operations.merge(&mut map, &state.history.all_writes()[write].entry);
@@ -95,7 +95,7 @@ pub fn after(state: &State, operations: Operations, event: Event) -> State {
         EventKind::MergeMap { other } => {
             let other = &state.replicas[other];
             operations.merge_map(&mut map, other.map());
-            received = received.union(other.received());
+            received = received.union(other.received_writes());
         }
         EventKind::AdvanceClock { now } => operations.advance(&mut map, now),
         EventKind::TakeSnapshot => {

@@ -1,8 +1,8 @@
 //! The writes of the model, and the expected result of merging them: the newest write to each key. The
 //! engine's map is compared with this result. Both share no code.
 //!
-//! The list of writes is fixed from the start, with their keys and kinds. The search tries all lists. A
-//! write has an effect once it arrives at a replica, so the search covers every order of writes and arrivals.
+//! The writes are chosen in advance, with their keys and kinds, and the model checker tries every choice. A
+//! write has an effect once it arrives at a replica, so the checker covers every order of writes and arrivals.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,24 +16,22 @@ use plimsoll::value::{Encoded, Value};
 
 use super::bounds::{Bounds, WRITES_MAX};
 
-/// All writes that can arrive at the replicas, from the oldest to the newest.
-///
-/// The search tries all possible lists. The index of a write identifies it.
+/// All writes that clients have made in the cluster, from the oldest to the newest.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct History(Arc<[Write]>);
 
-/// A write to the map, described in two ways: for the engine's map, and for a simple model of its result.
+/// A put or a delete on the last-writer-wins map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Write {
     /// Index of the key in [`KEYS`].
     pub key: usize,
     /// Kind of the write: a delete, or a value with or without a deadline.
     pub kind: WriteKind,
-    /// The key with the written value or the delete, in the form in which the engine's map merges it.
+    /// The write as an entry that the production map can merge.
     pub entry: Entry,
 }
 
-/// The kind of a write. If two writes have the same time and author, the later kind in this list wins.
+/// The kind of a write. The order of the variants breaks ties between equal stamps: the greatest one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WriteKind {
     /// A delete.
@@ -48,56 +46,50 @@ pub enum WriteKind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Writes(pub u8);
 
+/// The key and the kind of a write, before the write gets a timestamp and a value.
+#[derive(Clone, Copy)]
+struct PlannedWrite {
+    key: usize,
+    kind: WriteKind,
+}
+
 impl History {
-    /// Returns all possible lists of writes within the limits of the search.
+    /// Returns every sequence of writes that the bounds allow.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
-        // The search tries every possible list of writes. Each round extends every list by one more write,
-        // with any key and of any kind.
-        let mut lists: Vec<Vec<(usize, WriteKind)>> = vec![Vec::new()];
-        for _ in 0..bounds.writes() {
-            let mut longer_lists = Vec::new();
-            for list in &lists {
-                for kind in [WriteKind::Delete, WriteKind::Put, WriteKind::ExpiringPut] {
-                    for key in 0..usize::from(bounds.keys) {
-                        let mut longer_list = list.clone();
-                        longer_list.push((key, kind));
-                        longer_lists.push(longer_list);
-                    }
-                }
-            }
-            lists = longer_lists;
-        }
+        let mut plans = all_write_sequences(*bounds);
+        plans.retain(|plan| has_required_kinds(plan, *bounds));
 
-        // The limits determine how many writes there are of each kind.
-        lists.retain(|writes| is_included(writes, bounds));
-        lists.iter().map(|writes| Self::new(writes, bounds.equal_stamps > 0)).collect()
+        // The keys are interchangeable, so keep only the sequences that start with the first key.
+        plans.retain(|plan| plan.first().is_none_or(|write| write.key == 0));
+        if bounds.has_equal_stamps() {
+            plans.retain(|plan| can_last_two_share_stamp(plan));
+        }
+        plans.iter().map(|plan| Self::from_plan(plan, *bounds)).collect()
     }
 
-    /// Creates a list of writes from their keys and kinds.
-    ///
-    /// If `has_equal_stamps` is true, the last two writes have the same stamp, that is, the same time and
-    /// author.
-    fn new(writes: &[(usize, WriteKind)], has_equal_stamps: bool) -> Self {
-        let mut history = Vec::new();
-        for (index, &(key, kind)) in writes.iter().enumerate() {
-            let is_last = index + 1 == writes.len();
-            let stamp_index = if is_last && has_equal_stamps { index - 1 } else { index };
-            history.push(Write { key, kind, entry: map_entry(stamp_index, key, kind) });
+    /// Gives each planned write a timestamp and a value.
+    fn from_plan(plan: &[PlannedWrite], bounds: Bounds) -> Self {
+        let mut writes = Vec::new();
+        for (index, &PlannedWrite { key, kind }) in plan.iter().enumerate() {
+            // To simulate a faulty node, the last write can reuse the stamp of its predecessor.
+            let reuses_stamp = bounds.has_equal_stamps() && index + 1 == plan.len();
+            let stamp_index = if reuses_stamp { index - 1 } else { index };
+            writes.push(Write { key, kind, entry: build_entry(stamp_index, key, kind) });
         }
-        Self(history.into())
+        Self(writes.into())
     }
 
     /// Returns the writes in a set, from the oldest to the newest.
     pub fn writes_in(&self, writes: Writes) -> impl DoubleEndedIterator<Item = &Write> {
-        let numbered = self.0.iter().enumerate();
-        numbered.filter(move |(index, _)| writes.contains(*index)).map(|(_, write)| write)
+        let indexed_writes = self.all_writes().iter().enumerate();
+        indexed_writes.filter(move |(index, _)| writes.contains(*index)).map(|(_, write)| write)
     }
 
-    /// Returns the newest write to a key in a set. A correct map contains this write.
+    /// Returns the newest of the `candidates` that writes to the given key.
     #[must_use]
-    pub fn newest(&self, key: usize, writes: Writes) -> Option<&Write> {
-        self.writes_in(writes).rfind(|write| write.key == key)
+    pub fn newest(&self, key: usize, candidates: Writes) -> Option<&Write> {
+        self.writes_in(candidates).rfind(|write| write.key == key)
     }
 
     /// Returns all writes, from the oldest to the newest.
@@ -108,9 +100,9 @@ impl History {
 }
 
 impl Write {
-    /// Returns true if a replica shows the value of this write at the time `now`, if it has no newer write.
+    /// Returns true if this write is a put that has not expired at the time `now`.
     #[must_use]
-    pub fn is_shown(&self, now: UnixMillis) -> bool {
+    pub fn is_visible(&self, now: UnixMillis) -> bool {
         match self.kind {
             WriteKind::Delete => false,
             WriteKind::Put => true,
@@ -144,64 +136,80 @@ impl Writes {
     }
 }
 
-/// Returns true if the search includes this list of writes, each of which has a key and a kind.
-///
-/// The list must have the expected number of writes of each kind. Of several equivalent lists, the search
-/// includes only one.
-fn is_included(writes: &[(usize, WriteKind)], bounds: &Bounds) -> bool {
-    let count = |wanted| writes.iter().filter(|(_, kind)| *kind == wanted).count();
-    let has_expected_kinds = count(WriteKind::Put) == usize::from(bounds.puts)
-        && count(WriteKind::ExpiringPut) == usize::from(bounds.expiring_puts)
-        && count(WriteKind::Delete) == usize::from(bounds.deletes);
-
-    // The keys are interchangeable, so the first write always has the first key.
-    let starts_with_first_key = writes.first().is_none_or(|(key, _)| *key == 0);
-    if !has_expected_kinds || !starts_with_first_key {
-        return false;
+/// Returns all sequences of `bounds.writes()` writes, with every combination of keys and kinds.
+fn all_write_sequences(bounds: Bounds) -> Vec<Vec<PlannedWrite>> {
+    // Start with the empty sequence. Each round extends every sequence by one write in all possible ways.
+    let mut sequences = vec![Vec::new()];
+    for _ in 0..bounds.writes() {
+        let mut longer_sequences = Vec::new();
+        for sequence in &sequences {
+            for kind in [WriteKind::Delete, WriteKind::Put, WriteKind::ExpiringPut] {
+                for key in 0..usize::from(bounds.keys) {
+                    let mut longer = sequence.clone();
+                    longer.push(PlannedWrite { key, kind });
+                    longer_sequences.push(longer);
+                }
+            }
+        }
+        sequences = longer_sequences;
     }
-
-    // In some searches, the last two writes have the same stamp. They must be writes to the same key. The
-    // kind then decides which one wins (a greater kind wins), and the winner comes last in the list.
-    if bounds.equal_stamps > 0 {
-        let [.., (key, kind), (last_key, last_kind)] = writes else { return false };
-        return key == last_key && kind < last_kind;
-    }
-    true
+    sequences
 }
 
-/// Returns a write as an entry of the engine's map. `stamp_index` determines its time, author and value.
-fn map_entry(stamp_index: usize, key: usize, kind: WriteKind) -> Entry {
-    // The map keeps the write with the greatest *stamp*: its time and its author. Correct members never give
-    // two writes the same stamp. Some searches do, to check that all replicas then keep the same one. Such a
-    // pair has the same `stamp_index` and therefore the same value, but different kinds.
-    let (stamp, counter) = STAMPS[stamp_index];
-    let deadline = (kind == WriteKind::ExpiringPut).then_some(DEADLINE);
+/// Returns true if a sequence has exactly as many writes of each kind as the bounds demand.
+fn has_required_kinds(plan: &[PlannedWrite], bounds: Bounds) -> bool {
+    let count = |kind| plan.iter().filter(|write| write.kind == kind).count();
+    count(WriteKind::Put) == usize::from(bounds.puts)
+        && count(WriteKind::ExpiringPut) == usize::from(bounds.expiring_puts)
+        && count(WriteKind::Delete) == usize::from(bounds.deletes)
+}
+
+/// Returns true if the last two writes go to the same key, and the last write would win a tie between them.
+fn can_last_two_share_stamp(plan: &[PlannedWrite]) -> bool {
+    let [.., previous, last] = plan else { return false };
+    // With equal stamps, the greater kind wins. The sequence must still end with the winner.
+    previous.key == last.key && previous.kind < last.kind
+}
+
+/// Builds the map entry for a write. `stamp_index` selects a row of [`STAMPS`] and also serves as the value.
+fn build_entry(stamp_index: usize, key_index: usize, kind: WriteKind) -> Entry {
+    let StampParts { logical_time, member, incarnation, sequence_number } = STAMPS[stamp_index];
+    let stamp = Stamp {
+        time: HybridTime { wall: WRITE_TIME, logical: logical_time },
+        author: Author { member: MemberId(member), incarnation: Incarnation(incarnation) },
+    };
+    let key = &KEYS[key_index];
     let value = Encoded::new(&Value::from(stamp_index as i64)).expect("a number is a valid value");
+    let deadline = (kind == WriteKind::ExpiringPut).then_some(DEADLINE);
     match kind {
-        WriteKind::Delete => Entry::delete(&KEYS[key], stamp, counter),
+        WriteKind::Delete => Entry::delete(key, stamp, sequence_number),
         WriteKind::Put | WriteKind::ExpiringPut => {
-            Entry::put(&KEYS[key], stamp, counter, &value, deadline)
+            Entry::put(key, stamp, sequence_number, &value, deadline)
         }
     }
 }
 
-const fn stamp(logical: u32, member: u64, incarnation: u64) -> Stamp {
-    let time = HybridTime { wall: UnixMillis(1), logical };
-    let author = Author { member: MemberId(member), incarnation: Incarnation(incarnation) };
-    Stamp { time, author }
+/// The logical time and the author of a write.
+#[derive(Clone, Copy)]
+struct StampParts {
+    logical_time: u32,
+    member: u64,
+    incarnation: u64,
+    /// Position of the write among all writes of the same member and incarnation, from 1.
+    sequence_number: u64,
 }
 
-/// Times and authors of the writes, from the oldest to the newest. The second number counts the writes of
-/// each author.
-///
-/// Most times are equal, so that members and incarnations decide the order.
-const STAMPS: [(Stamp, u64); WRITES_MAX as usize] = [
-    (stamp(0, 2, 1), 1),
-    (stamp(1, 1, 1), 1),
-    (stamp(1, 1, 2), 1),
-    (stamp(1, 2, 1), 2),
-    (stamp(2, 1, 1), 2),
+/// Stamps of the writes, from the oldest to the newest. Three share a time, to exercise the tie-breaking.
+const STAMPS: [StampParts; WRITES_MAX as usize] = [
+    StampParts { logical_time: 0, member: 2, incarnation: 1, sequence_number: 1 },
+    StampParts { logical_time: 1, member: 1, incarnation: 1, sequence_number: 1 },
+    StampParts { logical_time: 1, member: 1, incarnation: 2, sequence_number: 1 },
+    StampParts { logical_time: 1, member: 2, incarnation: 1, sequence_number: 2 },
+    StampParts { logical_time: 2, member: 1, incarnation: 1, sequence_number: 2 },
 ];
+
+/// Wall-clock time of all writes.
+const WRITE_TIME: UnixMillis = UnixMillis(1);
 
 /// The keys of the model, `a` and `b`.
 pub static KEYS: LazyLock<[QualifiedKey; 2]> = LazyLock::new(|| {

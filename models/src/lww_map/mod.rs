@@ -11,8 +11,8 @@
 //! | [`events`] | the events, and their effects |
 //! | [`properties`] | the invariants |
 //! | [`bounds`] | limits for the number of events |
-//! | [`mutants`] | deliberate bugs in the map, for which the search must find a violation |
-//! | [`trace`] | text output |
+//! | [`mutants`] | deliberate bugs in the map, for which the checker must find a violation |
+//! | [`trace`] | printing of counterexamples |
 //!
 //! The replicas do not drop tombstones, because the model `collection` checks that.
 
@@ -29,7 +29,7 @@ use stateright::{Model, Property};
 
 use crate::catalogue::{self, NamedModel};
 use crate::group::{Invariant, ModelGroup, MutantTest};
-use crate::search::Usage;
+use crate::search::RunMode;
 use bounds::Bounds;
 use events::Event;
 use history::History;
@@ -39,14 +39,14 @@ use state::{ReplicaCache, State};
 
 /// A model of a few replicas that store the engine's last-writer-wins map.
 ///
-/// A search visits every state that the replicas can reach, and checks the invariants in each of them.
+/// The model checker visits every state that the replicas can reach, and checks the invariants in each of them.
 #[derive(Clone, Debug)]
 pub struct LwwMapModel {
-    /// The operations of the map, with at most one deliberate bug.
+    /// Wrapper around the map's methods, through which a test can inject one deliberate bug.
     pub operations: Operations,
     /// Number of replicas, and of writes of each kind.
     pub bounds: Bounds,
-    usage: Usage,
+    mode: RunMode,
     replica_cache: ReplicaCache,
 }
 
@@ -55,6 +55,7 @@ impl Model for LwwMapModel {
     type Action = Event;
 
     fn init_states(&self) -> Vec<State> {
+        // Each possible sequence of writes is a separate initial state.
         let histories = History::all(&self.bounds).into_iter();
         histories.map(|history| State::new(history, self.operations, &self.bounds)).collect()
     }
@@ -64,9 +65,10 @@ impl Model for LwwMapModel {
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
-        // An event without an effect does not lead to another state.
         let mut next = events::after(state, self.operations, event);
-        self.replica_cache.share(&mut next.replicas);
+        self.replica_cache.intern(&mut next.replicas);
+
+        // Skip events that change nothing.
         (next != *state).then_some(next)
     }
 
@@ -87,13 +89,13 @@ impl ModelGroup for LwwMapModel {
         Self {
             operations: Operations { mutant },
             bounds,
-            usage: Usage::new_search(),
+            mode: RunMode::new_search(),
             replica_cache: ReplicaCache::default(),
         }
     }
 
     fn for_browser(&self) -> Self {
-        Self { usage: Usage::Browser, ..self.clone() }
+        Self { mode: RunMode::Browser, ..self.clone() }
     }
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {

@@ -1,9 +1,9 @@
-//! Deliberate bugs in the last-writer-wins map, called *mutants*. The search must find a violation for each.
+//! Deliberate bugs in the last-writer-wins map, called *mutants*. The checker must find a violation for each.
 
 use super::bounds::Bounds;
 use crate::group::MutantTest;
 
-/// A deliberate bug in the last-writer-wins map. The search must find a violation for each.
+/// A deliberate bug in the last-writer-wins map, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutant {
     /// Deliberate bug: the write that arrives last wins, not the newest one.
@@ -12,17 +12,15 @@ pub enum Mutant {
     TiesByArrival,
     /// Deliberate bug: a delete leaves no tombstone in the map.
     DeletesNotStored,
-    /// Deliberate bug: an expired value leaves no entry in the map.
+    /// Deliberate bug: an expired value leaves no tombstone, so an older value can return.
     ExpiredValuesForgotten,
-    /// Deliberate bug: a replica frees an expired value at the deadline by its own clock, although clocks
-    /// differ.
+    /// Deliberate bug: a replica frees a value at its deadline, while peers with slower clocks need it.
     FreedAtDeadline,
     /// Deliberate bug: replicas do not send the deadline of a value.
     DeadlineNotSent,
-    /// Deliberate bug: if two values have the same stamp, the map compares only their bytes, not their
-    /// deadlines.
+    /// Deliberate bug: the tie-break between two writes with equal stamps and values ignores their deadlines.
     DeadlineNotCompared,
-    /// Deliberate bug: two maps count as different if only one of them has freed its expired values.
+    /// Deliberate bug: map equality depends on whether the memory of expired values has been freed yet.
     FreedValuesCompared,
     /// Deliberate bug: if two writes have the same time, a merge of two maps keeps the replica's own one.
     TiesKeepOwnWrite,
@@ -30,14 +28,14 @@ pub enum Mutant {
     DeletesNotSaved,
 }
 
-/// All deliberate bugs in the map, each with the violation that the search must find.
+/// One test for each deliberate bug, with the violation that the model checker must find.
 pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     MutantTest {
         mutant: Mutant::LastArrivalWins,
         name: "last-arrival-wins",
         model: "lww-map",
         weakens: "the promise \"buried\"",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 2,
         violates: "buried",
     },
@@ -46,7 +44,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "ties-by-arrival",
         model: "lww-map",
         weakens: "the promise \"buried\"",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 2,
         violates: "buried",
     },
@@ -55,7 +53,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "delete-is-absence",
         model: "lww-map",
         weakens: "the promise \"buried\"",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 2,
         violates: "buried",
     },
@@ -64,7 +62,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "expired-forgotten",
         model: "lww-map",
         weakens: "the promise \"buried\"",
-        bounds: Bounds { replicas: 1, ..BASE },
+        bounds: Bounds { replicas: 1, ..DEFAULT_BOUNDS },
         events: 3,
         violates: "buried",
     },
@@ -73,7 +71,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "freed-at-deadline",
         model: "lww-map",
         weakens: "the promise \"shown\"",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 3,
         violates: "shown",
     },
@@ -82,7 +80,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "deadline-not-sent",
         model: "lww-map",
         weakens: "the promise \"winner\"",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 1,
         violates: "winner",
     },
@@ -91,7 +89,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "deadline-not-compared",
         model: "lww-map-faults",
         weakens: "the promise \"winner\"",
-        bounds: Bounds { deletes: 0, equal_stamps: 1, ..BASE },
+        bounds: Bounds { deletes: 0, equal_stamps: 1, ..DEFAULT_BOUNDS },
         events: 2,
         violates: "winner",
     },
@@ -100,7 +98,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "freed-counts",
         model: "lww-map",
         weakens: "the promise \"equal\"",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 5,
         violates: "equal",
     },
@@ -109,7 +107,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "ties-kept-in-maps",
         model: "lww-map",
         weakens: "the promise \"join\"",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 2,
         violates: "join",
     },
@@ -118,12 +116,12 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "deletes-not-saved",
         model: "lww-map",
         weakens: "the promise \"restored\"",
-        bounds: BASE,
+        bounds: DEFAULT_BOUNDS,
         events: 1,
         violates: "restored",
     },
 ];
 
-/// Limits for the tests of most deliberate bugs: one write of each kind, and restarts from snapshots.
-const BASE: Bounds =
-    Bounds { puts: 1, expiring_puts: 1, deletes: 1, snapshot_restarts: 1, ..Bounds::NONE };
+/// Default bounds for the tests that inject a bug: one write of each kind, and restarts from snapshots.
+const DEFAULT_BOUNDS: Bounds =
+    Bounds { puts: 1, expiring_puts: 1, deletes: 1, snapshot_restarts: 1, ..Bounds::NO_WRITES };

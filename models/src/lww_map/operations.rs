@@ -8,22 +8,32 @@ use plimsoll::kv::QualifiedKey;
 
 use super::mutants::Mutant;
 
-/// The operations on a map: those of the engine, with at most one deliberate bug.
+pub use crate::old_names::lww_map_operations::*;
+
+/// Maximum difference between the clocks of the replicas, in milliseconds.
+pub const CLOCK_SKEW_MAX_MS: u64 = 10;
+
+/// A time before all writes and deadlines.
+const START_OF_TIME: UnixMillis = UnixMillis(0);
+
+/// Wrapper around the methods of [`LwwMap`], through which a test can inject one deliberate bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
-    /// Deliberate bug in the operations. None if they are correct.
+    /// The injected bug, or None for the correct behavior.
     pub mutant: Option<Mutant>,
 }
 
 impl Operations {
-    /// Creates an empty map whose clock shows the time `now`.
+    /// Creates an empty map whose current time is `now`.
     #[must_use]
     pub fn new_map(self, now: UnixMillis) -> LwwMap {
-        // The map frees an expired value when it has expired by all clocks. Tests inject a bug: the map
-        // ignores that clocks differ.
-        let clock_bound_ms =
-            if self.has_injected_bug(Mutant::FreedAtDeadline) { 0 } else { BOUND_MS };
-        let mut map = LwwMap::new(clock_bound_ms);
+        let clock_skew_ms = if self.has_injected_bug(Mutant::FreedAtDeadline) {
+            // Bug: assume perfect clocks, so that the map frees expired values too early.
+            0
+        } else {
+            CLOCK_SKEW_MAX_MS
+        };
+        let mut map = LwwMap::new(clock_skew_ms);
         map.advance(now);
         map
     }
@@ -32,75 +42,70 @@ impl Operations {
     pub fn merge(self, map: &mut LwwMap, entry: &Entry) {
         match self.mutant {
             None => _ = map.merge(entry),
-            Some(mutant) => self.merge_with_bug(mutant, map, entry),
+            Some(mutant) => self.buggy_merge(mutant, map, entry),
         }
     }
 
-    /// Merges a single write into a map with a deliberate bug.
-    fn merge_with_bug(self, mutant: Mutant, map: &mut LwwMap, entry: &Entry) {
-        // In a correct map, the newest write to each key wins. If two writes have the same time, their
-        // authors decide. Tests inject one of these bugs, and the search must find it.
-        let key = entry.key();
-        let own_time = map.entry(&key).map(|own_entry| own_entry.stamp().time);
+    /// Performs a deliberately wrong merge of a single write.
+    fn buggy_merge(self, mutant: Mutant, map: &mut LwwMap, incoming: &Entry) {
+        let key = incoming.key();
+        let stored_time = map.entry(&key).map(|stored| stored.stamp().time);
+        let is_tie = stored_time == Some(incoming.stamp().time);
+
+        // Apply the bug. Unless the arm returns, the normal merge follows.
         match mutant {
-            // The write that arrives last wins. The map therefore forgets its own write first.
-            Mutant::LastArrivalWins if own_time.is_some() => *map = self.without(map, &key),
-            // The write that arrives last wins if both have the same time.
-            Mutant::TiesByArrival if own_time == Some(entry.stamp().time) => {
-                *map = self.without(map, &key);
-            }
-            // The value arrives without its deadline.
+            // Bug: remove the stored entry, so that the incoming write always wins.
+            Mutant::LastArrivalWins if stored_time.is_some() => self.remove_key(map, &key),
+            // Bug: remove the stored entry, so that the incoming write wins a tie.
+            Mutant::TiesByArrival if is_tie => self.remove_key(map, &key),
+            // Bug: merge the value without its deadline.
             Mutant::DeadlineNotSent => {
-                if let Some(value) = entry.value() {
-                    let (stamp, counter) = (entry.stamp(), entry.write_id().counter);
-                    map.merge(&Entry::put(&key, stamp, counter, &value, None));
+                if let Some(value) = incoming.value() {
+                    let counter = incoming.write_id().counter;
+                    let no_deadline = None;
+                    map.merge(&Entry::put(&key, incoming.stamp(), counter, &value, no_deadline));
                     return;
                 }
             }
-            // The map ignores a write that differs from its own one only in the deadline.
-            Mutant::DeadlineNotCompared if has_same_value(map, entry) => return,
+            // Bug: ignore a write that differs from the stored entry only in its deadline.
+            Mutant::DeadlineNotCompared if stores_same_stamp_and_value(map, incoming) => return,
             _ => {}
         }
-        map.merge(entry);
-
-        // With some of the bugs, the map now forgets the entry of a deleted or expired key.
-        self.forget_entry(map);
+        map.merge(incoming);
+        self.inject_tombstone_loss(map);
     }
 
     /// Merges the map of another replica into a map.
     pub fn merge_map(self, map: &mut LwwMap, other: &LwwMap) {
-        // For each key, the newer write of both maps wins.
-        if !self.has_injected_bug(Mutant::TiesKeepOwnWrite) {
-            map.merge_map(other);
+        if self.has_injected_bug(Mutant::TiesKeepOwnWrite) {
+            // Bug: skip an incoming entry with the same time as the stored one, instead of breaking the tie.
+            for incoming in other.iter() {
+                let stored_time = map.entry(&incoming.key()).map(|stored| stored.stamp().time);
+                if stored_time != Some(incoming.stamp().time) {
+                    map.merge(incoming);
+                }
+            }
             return;
         }
-
-        // Tests inject a bug: if two writes to a key have the same time, the map keeps its own one.
-        for entry in other.iter() {
-            let own_entry = map.entry(&entry.key());
-            if own_entry.is_none_or(|own_entry| own_entry.stamp().time != entry.stamp().time) {
-                map.merge(entry);
-            }
-        }
+        map.merge_map(other);
     }
 
-    /// Advances the clock of a map, which can expire values.
+    /// Advances a map's current time to `now`. Values whose deadline has passed expire.
     pub fn advance(self, map: &mut LwwMap, now: UnixMillis) {
         map.advance(now);
         if self.mutant.is_some() {
-            // With some of the bugs, the map now forgets the entry of a deleted or expired key.
-            self.forget_entry(map);
+            self.inject_tombstone_loss(map);
         }
     }
 
-    /// Returns the encoded entries of a map, as a snapshot contains them.
+    /// Encodes the entries of a map for a snapshot.
     #[must_use]
     pub fn save(self, map: &LwwMap) -> Bytes {
-        // Tests inject a bug: the snapshot does not contain deletes.
         let mut saved = map.clone();
         if self.has_injected_bug(Mutant::DeletesNotSaved) {
+            // Bug: omit the deletes from the snapshot.
             for entry in map.iter().filter(|entry| entry.is_delete()) {
-                saved = self.without(&saved, &entry.key());
+                self.remove_key(&mut saved, &entry.key());
             }
         }
 
@@ -109,61 +114,54 @@ impl Operations {
         writer.finish()
     }
 
-    /// Creates a map from the encoded entries of a snapshot.
-    ///
-    /// `coverage` contains the writes that the replica had received. `now` is the time of its clock.
+    /// Rebuilds a map from the encoded entries of a snapshot, and advances the map's time to `now`.
     #[must_use]
-    pub fn restore(self, saved: &Bytes, coverage: &WriteIdSet, now: UnixMillis) -> LwwMap {
-        let mut map = self.new_map(UnixMillis(0));
-        let mut reader = Reader::new(saved.clone());
-        map.decode_entries(&mut reader, coverage).expect("the snapshot has valid entries");
+    pub fn restore(self, encoded: &Bytes, received_writes: &WriteIdSet, now: UnixMillis) -> LwwMap {
+        let mut map = self.new_map(START_OF_TIME);
+        let mut reader = Reader::new(encoded.clone());
+        map.decode_entries(&mut reader, received_writes).expect("the snapshot has valid entries");
         reader.finish("the end").expect("the snapshot contains nothing else");
         self.advance(&mut map, now);
         map
     }
 
-    /// Returns true if two maps are equal. One of them may have freed expired values that the other still
-    /// stores.
+    /// Returns true if two maps have the same entries, whether or not their expired values are still in memory.
     #[must_use]
-    pub fn is_equal(self, one: &LwwMap, other: &LwwMap) -> bool {
-        // After a value has expired, each map frees its memory at another time. The hashes and the encoded
-        // entries do not depend on this.
-        let is_equal = one.trie() == other.trie()
-            && one.permanent_values_hash() == other.permanent_values_hash()
-            && one.dump() == other.dump();
+    pub fn is_equal(self, left: &LwwMap, right: &LwwMap) -> bool {
+        // Compare the hash tries, the hashes of all values without a deadline, and the encoded entries.
+        let is_equal = left.trie() == right.trie()
+            && left.permanent_values_hash() == right.permanent_values_hash()
+            && left.dump() == right.dump();
 
-        // Tests inject a bug: two maps are different if only one of them has freed the value.
         if self.has_injected_bug(Mutant::FreedValuesCompared) {
-            let stored_values = |map: &LwwMap| map.iter().map(has_value).collect::<Vec<_>>();
-            return is_equal && stored_values(one) == stored_values(other);
+            // Bug: also compare which values are still in memory, although that depends on local clocks.
+            return is_equal && left.iter().map(has_value).eq(right.iter().map(has_value));
         }
         is_equal
     }
 
-    /// Removes an entry that a replica with an injected bug forgets too early.
-    fn forget_entry(self, map: &mut LwwMap) {
-        // A correct map keeps the entry of a deleted or expired key, so that no older value returns. Tests
-        // inject a bug: the map forgets it. They use a single key, so this concerns at most one entry.
-        let is_forgotten = |entry: &&Entry| match self.mutant {
+    /// Removes a deleted or expired entry if the injected bug is one that loses tombstones.
+    fn inject_tombstone_loss(self, map: &mut LwwMap) {
+        let is_lost = |entry: &&Entry| match self.mutant {
             Some(Mutant::DeletesNotStored) => entry.is_delete(),
             Some(Mutant::ExpiredValuesForgotten) => map.key_state(entry) == Some(KeyState::Expired),
             _ => false,
         };
-        let forgotten_key = map.iter().find(is_forgotten).map(Entry::key);
-        if let Some(key) = forgotten_key {
-            *map = self.without(map, &key);
+        // The tests for these bugs use a single key, so at most one entry matches.
+        let lost_key = map.iter().find(is_lost).map(Entry::key);
+        if let Some(key) = lost_key {
+            self.remove_key(map, &key);
         }
     }
 
-    /// Returns a copy of the map without one key.
-    ///
-    /// The engine has no such operation: it removes a key only when no old value can return.
-    fn without(self, map: &LwwMap, key: &QualifiedKey) -> LwwMap {
-        let mut copy = self.new_map(map.now());
+    /// Removes a key without leaving a tombstone. Only deliberate bugs do this.
+    fn remove_key(self, map: &mut LwwMap, key: &QualifiedKey) {
+        // The map has no such method, so rebuild the map from all other entries.
+        let mut rebuilt = self.new_map(map.now());
         for entry in map.iter().filter(|entry| entry.key_str() != key.as_str()) {
-            copy.merge(entry);
+            rebuilt.merge(entry);
         }
-        copy
+        *map = rebuilt;
     }
 
     fn has_injected_bug(self, mutant: Mutant) -> bool {
@@ -171,17 +169,16 @@ impl Operations {
     }
 }
 
-/// Returns true if an entry still stores its value. An expired entry may do so until the value is freed.
+/// Returns true if an entry still has its value in memory, even if the value has expired.
 #[must_use]
 pub fn has_value(entry: &Entry) -> bool {
-    entry.is_shown(UnixMillis(0))
+    // Nothing has expired at the start of time, so every value that is still in memory counts as shown.
+    entry.is_shown(START_OF_TIME)
 }
 
-/// Returns true if a map has an entry with the same time, author and value. The deadlines may differ.
-fn has_same_value(map: &LwwMap, entry: &Entry) -> bool {
-    let stamp_and_digest = |entry: &Entry| (entry.stamp(), entry.register().val.digest);
-    map.entry(&entry.key()).map(stamp_and_digest) == Some(stamp_and_digest(entry))
+/// Returns true if the map stores an entry with the same stamp and value as `incoming`, ignoring deadlines.
+fn stores_same_stamp_and_value(map: &LwwMap, incoming: &Entry) -> bool {
+    let Some(stored) = map.entry(&incoming.key()) else { return false };
+    let value_hash = |entry: &Entry| entry.register().val.digest;
+    stored.stamp() == incoming.stamp() && value_hash(stored) == value_hash(incoming)
 }
-
-/// Maximum difference between the clocks of the replicas, in milliseconds.
-pub const BOUND_MS: u64 = 10;

@@ -1,230 +1,154 @@
-//! The invariants of the model, and events that must be possible.
+//! The invariants of the model, and the situations that the model checker must reach.
 //!
 //! A replica keeps all writes that it received, unless it loses its state, and its clock never goes back.
 //! Therefore a value that was deleted, replaced or expired must never reappear (`buried`).
 
-use plimsoll::crdt::{Entry, LwwMap};
+use plimsoll::crdt::LwwMap;
 use stateright::Property;
 
 use super::LwwMapModel;
 use super::bounds::Bounds;
-use super::history::{KEYS, Write, WriteKind, Writes};
+use super::history::{KEYS, WriteKind, Writes};
 use super::operations::{Operations, has_value};
 use super::state::{Replica, Snapshot, State};
 use crate::group::Invariant;
 
 /// The invariants, each with its name and a sentence that explains it.
 pub const INVARIANTS: &[Invariant] = &[
-    Invariant { name: BURIED, meaning: "deleted, replaced and expired values do not reappear" },
     Invariant {
-        name: SHOWN,
+        name: NO_STALE_VALUE_IS_VISIBLE,
+        meaning: "deleted, replaced and expired values do not reappear",
+    },
+    Invariant {
+        name: NEWEST_VALUE_IS_VISIBLE,
         meaning: "a replica shows the newest value that it received, until its deadline",
     },
     Invariant {
-        name: WINNER,
+        name: NEWEST_WRITE_WINS,
         meaning: "for each key, a replica holds the newest write that it received",
     },
-    Invariant { name: EQUAL, meaning: "replicas that received the same writes are equal" },
-    Invariant { name: JOIN, meaning: "merging is commutative, associative and idempotent" },
-    Invariant { name: RESTORED, meaning: "a snapshot restores the same state" },
+    Invariant {
+        name: SAME_WRITES_GIVE_SAME_MAP,
+        meaning: "replicas that received the same writes are equal",
+    },
+    Invariant {
+        name: MERGE_LAWS_HOLD,
+        meaning: "merging is commutative, associative and idempotent",
+    },
+    Invariant { name: SNAPSHOTS_ROUND_TRIP, meaning: "a snapshot restores the same state" },
 ];
 
-const BURIED: &str = "buried";
-const SHOWN: &str = "shown";
-const WINNER: &str = "winner";
-const EQUAL: &str = "equal";
-const JOIN: &str = "join";
-const RESTORED: &str = "restored";
+// Names of the invariants in the output.
+const NO_STALE_VALUE_IS_VISIBLE: &str = "buried";
+const NEWEST_VALUE_IS_VISIBLE: &str = "shown";
+const NEWEST_WRITE_WINS: &str = "winner";
+const SAME_WRITES_GIVE_SAME_MAP: &str = "equal";
+const MERGE_LAWS_HOLD: &str = "join";
+const SNAPSHOTS_ROUND_TRIP: &str = "restored";
 
-/// Returns everything that a search checks: invariants that must always hold, and events that must happen.
-///
-/// `bounds` contains the limits of the search. They decide which events are possible.
+// Names of the required situations in the output.
+const REPLICA_LACKS_DELETE: &str = "a replica shows what another one knows to be deleted";
+const TIMESTAMP_TIE: &str = "two replicas hold different writes of one time";
+const EXPIRED_ON_ONE_REPLICA: &str = "a value has expired for one of two replicas";
+const FREED_ON_ONE_REPLICA: &str = "a value is freed by one of two replicas";
+const OUTDATED_SNAPSHOT: &str = "a snapshot lacks what every replica has";
+const EQUAL_STAMPS_MERGED: &str = "two writes with one stamp are merged";
+
+/// Returns all properties for the model checker: the invariants, and the situations that must be reachable.
 #[must_use]
 pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
-    // The search fails if one of these invariants does not hold in a state that it reaches.
-    let mut properties = vec![
-        // Deleted, replaced and expired values do not return.
-        Property::always(BURIED, |model: &LwwMapModel, state| model.usage.check(is_buried(state))),
-        // Clients can read the newest value until it expires.
-        Property::always(SHOWN, |model: &LwwMapModel, state| model.usage.check(is_shown(state))),
-        // Each replica stores the newest write to each key.
-        Property::always(WINNER, |model: &LwwMapModel, state| {
-            model.usage.check(has_winners(state))
-        }),
-        // Replicas with the same writes have equal maps.
-        Property::always(EQUAL, |model: &LwwMapModel, state| {
-            model.usage.check(are_equal(model.operations, state))
-        }),
-        // The order in which maps are merged makes no difference.
-        Property::always(JOIN, |model: &LwwMapModel, state| {
-            model.usage.check(obeys_merge_laws(model.operations, state))
-        }),
-        // A snapshot contains the complete map.
-        Property::always(RESTORED, |model: &LwwMapModel, state| {
-            model.usage.check(are_restored(model.operations, state))
-        }),
-    ];
-
-    // The search also fails if one of these events never happens, because it then checks less than expected.
-    properties.extend(required_conflicts());
-    if bounds.expiring_puts > 0 {
-        properties.extend(required_expiries());
-    }
-    if bounds.snapshot_restarts > 0 {
-        properties.push(Property::sometimes(
-            "a snapshot lacks what every replica has",
-            |_, state: &State| is_snapshot_older(state),
-        ));
-    }
-    if bounds.equal_stamps > 0 {
-        // The map counts such pairs of writes as faults.
-        properties.push(Property::sometimes(
-            "two writes with one stamp are merged",
-            |_, state: &State| state.replicas.iter().any(|replica| replica.map().faults() > 0),
-        ));
-    }
+    let mut properties = invariants();
+    properties.extend(reachability_checks(*bounds));
     properties
 }
 
-/// Returns two events that must happen in every search, or else the search fails.
-///
-/// The first event: a replica shows a value that another one knows to be deleted. The second one: two
-/// replicas have different writes to a key, but with the same time.
-fn required_conflicts() -> [Property<LwwMapModel>; 2] {
-    // The search must reach each of two situations at least once (`sometimes`), or else it fails. In the
-    // first one, a replica still shows a value. Another one has the same writes, and also a newer delete.
-    let is_delete_unknown = |_: &LwwMapModel, state: &State| {
-        any_pair(state, |one, other, key| {
-            let newest = state.history.newest(key, other.received());
-            let is_deleted = newest.is_some_and(|write| write.kind == WriteKind::Delete);
-            shows_value(one, key) && is_deleted && other.received().contains_all(one.received())
-        })
-    };
-
-    // In the second situation, two replicas have different writes to a key, but with the same time. The
-    // authors of the writes then decide which one wins.
-    let is_time_equal = |_: &LwwMapModel, state: &State| {
-        any_pair(state, |one, other, key| {
-            let Some(one) = one.map().entry(&KEYS[key]) else { return false };
-            let Some(other) = other.map().entry(&KEYS[key]) else { return false };
-            one.register() != other.register() && one.stamp().time == other.stamp().time
-        })
-    };
-    [
-        Property::sometimes(
-            "a replica shows what another one knows to be deleted",
-            is_delete_unknown,
-        ),
-        Property::sometimes("two replicas hold different writes of one time", is_time_equal),
+fn invariants() -> Vec<Property<LwwMapModel>> {
+    vec![
+        Property::always(NO_STALE_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
+            model.mode.require(for_all_replicas_and_keys(state, no_stale_value_is_visible))
+        }),
+        Property::always(NEWEST_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
+            model.mode.require(for_all_replicas_and_keys(state, newest_value_is_visible))
+        }),
+        Property::always(NEWEST_WRITE_WINS, |model: &LwwMapModel, state| {
+            model.mode.require(for_all_replicas_and_keys(state, stored_entry_is_newest_write))
+        }),
+        Property::always(SAME_WRITES_GIVE_SAME_MAP, |model: &LwwMapModel, state| {
+            model.mode.require(same_writes_give_same_map(model.operations, state))
+        }),
+        Property::always(MERGE_LAWS_HOLD, |model: &LwwMapModel, state| {
+            model.mode.require(merge_laws_hold(model.operations, state))
+        }),
+        Property::always(SNAPSHOTS_ROUND_TRIP, |model: &LwwMapModel, state| {
+            model.mode.require(snapshots_round_trip(model.operations, state))
+        }),
     ]
 }
 
-/// Returns two events that must happen in every search in which values can expire, or else the search fails.
-///
-/// The first event: a value has expired on only one of two replicas, because their clocks differ. The second
-/// one: only one of two replicas has freed the memory of an expired value.
-fn required_expiries() -> [Property<LwwMapModel>; 2] {
-    // The search must reach each of two situations at least once (`sometimes`), or else it fails. In the
-    // first one, a value has expired by the clock of one replica, but another one still shows it.
-    let is_shown_by_one = |_: &LwwMapModel, state: &State| {
-        any_pair(state, |one, other, key| {
-            one.received() == other.received() && shows_value(one, key) && !shows_value(other, key)
-        })
+/// Returns the situations that the model checker must reach, so that the invariants do not hold vacuously.
+fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
+    let mut checks = Vec::new();
+    let mut must_reach = |name, condition: fn(&LwwMapModel, &State) -> bool| {
+        checks.push(Property::sometimes(name, condition));
     };
 
-    // Some time after the deadline, a replica frees the memory of the value. In the second situation, only
-    // one of two replicas has done so.
-    let is_freed_by_one = |_: &LwwMapModel, state: &State| {
-        any_pair(state, |one, other, key| {
-            let stores_value =
-                |replica: &Replica| replica.map().entry(&KEYS[key]).is_some_and(has_value);
-            one.received() == other.received() && stores_value(one) && !stores_value(other)
-        })
-    };
-    [
-        Property::sometimes("a value has expired for one of two replicas", is_shown_by_one),
-        Property::sometimes("a value is freed by one of two replicas", is_freed_by_one),
-    ]
-}
-
-/// Returns true if every replica has all writes of the snapshot and at least one more.
-fn is_snapshot_older(state: &State) -> bool {
-    let Some(snapshot) = &state.snapshot else { return false };
-    let received = snapshot.received;
-    received != Writes::default()
-        && state.replicas.iter().all(|replica| {
-            replica.received() != received && replica.received().contains_all(received)
-        })
-}
-
-/// Returns true if clients of a replica can read a value of the key.
-fn shows_value(replica: &Replica, key: usize) -> bool {
-    replica.map().get(&KEYS[key], replica.map().now()).is_some()
-}
-
-/// Returns true if a condition holds for two replicas and a key. The two replicas may be the same.
-fn any_pair(state: &State, condition: impl Fn(&Replica, &Replica, usize) -> bool) -> bool {
-    for one in &state.replicas {
-        for other in &state.replicas {
-            if (0..KEYS.len()).any(|key| condition(one, other, key)) {
-                return true;
-            }
-        }
+    must_reach(REPLICA_LACKS_DELETE, |_, state| replica_lacks_delete(state));
+    must_reach(TIMESTAMP_TIE, |_, state| has_timestamp_tie(state));
+    if bounds.expiring_puts > 0 {
+        must_reach(EXPIRED_ON_ONE_REPLICA, |_, state| is_expired_on_only_one_replica(state));
+        must_reach(FREED_ON_ONE_REPLICA, |_, state| is_freed_on_only_one_replica(state));
     }
-    false
+    if bounds.allows_snapshots() {
+        must_reach(OUTDATED_SNAPSHOT, |_, state| is_snapshot_outdated(state));
+    }
+    if bounds.has_equal_stamps() {
+        must_reach(EQUAL_STAMPS_MERGED, |_, state| has_merged_equal_stamps(state));
+    }
+    checks
 }
 
-/// Returns true if a condition holds for every replica and every key.
-///
-/// The arguments of `condition` are the newest write to the key that the replica has received, the map of the
-/// replica, and the index of the key.
-fn all_keys(state: &State, condition: impl Fn(Option<&Write>, &LwwMap, usize) -> bool) -> bool {
-    state.replicas.iter().all(|replica| {
-        let newest = |key| state.history.newest(key, replica.received());
-        (0..KEYS.len()).all(|key| condition(newest(key), replica.map(), key))
-    })
+/// Returns true if `condition(state, replica, key)` holds for every replica and every key.
+fn for_all_replicas_and_keys(
+    state: &State,
+    condition: fn(&State, &Replica, usize) -> bool,
+) -> bool {
+    state.replicas.iter().all(|replica| (0..KEYS.len()).all(|key| condition(state, replica, key)))
 }
 
-/// Returns true if no replica shows a value that was deleted, replaced or expired.
-fn is_buried(state: &State) -> bool {
-    all_keys(state, |newest, map, key| {
-        // Only the newest write may be shown, and only until its deadline.
-        let Some(shown) = map.get(&KEYS[key], map.now()) else { return true };
-        newest.is_some_and(|newest| {
-            newest.is_shown(map.now()) && newest.entry.stamp() == shown.stamp()
-        })
-    })
+/// Returns true unless the replica serves a deleted, overwritten or expired value for the key.
+fn no_stale_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
+    let now = replica.map().now();
+    let Some(visible_entry) = replica.map().get(&KEYS[key], now) else { return true };
+
+    // The visible entry must be the newest received write, and must not have expired.
+    let newest = state.history.newest(key, replica.received_writes());
+    newest
+        .is_some_and(|write| write.entry.stamp() == visible_entry.stamp() && write.is_visible(now))
 }
 
-/// Returns true if each replica shows a value for each key whose newest write is a value.
-fn is_shown(state: &State) -> bool {
-    all_keys(state, |newest, map, key| {
-        let must_be_shown = newest.is_some_and(|newest| newest.is_shown(map.now()));
-        !must_be_shown || map.get(&KEYS[key], map.now()).is_some()
-    })
+/// Returns true if the replica serves a value whenever its newest write to the key is an unexpired put.
+fn newest_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
+    let newest = state.history.newest(key, replica.received_writes());
+    let must_be_visible = newest.is_some_and(|write| write.is_visible(replica.map().now()));
+    !must_be_visible || has_visible_value(replica, key)
 }
 
-/// Returns true if each replica stores the newest write to each key, also if it is deleted or expired.
-fn has_winners(state: &State) -> bool {
-    all_keys(state, |newest, map, key| {
-        let Some(entry) = map.entry(&KEYS[key]) else { return true };
-        newest.is_some_and(|newest| is_same_write(entry, newest))
-    })
-}
+/// Returns true if the replica's entry for the key, if any, is the newest write that the replica has received.
+fn stored_entry_is_newest_write(state: &State, replica: &Replica, key: usize) -> bool {
+    let Some(stored) = replica.map().entry(&KEYS[key]) else { return true };
+    let newest = state.history.newest(key, replica.received_writes());
 
-/// Returns true if an entry and a write have the same stamp, deadline and digest of the value.
-fn is_same_write(entry: &Entry, write: &Write) -> bool {
-    entry.register() == write.entry.register()
+    // Compare the last-writer-wins registers, which hold the stamp, the deadline and a hash of the value.
+    newest.is_some_and(|write| write.entry.register() == stored.register())
 }
 
 /// Returns true if all replicas that have received the same writes have equal maps.
-fn are_equal(operations: Operations, state: &State) -> bool {
-    // Replicas become equal as soon as they have received the same writes, in whatever order. Only such pairs
-    // of replicas are compared. The loops visit each pair once.
-    let maps = all_maps(operations, state);
-    for (index, (map, received)) in maps.iter().enumerate() {
-        for (other, other_received) in &maps[..index] {
-            if received == other_received && !operations.is_equal(map, other) {
+fn same_writes_give_same_map(operations: Operations, state: &State) -> bool {
+    // Compare each map with all maps before it.
+    let maps = replica_and_snapshot_maps(operations, state);
+    for (index, (map, received_writes)) in maps.iter().enumerate() {
+        for (other_map, other_received_writes) in &maps[..index] {
+            if received_writes == other_received_writes && !operations.is_equal(map, other_map) {
                 return false;
             }
         }
@@ -233,34 +157,31 @@ fn are_equal(operations: Operations, state: &State) -> bool {
 }
 
 /// Returns true if merging any two or three maps is commutative, associative and idempotent.
-fn obeys_merge_laws(operations: Operations, state: &State) -> bool {
-    // Replicas merge the maps of others in any order, and repeatedly. The result must always be the same.
-    //
-    // The search also reaches all states that contain the same replicas in another order. The result is the
-    // same for them, so only the state with sorted replicas is checked.
-    if !state.replicas.is_sorted_by_key(|replica| replica.received()) {
+fn merge_laws_hold(operations: Operations, state: &State) -> bool {
+    // The model checker visits every order of the same replicas. Checking the sorted order is enough.
+    if !state.replicas.is_sorted_by_key(|replica| replica.received_writes()) {
         return true;
     }
-    let merge = |one: &LwwMap, other: &LwwMap| {
-        let mut merged = one.clone();
-        operations.merge_map(&mut merged, other);
-        operations.advance(&mut merged, other.now());
+    let merge = |left: &LwwMap, right: &LwwMap| {
+        let mut merged = left.clone();
+        operations.merge_map(&mut merged, right);
+        operations.advance(&mut merged, right.now());
         merged
     };
-    let is_equal = |one: &LwwMap, other: &LwwMap| operations.is_equal(one, other);
+    let is_equal = |left: &LwwMap, right: &LwwMap| operations.is_equal(left, right);
 
-    // The ranges contain each combination of maps once.
-    let maps = all_maps(operations, state);
+    // Check each single map, each pair and each triple once.
+    let maps = replica_and_snapshot_maps(operations, state);
     for (first_index, (first, _)) in maps.iter().enumerate() {
         let is_idempotent = is_equal(&merge(first, first), first);
         if !is_idempotent {
             return false;
         }
         for (second_index, (second, _)) in maps[..first_index].iter().enumerate() {
-            let both = merge(first, second);
-            let is_commutative = is_equal(&both, &merge(second, first));
+            let first_and_second = merge(first, second);
+            let is_commutative = is_equal(&first_and_second, &merge(second, first));
             let is_associative = maps[..second_index].iter().all(|(third, _)| {
-                is_equal(&merge(&both, third), &merge(first, &merge(second, third)))
+                is_equal(&merge(&first_and_second, third), &merge(first, &merge(second, third)))
             });
             if !is_commutative || !is_associative {
                 return false;
@@ -270,26 +191,100 @@ fn obeys_merge_laws(operations: Operations, state: &State) -> bool {
     true
 }
 
-/// Returns the maps of all replicas and of the snapshot. Each is paired with the writes that it has received.
-fn all_maps(operations: Operations, state: &State) -> Vec<(LwwMap, Writes)> {
-    // Some invariants compare all maps of the cluster. The snapshot counts as one more replica.
+/// Returns the maps of all replicas and of the saved snapshot, if any, each with its received writes.
+fn replica_and_snapshot_maps(operations: Operations, state: &State) -> Vec<(LwwMap, Writes)> {
     let mut maps = Vec::new();
     for replica in &state.replicas {
-        maps.push((replica.map().clone(), replica.received()));
+        maps.push((replica.map().clone(), replica.received_writes()));
     }
     if let Some(snapshot) = &state.snapshot {
+        // A snapshot has no clock of its own, so restore it at the time of an arbitrary replica.
         let now = state.replicas[0].map().now();
-        maps.push((state.restore(operations, snapshot, now), snapshot.received));
+        let restored_map = state.restore(operations, snapshot, now);
+        maps.push((restored_map, snapshot.received));
     }
     maps
 }
 
-/// Returns true if each replica would have the same state after a restart from a new snapshot.
-fn are_restored(operations: Operations, state: &State) -> bool {
+/// Returns true if saving and restoring a snapshot leaves each replica unchanged.
+fn snapshots_round_trip(operations: Operations, state: &State) -> bool {
     state.replicas.iter().all(|replica| {
-        let (map, received) = (replica.map(), replica.received());
-        let snapshot = Snapshot { entries: operations.save(map), received };
-        let restored = state.restore(operations, &snapshot, map.now());
-        Replica::new(restored, received) == **replica
+        let received = replica.received_writes();
+        let snapshot = Snapshot { entries: operations.save(replica.map()), received };
+        let restored_map = state.restore(operations, &snapshot, replica.map().now());
+        Replica::new(restored_map, received) == **replica
     })
+}
+
+/// Returns true if a replica still serves a value that a more up-to-date replica has deleted.
+fn replica_lacks_delete(state: &State) -> bool {
+    for_any_replica_pair_and_key(state, |lagging, leading, key| {
+        let has_all_writes = leading.received_writes().contains_all(lagging.received_writes());
+        let newest = state.history.newest(key, leading.received_writes());
+        let is_deleted = newest.is_some_and(|write| write.kind == WriteKind::Delete);
+        has_all_writes && is_deleted && has_visible_value(lagging, key)
+    })
+}
+
+/// Returns true if two replicas store different writes to a key with the same time.
+fn has_timestamp_tie(state: &State) -> bool {
+    for_any_replica_pair_and_key(state, |left, right, key| {
+        let Some(left_entry) = left.map().entry(&KEYS[key]) else { return false };
+        let Some(right_entry) = right.map().entry(&KEYS[key]) else { return false };
+        let are_different_writes = left_entry.register() != right_entry.register();
+        are_different_writes && left_entry.stamp().time == right_entry.stamp().time
+    })
+}
+
+/// Returns true if two replicas have the same writes, but a value has expired on only one of their clocks.
+fn is_expired_on_only_one_replica(state: &State) -> bool {
+    for_any_replica_pair_and_key(state, |slow, fast, key| {
+        let have_same_writes = slow.received_writes() == fast.received_writes();
+        have_same_writes && has_visible_value(slow, key) && !has_visible_value(fast, key)
+    })
+}
+
+/// Returns true if two replicas have the same writes, but only one has freed the memory of an expired value.
+fn is_freed_on_only_one_replica(state: &State) -> bool {
+    for_any_replica_pair_and_key(state, |slow, fast, key| {
+        let has_value_in_memory =
+            |replica: &Replica| replica.map().entry(&KEYS[key]).is_some_and(has_value);
+        let have_same_writes = slow.received_writes() == fast.received_writes();
+        have_same_writes && has_value_in_memory(slow) && !has_value_in_memory(fast)
+    })
+}
+
+/// Returns true if a non-empty snapshot exists, and every replica has all of its writes and more.
+fn is_snapshot_outdated(state: &State) -> bool {
+    let Some(snapshot) = &state.snapshot else { return false };
+    let is_empty = snapshot.received == Writes::default();
+    let is_ahead_of_snapshot =
+        |writes: Writes| writes.contains_all(snapshot.received) && writes != snapshot.received;
+    !is_empty
+        && state.replicas.iter().all(|replica| is_ahead_of_snapshot(replica.received_writes()))
+}
+
+fn has_merged_equal_stamps(state: &State) -> bool {
+    // The map counts a fault when it merges two different writes with the same stamp.
+    state.replicas.iter().any(|replica| replica.map().faults() > 0)
+}
+
+/// Returns true if clients of a replica can read a value of the key.
+fn has_visible_value(replica: &Replica, key: usize) -> bool {
+    replica.map().get(&KEYS[key], replica.map().now()).is_some()
+}
+
+/// Returns true if a condition holds for any pair of replicas and any key. A replica also pairs with itself.
+fn for_any_replica_pair_and_key(
+    state: &State,
+    condition: impl Fn(&Replica, &Replica, usize) -> bool,
+) -> bool {
+    for left in &state.replicas {
+        for right in &state.replicas {
+            if (0..KEYS.len()).any(|key| condition(left, right, key)) {
+                return true;
+            }
+        }
+    }
+    false
 }

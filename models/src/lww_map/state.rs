@@ -15,52 +15,50 @@ use super::operations::{Operations, has_value};
 /// The state of all replicas of the map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// All writes of the model. They are fixed from the start, and arrive at the replicas in any order.
+    /// All writes that clients have made in the cluster. They arrive at the replicas in any order.
     pub history: History,
     /// State of each replica.
     pub replicas: Vec<Arc<Replica>>,
-    /// The last snapshot of a replica. Any replica can restart from it.
+    /// The most recent snapshot in the cluster. Every replica can restart from it, not only its creator.
     pub snapshot: Option<Snapshot>,
 }
 
-/// A replica of the map, with the writes that it has received. The time of the map is the clock of the
-/// replica.
+/// A replica of the last-writer-wins map, with the set of writes that it has received.
 ///
-/// Two replicas are equal if all their observable properties are equal. This is stricter than the equality of
-/// the engine's map, which ignores whether an expired value was freed.
+/// Equality is stricter than that of the map: it also compares the current time, and which expired values
+/// are still in memory.
 #[derive(Clone, Debug)]
 pub struct Replica {
     map: LwwMap,
-    received: Writes,
-    observable: ObservableState,
+    received_writes: Writes,
+    fingerprint: Fingerprint,
 }
 
-/// All different replicas that the search has seen.
-///
-/// Equal replicas share their memory, because millions of states contain only a few different ones.
+/// Interns replicas to save memory, because millions of states contain only a few distinct replicas.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaCache(Arc<Mutex<HashSet<Arc<Replica>>>>);
 
 /// A snapshot of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Snapshot {
-    /// The encoded entries of the map.
+    /// The replica's entries, encoded as in a real snapshot.
     pub entries: Bytes,
-    /// The writes that the replica had received.
+    /// The writes that the replica had received when it took the snapshot.
     pub received: Writes,
 }
 
-/// The observable properties of a map, by which replicas are compared.
+/// Everything that can distinguish two maps. The model compares and hashes replicas by this fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct ObservableState {
-    /// All entries, encoded with hashes instead of their values.
-    registers: Bytes,
-    /// Two hashes: one of all entries together, and one of all values without a deadline.
-    hashes: [u128; 2],
-    /// Number of deleted keys, and of expired ones whose values were freed.
-    tombstones: usize,
-    /// One bit for each entry: 1 if the map still stores its value.
-    stored_values: u8,
+struct Fingerprint {
+    /// The encoded entries, with each value replaced by its hash.
+    encoded_entries: Bytes,
+    /// Root of the hash trie over all entries.
+    root_hash: u128,
+    /// Combined hash of all values without a deadline.
+    permanent_values_hash: u128,
+    tombstone_count: usize,
+    /// One bit for each entry, which is set if the entry has a value in memory.
+    values_in_memory: u8,
     now: UnixMillis,
 }
 
@@ -68,7 +66,7 @@ impl State {
     /// Creates replicas with empty maps.
     #[must_use]
     pub fn new(history: History, operations: Operations, bounds: &Bounds) -> Self {
-        let map = operations.new_map(CLOCK_TIMES[0]);
+        let map = operations.new_map(BEFORE_DEADLINE);
         let replica = Arc::new(Replica::new(map, Writes::default()));
         Self { history, replicas: vec![replica; bounds.replicas.into()], snapshot: None }
     }
@@ -76,36 +74,22 @@ impl State {
     /// Returns the map of a replica that restarts from a snapshot at the time `now`.
     #[must_use]
     pub fn restore(&self, operations: Operations, snapshot: &Snapshot, now: UnixMillis) -> LwwMap {
-        operations.restore(&snapshot.entries, &self.coverage(snapshot.received), now)
+        operations.restore(&snapshot.entries, &self.write_ids(snapshot.received), now)
     }
 
-    /// Converts a set of writes into the type that the engine uses for such sets.
+    /// Returns the ids by which the production map identifies the given writes.
     #[must_use]
-    pub fn coverage(&self, writes: Writes) -> WriteIdSet {
+    pub fn write_ids(&self, writes: Writes) -> WriteIdSet {
         self.history.writes_in(writes).map(|write| write.entry.write_id()).collect()
     }
 }
 
 impl Replica {
-    /// Creates a replica that has received these writes. `map` must contain the result of merging them.
+    /// Creates a replica from a map and the set of writes that were merged into the map.
     #[must_use]
-    pub fn new(map: LwwMap, received: Writes) -> Self {
-        // The search visits equal replicas only once, so this collects everything in which they can differ.
-        // For example, a map frees the memory of an expired value at some time. The engine ignores this when
-        // it compares two maps. Here, one bit for each entry shows whether it still has its value.
-        let mut stored_values = 0;
-        for entry in map.iter() {
-            stored_values = stored_values << 1 | u8::from(has_value(entry));
-        }
-
-        let observable = ObservableState {
-            registers: map.dump(),
-            hashes: [map.trie().root(), map.permanent_values_hash()],
-            tombstones: map.tombstones_len(),
-            stored_values,
-            now: map.now(),
-        };
-        Self { map, received, observable }
+    pub fn new(map: LwwMap, received_writes: Writes) -> Self {
+        let fingerprint = Fingerprint::new(&map);
+        Self { map, received_writes, fingerprint }
     }
 
     /// Returns the map of this replica.
@@ -114,25 +98,44 @@ impl Replica {
         &self.map
     }
 
-    /// Returns the writes that this replica has received since it last lost its state.
-    ///
-    /// A write can arrive as a single message, or as a part of another replica's map.
+    /// Returns the writes that this replica has received since it last lost its data.
     #[must_use]
-    pub const fn received(&self) -> Writes {
-        self.received
+    pub const fn received_writes(&self) -> Writes {
+        self.received_writes
+    }
+}
+
+impl Fingerprint {
+    fn new(map: &LwwMap) -> Self {
+        // Record with one bit for each entry whether its value is still in memory.
+        let mut values_in_memory = 0;
+        for entry in map.iter() {
+            values_in_memory = (values_in_memory << 1) | u8::from(has_value(entry));
+        }
+
+        Self {
+            encoded_entries: map.dump(),
+            root_hash: map.trie().root(),
+            permanent_values_hash: map.permanent_values_hash(),
+            tombstone_count: map.tombstones_len(),
+            values_in_memory,
+            now: map.now(),
+        }
     }
 }
 
 impl ReplicaCache {
-    /// Replaces each new replica by an equal one that exists already.
-    pub fn share(&self, replicas: &mut [Arc<Replica>]) {
-        // Millions of states contain the same few replicas, which therefore share their memory. A replica
-        // that an event has just created has no other owner yet.
-        let mut known = self.0.lock().expect("no thread panics while it holds the lock");
-        for replica in replicas.iter_mut().filter(|replica| Arc::strong_count(replica) == 1) {
-            match known.get(replica) {
-                Some(equal) => *replica = Arc::clone(equal),
-                None => _ = known.insert(Arc::clone(replica)),
+    /// Interns the given replicas, so that equal replicas share one allocation.
+    pub fn intern(&self, replicas: &mut [Arc<Replica>]) {
+        let mut cache = self.0.lock().expect("no thread panics while it holds the lock");
+        for replica in replicas {
+            // Skip replicas that are already shared. Only a newly created replica has a single owner.
+            if Arc::strong_count(replica) > 1 {
+                continue;
+            }
+            match cache.get(replica) {
+                Some(cached) => *replica = Arc::clone(cached),
+                None => _ = cache.insert(Arc::clone(replica)),
             }
         }
     }
@@ -140,7 +143,7 @@ impl ReplicaCache {
 
 impl PartialEq for Replica {
     fn eq(&self, other: &Self) -> bool {
-        self.received == other.received && self.observable == other.observable
+        self.received_writes == other.received_writes && self.fingerprint == other.fingerprint
     }
 }
 
@@ -148,12 +151,18 @@ impl Eq for Replica {}
 
 impl Hash for Replica {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.received, &self.observable).hash(state);
+        (self.received_writes, &self.fingerprint).hash(state);
     }
 }
 
-/// The times that a clock can show, in order.
-///
-/// They lie before the deadline of a value, after it, and after the deadline plus the maximum difference
-/// between clocks.
-pub const CLOCK_TIMES: [UnixMillis; 3] = [UnixMillis(1), UnixMillis(11), UnixMillis(21)];
+/// The only times that a replica's clock can show in the model, in ascending order.
+pub const CLOCK_TIMES: [UnixMillis; 3] = [BEFORE_DEADLINE, AFTER_DEADLINE, AFTER_DEADLINE_AND_SKEW];
+
+/// A time at which no value has expired yet.
+const BEFORE_DEADLINE: UnixMillis = UnixMillis(1);
+
+/// A time at which values have expired on the local clock, but perhaps not on slower clocks.
+pub(super) const AFTER_DEADLINE: UnixMillis = UnixMillis(11);
+
+/// A time at which values have expired on all clocks, even with the maximum clock skew.
+const AFTER_DEADLINE_AND_SKEW: UnixMillis = UnixMillis(21);

@@ -1,4 +1,7 @@
-//! Text output of a trace: one event per line, with the replicas that it changed.
+//! Prints a counterexample: one event per line, with the replicas that the event changed.
+//!
+//! The name of a write is a letter for its kind, and its rank in timestamp order. `n0 holds T2 {X1 T2}` means
+//! that replica 0 stores the delete T2, and has received the put X1 and T2.
 
 use plimsoll::crdt::{Entry, LwwMap};
 
@@ -7,48 +10,44 @@ use super::events::{Event, EventKind};
 use super::history::{History, KEYS, WriteKind, Writes};
 use super::operations::has_value;
 use super::properties::INVARIANTS;
-use super::state::{CLOCK_TIMES, State};
+use super::state::{AFTER_DEADLINE, State};
 use crate::group::{event_between, violation_line};
+use crate::trace_format::{
+    DELETE_LETTER, EXPIRING_PUT_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line,
+};
 
-/// Describes the events that lead through a sequence of states, one per line.
-///
-/// `violated` is the name of the invariant that the last state violates. Writes are numbered in their order:
-/// `X1` is a put, `L2` a put with a deadline, `T3` a delete.
+/// Formats a counterexample for printing: one line for each event, then the violated invariant.
 #[must_use]
 pub fn describe(model: &LwwMapModel, states: &[State], violated: &str) -> Vec<String> {
-    // The search returns the states up to the violation. Each line describes the event between two of them.
-    let mut lines = vec![start_line(states)];
-    for (index, after) in states.iter().enumerate().skip(1) {
-        let before = &states[index - 1];
+    let mut lines = vec![step_line(INITIAL_STEP, &describe_initial_state(states))];
+    for (step, after) in states.iter().enumerate().skip(1) {
+        let before = &states[step - 1];
         let event = describe_event(&before.history, event_between(model, before, after));
         let changes = describe_changes(before, after);
-        lines.push(format!("{index:>4}  {event:<40} {changes}").trim_end().to_owned());
+        lines.push(step_line(step, &format!("{event:<40} {changes}")));
     }
     lines.push(violation_line(INVARIANTS, violated));
     lines
 }
 
-/// Returns the first line of the printed events. It lists all writes that arrive in the lines below, by key.
-fn start_line(states: &[State]) -> String {
-    // All writes are fixed from the start, but the sequence of states may end before all of them have arrived
-    // at a replica. The line lists only those that have.
-    let mut arrived = Writes::default();
+/// Describes the start of a counterexample, and lists the key of each write that appears in it.
+fn describe_initial_state(states: &[State]) -> String {
+    // List only the writes that reach a replica during the counterexample.
+    let mut used_writes = Writes::default();
     for replica in states.iter().flat_map(|state| &state.replicas) {
-        arrived = arrived.union(replica.received());
+        used_writes = used_writes.union(replica.received_writes());
     }
 
-    // The model has two keys, `a` and `b`.
+    // Group the writes by key. The model has two keys, named a and b.
     let history = &states[0].history;
-    let [a, b] = [0, 1].map(|key| {
-        let mut writes = Writes::default();
-        for (index, write) in history.all_writes().iter().enumerate() {
-            if write.key == key && arrived.contains(index) {
-                writes.insert(index);
-            }
+    let mut writes_by_key = [Writes::default(); 2];
+    for (index, write) in history.all_writes().iter().enumerate() {
+        if used_writes.contains(index) {
+            writes_by_key[write.key].insert(index);
         }
-        write_names(history, writes)
-    });
-    format!("   0  all replicas are empty; later writes to a: {a}, to b: {b}")
+    }
+    let [to_a, to_b] = writes_by_key.map(|writes| format_writes(history, writes));
+    format!("all replicas are empty; later writes to a: {to_a}, to b: {to_b}")
 }
 
 /// Describes an event at a replica.
@@ -58,10 +57,10 @@ fn describe_event(history: &History, Event { replica, kind }: Event) -> String {
             format!("n{replica} gets {}", write_name(history, write))
         }
         EventKind::MergeMap { other } => format!("n{replica} merges all that n{other} holds"),
-        // The second time is after the deadline, and the third also after the maximum clock difference.
-        EventKind::AdvanceClock { now } if now == CLOCK_TIMES[1] => {
+        EventKind::AdvanceClock { now } if now == AFTER_DEADLINE => {
             format!("the deadline passes for n{replica}")
         }
+        // "The bound" is the maximum clock skew.
         EventKind::AdvanceClock { .. } => {
             format!("the deadline plus the bound passes for n{replica}")
         }
@@ -73,13 +72,12 @@ fn describe_event(history: &History, Event { replica, kind }: Event) -> String {
 
 /// Describes the replicas that an event changed.
 fn describe_changes(before: &State, after: &State) -> String {
-    // For example, `n0 holds T2 {X1 T2}`: replica 0 stores the delete T2, and has received X1 and T2.
     let mut changes = Vec::new();
     for (index, replica) in after.replicas.iter().enumerate() {
         if before.replicas[index] != *replica {
             let entries = describe_map(&after.history, replica.map());
-            let received = write_names(&after.history, replica.received());
-            changes.push(format!("n{index} holds {entries} {received}"));
+            let received_writes = format_writes(&after.history, replica.received_writes());
+            changes.push(format!("n{index} holds {entries} {received_writes}"));
         }
     }
     changes.join("; ")
@@ -98,28 +96,25 @@ fn describe_map(history: &History, map: &LwwMap) -> String {
 
 /// Returns the index of the write that created an entry.
 fn index_of_write(history: &History, entry: &Entry) -> usize {
-    let mut writes = history.all_writes().iter();
-    let same_write = writes.position(|write| write.entry.register() == entry.register());
+    let writes = history.all_writes();
+    let exact_match = writes.iter().position(|write| write.entry.register() == entry.register());
 
-    // A deliberate bug can have removed the deadline of the entry. It then has only the same stamp.
-    let mut writes = history.all_writes().iter();
-    let same_stamp = writes.position(|write| write.entry.stamp() == entry.stamp());
-    same_write.or(same_stamp).expect("each entry is a write of the run")
+    // Fall back to the stamp alone, because an injected bug may have removed the entry's deadline.
+    let stamp_match = writes.iter().position(|write| write.entry.stamp() == entry.stamp());
+    exact_match.or(stamp_match).expect("each entry comes from a write in the history")
 }
 
-/// Returns the names of all writes in a set, in braces.
-fn write_names(history: &History, writes: Writes) -> String {
+fn format_writes(history: &History, writes: Writes) -> String {
     let indexes = (0..history.all_writes().len()).filter(|index| writes.contains(*index));
-    let names: Vec<_> = indexes.map(|index| write_name(history, index)).collect();
-    format!("{{{}}}", names.join(" "))
+    format_set(indexes.map(|index| write_name(history, index)))
 }
 
-/// Returns the name of a write: a letter for its kind, and its position in the order of all writes.
+/// Builds the printed name of a write: a letter for its kind, followed by its rank in timestamp order.
 fn write_name(history: &History, index: usize) -> String {
     let letter = match history.all_writes()[index].kind {
-        WriteKind::Delete => 'T',
-        WriteKind::Put => 'X',
-        WriteKind::ExpiringPut => 'L',
+        WriteKind::Delete => DELETE_LETTER,
+        WriteKind::Put => PUT_LETTER,
+        WriteKind::ExpiringPut => EXPIRING_PUT_LETTER,
     };
     format!("{letter}{}", index + 1)
 }

@@ -1,4 +1,4 @@
-//! What is tried with every kind of models.
+//! Helpers that the tests of all models share.
 #![allow(clippy::unwrap_used, dead_code)]
 
 use std::collections::BTreeSet;
@@ -11,46 +11,45 @@ pub fn bounds<B: FromStr<Err = String>>(text: &str) -> B {
     text.parse().unwrap()
 }
 
-/// Searches a model in one thread, so that its traces are the shortest.
-pub fn run<G: ModelGroup>(
+/// Runs the model checker on one thread, so that counterexamples are as short as possible.
+pub fn check_model<G: ModelGroup>(
     mutant: Option<G::Mutant>,
     bounds: G::Bounds,
-) -> (G, SearchResult<G::State>) {
-    let model = G::for_search(mutant, bounds);
-    let found = search(model.clone(), SearchOptions { threads: 1, shows_progress: false });
-    (model, found)
+) -> SearchResult<G::State> {
+    search(G::for_search(mutant, bounds), SearchOptions { threads: 1, shows_progress: false })
 }
 
-/// The shortest trace against a mutant, as it reads.
-pub fn trace_against<G: ModelGroup>(mutant: G::Mutant) -> Vec<String> {
-    let (model, found) = run::<G>(Some(mutant), G::mutant_test(mutant).bounds);
-    let violation = found.violation.unwrap();
-    model.describe(&violation.states, violation.invariant)
+/// Returns the printed lines of the shortest counterexample for a deliberate bug.
+pub fn printed_counterexample<G: ModelGroup>(mutant: G::Mutant) -> Vec<String> {
+    let bounds = G::mutant_test(mutant).bounds;
+    let violation = check_model::<G>(Some(mutant), bounds).violation.unwrap();
+    G::for_search(Some(mutant), bounds).describe(&violation.states, violation.invariant)
 }
 
-/// Each of these is refuted in as many steps, and by the promise, that it names.
-pub fn are_refuted<G: ModelGroup>(mutants: &[G::Mutant]) {
+/// Asserts that each deliberate bug violates the expected invariant after the expected number of events.
+pub fn assert_mutants_are_detected<G: ModelGroup>(mutants: &[G::Mutant]) {
     for mutant in mutants {
-        let MutantTest { name, bounds, events, violates, .. } = *G::mutant_test(*mutant);
-        let (_, found) = run::<G>(Some(*mutant), bounds);
-        let violation = found.violation.unwrap();
-        assert_eq!(violation.invariant, violates, "{name}");
-        assert_eq!((violation.states.len() - 1, found.depth), (events, events), "{name}");
+        let test = G::mutant_test(*mutant);
+        let result = check_model::<G>(Some(*mutant), test.bounds);
+        let violation = result.violation.unwrap();
+        assert_eq!(violation.invariant, test.violates, "{}", test.name);
+        assert_eq!(violation.states.len() - 1, test.events, "{}", test.name);
+        assert_eq!(result.depth, test.events, "{}", test.name);
     }
 }
 
-/// Each mutant has its own name and is of a model, and each promise is broken by one.
-pub fn are_named<G: ModelGroup>() {
-    let names: BTreeSet<_> = G::MUTANTS.iter().map(|it| it.name).collect();
+/// Asserts that deliberate bugs have unique names and existing models, and together violate every invariant.
+pub fn assert_mutant_list_is_consistent<G: ModelGroup>() {
+    let names: BTreeSet<_> = G::MUTANTS.iter().map(|test| test.name).collect();
     assert_eq!(names.len(), G::MUTANTS.len());
     for MutantTest { name, model, .. } in G::MUTANTS {
         assert!(G::MODELS.iter().any(|entry| entry.name == *model), "{name}");
     }
-    let violated: BTreeSet<_> = G::MUTANTS.iter().map(|it| it.violates).collect();
-    assert_eq!(violated, G::INVARIANTS.iter().map(|it| it.name).collect());
+    let violated: BTreeSet<_> = G::MUTANTS.iter().map(|test| test.violates).collect();
+    assert_eq!(violated, G::INVARIANTS.iter().map(|invariant| invariant.name).collect());
 }
 
-pub fn are_refused<B: FromStr<Err = String>>(texts: &[&str]) {
+pub fn assert_bounds_are_rejected<B: FromStr<Err = String>>(texts: &[&str]) {
     for text in texts {
         assert!(text.parse::<B>().is_err(), "{text}");
     }

@@ -1,0 +1,141 @@
+//! Symmetry reduction.
+//!
+//! All members follow the same rules, so states that differ only in the ids (indexes) of their members are
+//! equivalent. The model checker visits only the smallest of these states, the *canonical* one.
+
+use super::state::{Message, State, member_byte};
+use super::types::{MEMBERS_MAX, MemberList, MemberSet, Replica};
+
+/// A permutation of the member ids: member `m` becomes member `permutation[m]`.
+type Permutation = [usize; MEMBERS_MAX];
+
+impl State {
+    /// Returns the canonical form of this state, which is the same for every permutation of the member ids.
+    #[must_use]
+    pub fn canonical(&self) -> Self {
+        // The canonical form is the smallest state among all permutations of the member ids.
+        let member_count = self.all_members().iter().count();
+        let mut smallest = self.clone();
+        for permutation in non_identity_permutations(member_count) {
+            smallest = smallest.min(self.permuted(permutation));
+        }
+        smallest
+    }
+
+    /// Returns a copy of this state in which each member id `m` is replaced by `permutation[m]`.
+    #[must_use]
+    pub fn permuted(&self, permutation: &Permutation) -> Self {
+        let mut state = self.clone();
+
+        // Permute the member ids inside each replica, and then the replicas themselves.
+        let replicas = self.replicas.map(|replica| replica.permuted(permutation));
+        state.replicas = permute_array(&replicas, permutation);
+
+        state.lists = self.lists.map(|members| members.permuted(permutation));
+        state.clocks_past_deadline = self.clocks_past_deadline.permuted(permutation);
+        if let Some(snapshot) = &mut state.snapshot {
+            snapshot.member = permute_id(snapshot.member, permutation);
+            snapshot.replica = snapshot.replica.permuted(permutation);
+        }
+        for write in state.writes.iter_mut().flatten() {
+            write.member = permute_id(write.member, permutation);
+        }
+        for message in state.delayed_messages.iter_mut().flatten() {
+            message.permute(permutation);
+        }
+
+        // Sort the delayed messages again, because their order depends on the member ids.
+        state.normalize();
+        state
+    }
+}
+
+impl Replica {
+    /// Returns a copy of this replica in which each member id `m` is replaced by `permutation[m]`.
+    fn permuted(&self, permutation: &Permutation) -> Self {
+        Self {
+            incarnations: permute_array(&self.incarnations, permutation),
+            exchanged_with: self.exchanged_with.permuted(permutation),
+            unjoined_members: permute_array(&self.unjoined_members, permutation),
+            confirmed_unjoined: self.confirmed_unjoined.permuted(permutation),
+            list: MemberList { members: self.list.members.permuted(permutation), ..self.list },
+            reported_writes: permute_array(&self.reported_writes, permutation),
+            // The remaining fields contain no member ids.
+            ..*self
+        }
+    }
+}
+
+impl Message {
+    /// Replaces each member id `m` in this message by `permutation[m]`.
+    fn permute(&mut self, permutation: &Permutation) {
+        self.sender.member = permute_id(self.sender.member, permutation);
+        self.sender.incarnations = permute_array(&self.sender.incarnations, permutation);
+        if let Some(request) = &mut self.request {
+            request.member = permute_id(request.member, permutation);
+            request.unjoined_members = permute_array(&request.unjoined_members, permutation);
+        }
+    }
+}
+
+impl MemberSet {
+    /// Returns a copy of this set in which each member id `m` is replaced by `permutation[m]`.
+    fn permuted(self, permutation: &Permutation) -> Self {
+        let mut permuted = Self::default();
+        for member in self.iter() {
+            permuted.insert(permutation[member]);
+        }
+        permuted
+    }
+}
+
+/// Returns a copy of an array in which the value at each index `m` has moved to index `permutation[m]`.
+fn permute_array<T: Copy>(
+    values: &[T; MEMBERS_MAX],
+    permutation: &Permutation,
+) -> [T; MEMBERS_MAX] {
+    let mut permuted = *values;
+    for (value, new_index) in values.iter().zip(permutation) {
+        permuted[*new_index] = *value;
+    }
+    permuted
+}
+
+fn permute_id(member: u8, permutation: &Permutation) -> u8 {
+    member_byte(permutation[usize::from(member)])
+}
+
+/// Returns all permutations of the first `member_count` member ids, except the identity.
+fn non_identity_permutations(member_count: usize) -> &'static [Permutation] {
+    // The table starts with the identity, and its first n! rows permute only the first n ids.
+    let factorial: usize = (1..=member_count).product();
+    &PERMUTATIONS[1..factorial]
+}
+
+/// All permutations of four ids, ordered so that the first n! rows permute only the first n ids.
+const PERMUTATIONS: &[Permutation] = &[
+    [0, 1, 2, 3],
+    [1, 0, 2, 3],
+    [0, 2, 1, 3],
+    [1, 2, 0, 3],
+    [2, 0, 1, 3],
+    [2, 1, 0, 3],
+    [0, 1, 3, 2],
+    [0, 2, 3, 1],
+    [0, 3, 1, 2],
+    [0, 3, 2, 1],
+    [1, 0, 3, 2],
+    [1, 2, 3, 0],
+    [1, 3, 0, 2],
+    [1, 3, 2, 0],
+    [2, 0, 3, 1],
+    [2, 1, 3, 0],
+    [2, 3, 0, 1],
+    [2, 3, 1, 0],
+    [3, 0, 1, 2],
+    [3, 0, 2, 1],
+    [3, 1, 0, 2],
+    [3, 1, 2, 0],
+    [3, 2, 0, 1],
+    [3, 2, 1, 0],
+];

@@ -1,0 +1,129 @@
+//! Former names of public items.
+
+use std::sync::Arc;
+
+use plimsoll::clock::UnixMillis;
+use plimsoll::crdt::WriteIdSet;
+
+use crate::collection::types::{EpochSet, Stamp, WriteSet};
+use crate::lww_map::history::Writes;
+use crate::{collection, exchange, lww_map};
+
+pub mod catalogue {
+    use crate::catalogue::{NamedModel, TOMBSTONE_COLLECTION};
+    use crate::collection::bounds::Bounds;
+
+    /// Former name of [`TOMBSTONE_COLLECTION`].
+    #[deprecated(note = "renamed to `TOMBSTONE_COLLECTION`")]
+    pub const COLLECTION: &[NamedModel<Bounds>] = TOMBSTONE_COLLECTION;
+}
+
+pub mod collection_types {
+    pub use crate::collection::types::WriteSet as Coverage;
+}
+
+pub mod exchange_rule {
+    pub use crate::exchange::rule::Requester as Asker;
+}
+
+pub mod lww_map_operations {
+    use crate::lww_map::operations::CLOCK_SKEW_MAX_MS;
+
+    /// Former name of [`CLOCK_SKEW_MAX_MS`].
+    #[deprecated(note = "renamed to `CLOCK_SKEW_MAX_MS`")]
+    pub const BOUND_MS: u64 = CLOCK_SKEW_MAX_MS;
+}
+
+impl collection::bounds::Bounds {
+    /// Former name of [`Self::NO_EVENTS`].
+    #[deprecated(note = "renamed to `NO_EVENTS`")]
+    pub const NONE: Self = Self::NO_EVENTS;
+}
+
+impl exchange::bounds::Bounds {
+    /// Former name of [`Self::NO_EVENTS`].
+    #[deprecated(note = "renamed to `NO_EVENTS`")]
+    pub const NONE: Self = Self::NO_EVENTS;
+}
+
+impl lww_map::bounds::Bounds {
+    /// Former name of [`Self::NO_WRITES`].
+    #[deprecated(note = "renamed to `NO_WRITES`")]
+    pub const NONE: Self = Self::NO_WRITES;
+}
+
+impl WriteSet {
+    /// Former name of [`Self::single`].
+    #[deprecated(note = "renamed to `single`")]
+    #[must_use]
+    pub fn of(stamp: Stamp) -> Self {
+        Self::single(stamp)
+    }
+
+    /// Former name of [`Self::contains`].
+    #[deprecated(note = "renamed to `contains`")]
+    #[must_use]
+    pub fn covers(self, stamp: Stamp) -> bool {
+        self.contains(stamp)
+    }
+
+    /// Former name of [`Self::is_subset_of`].
+    #[deprecated(note = "renamed to `is_subset_of`")]
+    #[must_use]
+    pub fn is_within(self, other: Self) -> bool {
+        self.is_subset_of(other)
+    }
+}
+
+impl EpochSet {
+    /// Former name of [`Self::single`].
+    #[deprecated(note = "renamed to `single`")]
+    #[must_use]
+    pub fn of(epoch: u8) -> Self {
+        Self::single(epoch)
+    }
+}
+
+impl collection::state::State {
+    /// Former name of [`Self::canonical`].
+    #[deprecated(note = "renamed to `canonical`")]
+    #[must_use]
+    pub fn representative(&self) -> Self {
+        self.canonical()
+    }
+}
+
+impl exchange::state::History {
+    /// Former name of [`Self::same_key_up_to`].
+    #[deprecated(note = "renamed to `same_key_up_to`")]
+    #[must_use]
+    pub fn up_to(&self, write: Stamp) -> WriteSet {
+        self.same_key_up_to(write)
+    }
+}
+
+impl lww_map::history::Write {
+    /// Former name of [`Self::is_visible`].
+    #[deprecated(note = "renamed to `is_visible`")]
+    #[must_use]
+    pub fn is_shown(&self, now: UnixMillis) -> bool {
+        self.is_visible(now)
+    }
+}
+
+impl lww_map::state::State {
+    /// Former name of [`Self::write_ids`].
+    #[deprecated(note = "renamed to `write_ids`")]
+    #[must_use]
+    pub fn coverage(&self, writes: Writes) -> WriteIdSet {
+        self.write_ids(writes)
+    }
+}
+
+impl lww_map::state::ReplicaCache {
+    /// Former name of [`Self::intern`].
+    #[deprecated(note = "renamed to `intern`")]
+    pub fn share(&self, replicas: &mut [Arc<lww_map::state::Replica>]) {
+        self.intern(replicas);
+    }
+}
