@@ -286,7 +286,7 @@ pub(crate) fn end_process(disk: &mut MemDisk, crash_seed: u64) -> bool {
 
     // If the sync of a folder has failed, it is unknown which file names are on disk. A real file
     // system is then read-only until the computer restarts, which counts as a power failure here.
-    let must_restart_computer = disk.has_doubtful_names();
+    let must_restart_computer = disk.has_folder_sync_failed();
 
     // Otherwise, the first hexadecimal digit of the seed decides.
     let first_digit = crash_seed >> 60;
