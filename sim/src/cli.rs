@@ -4,10 +4,13 @@
 //! deliberate bugs. Results go to stdout, progress to stderr. Each failure report ends with a command that
 //! reproduces the failure, and names a schedule file that also works at other commits.
 
+mod known_bugs;
 pub(crate) mod mutants;
 mod output;
+mod totals;
 
-use std::path::PathBuf;
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,13 +20,17 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 
 use crate::choices::Schedule;
-use crate::coverage::{Coverage, Mark};
 use crate::invariants::PROMISES;
 use crate::names::parse_node;
-use crate::runner::{self, Job, Manner};
+use crate::runner::{self, Job, RunOptions};
 use crate::scenario::Scenario;
 use crate::trace::Filter;
-use output::Totals;
+use totals::Totals;
+
+/// Number of seeds to run if the command line sets no limit.
+const DEFAULT_SEED_COUNT: u64 = 20;
+/// Exit code if the simulations could not start, for example because of an invalid argument.
+const EXIT_CANNOT_START: u8 = 2;
 
 /// Arguments of `cargo sim`.
 #[derive(Clone, Debug, Parser)]
@@ -35,7 +42,8 @@ pub(crate) struct Args {
     /// Run this one seed.
     #[arg(long, conflicts_with_all = ["seeds", "replay"])]
     seed: Option<u64>,
-    /// Number of seeds; 20 by default. With --mutants: maximum for each bug, 3,000 by default.
+    /// Number of seeds to run (default 20), or with --mutants, to try on each deliberate bug
+    /// (default 3,000).
     #[arg(long)]
     seeds: Option<u64>,
     /// First of the seeds to run.
@@ -50,7 +58,7 @@ pub(crate) struct Args {
     /// Number of threads; by default one for each processor.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Run new seeds for so long: 90s, 10m, 2h.
+    /// Keep running new seeds for this duration, such as 90s, 10m or 2h.
     #[arg(long = "for", value_parser = parse_duration)]
     duration: Option<Duration>,
     /// Continue after a failure.
@@ -71,7 +79,7 @@ pub(crate) struct Args {
     /// Replay a run from its schedule, the file with its settings and faults.
     #[arg(long)]
     replay: Option<PathBuf>,
-    /// Folder for the schedules of failed runs.
+    /// Folder in which each failed run saves a file for --replay.
     #[arg(long, default_value = "target/sim")]
     schedules: PathBuf,
     /// Enable this deliberate bug.
@@ -83,10 +91,12 @@ pub(crate) struct Args {
     /// Run each seed only once. By default, it runs twice, to check that both runs are equal.
     #[arg(long)]
     once: bool,
-    /// Print how often each fault and situation occurred, and fail if one never did.
+    /// Print how often each fault and notable situation (such as a change of leader) occurred, and
+    /// fail if one never did.
     #[arg(long)]
     coverage: bool,
-    /// With --coverage: also print the pairs of a fault and a situation that never occurred together.
+    /// With --coverage: also print untested combinations, such as a full disk and a snapshot in the
+    /// same run.
     #[arg(long)]
     pairs: bool,
     /// Print results as JSON lines.
@@ -97,145 +107,148 @@ pub(crate) struct Args {
     list: bool,
 }
 
+impl Args {
+    /// Returns the scenario that `--scenario` names, or all scenarios by default.
+    fn selected_scenarios(&self) -> Result<Vec<Scenario>, String> {
+        let Some(name) = &self.scenario else { return Ok(Scenario::all()) };
+        match Scenario::named(name) {
+            Some(scenario) => Ok(vec![scenario]),
+            None => Err(format!("no scenario {name:?}: --list shows them")),
+        }
+    }
+
+    /// Returns the n-th simulation to run, counted from 0, or None after the last one.
+    fn nth_job(&self, scenarios: &[Scenario], n: u64) -> Option<Job> {
+        let has_single_seed = self.seed.is_some();
+        let seed_count = if has_single_seed { 1 } else { self.seeds.unwrap_or(DEFAULT_SEED_COUNT) };
+        let runs_until_time_limit = self.duration.is_some() && !has_single_seed;
+        if n >= seed_count && !runs_until_time_limit {
+            return None;
+        }
+
+        // Consecutive seeds cycle through the scenarios.
+        let seed = self.seed.unwrap_or(self.start) + n;
+        let index = usize::try_from(seed % scenarios.len() as u64).expect("an index fits in usize");
+        Some(Job::Seed { scenario: scenarios[index].clone(), seed, nodes: self.nodes })
+    }
+
+    fn run_options(&self) -> RunOptions {
+        let trace_filter = Filter { from: self.from, to: self.to, node: self.node };
+        RunOptions {
+            printed: self.trace.then_some(trace_filter),
+            mutant: self.mutant.clone(),
+            is_repeated: !self.once && !self.trace,
+        }
+    }
+
+    fn thread_count(&self) -> usize {
+        // The traces of parallel runs would be interleaved.
+        if self.trace {
+            return 1;
+        }
+        let processors = thread::available_parallelism().map_or(1, NonZero::get);
+        self.jobs.unwrap_or(processors).max(1)
+    }
+}
+
 /// Runs the command line and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     let args = Args::parse();
     if args.list {
-        list();
+        print_scenarios_and_invariants();
         return ExitCode::SUCCESS;
     }
 
-    // The simulator can run the engine with deliberate bugs, to show that it finds them. Only builds with
-    // the feature `mutants` contain these bugs, so cargo builds and starts this program again.
-    let needs_mutants = args.mutant.is_some() || args.mutants;
-    if needs_mutants && !cfg!(feature = "mutants") {
+    // Deliberate bugs exist only in a build with the feature `mutants`.
+    let needs_deliberate_bugs = args.mutant.is_some() || args.mutants;
+    if needs_deliberate_bugs && !cfg!(feature = "mutants") {
         return mutants::run_again("target/mutants", &[]);
     }
 
     runner::quiet_panics();
-    match run(&args) {
-        Ok(true) => ExitCode::SUCCESS,
-        // A simulation has failed, or the simulations have tested too little.
-        Ok(false) => ExitCode::from(1),
-        Err(why) => {
-            eprintln!("error: {why}");
-            ExitCode::from(2)
-        }
-    }
+    run(&args).unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        ExitCode::from(EXIT_CANNOT_START)
+    })
 }
 
-/// Runs the simulations that the arguments select. Returns true if all of them succeed.
-///
-/// An error means that the arguments are invalid.
-fn run(args: &Args) -> Result<bool, String> {
-    // A schedule file lists the faults of an earlier run. To replay it is the only job.
+/// Runs the simulations that the arguments select. Returns an error if the arguments are invalid.
+fn run(args: &Args) -> Result<ExitCode, String> {
     if let Some(path) = &args.replay {
-        let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
-        let schedule: Schedule = text.parse().map_err(|e| format!("{}: {e}", path.display()))?;
-        let job = Job::Schedule(Box::new(schedule));
-        let only_job = |n: u64| (n == 0).then(|| job.clone());
-        return Ok(run_jobs(args, &only_job));
+        let jobs = [Job::Schedule(Box::new(read_schedule(path)?))];
+        return Ok(run_jobs(args, |n| jobs.get(n as usize).cloned()));
     }
 
-    // A scenario defines how often each kind of fault occurs in a simulated cluster.
-    let scenarios = match &args.scenario {
-        None => Scenario::all(),
-        Some(name) => {
-            let scenario = Scenario::named(name);
-            vec![scenario.ok_or_else(|| format!("no scenario {name:?}: --list shows them"))?]
-        }
-    };
+    let scenarios = args.selected_scenarios()?;
     if args.mutants {
-        return mutants::table(args, &scenarios);
+        return Ok(mutants::search_for_all_bugs(args, &scenarios));
     }
-    Ok(run_jobs(args, &|n| job_of(args, &scenarios, n)))
+    Ok(run_jobs(args, |n| args.nth_job(&scenarios, n)))
 }
 
-/// Returns the n-th simulation to run, counted from 0, or None after the last one.
-fn job_of(args: &Args, scenarios: &[Scenario], n: u64) -> Option<Job> {
-    // Each job simulates a cluster under the faults that follow from its seed. `--seed` runs a single seed.
-    // With `--for`, new seeds follow until the time is over.
-    let seeds = if args.seed.is_some() { 1 } else { args.seeds.unwrap_or(SEEDS) };
-    let is_endless = args.duration.is_some() && args.seed.is_none();
-    if n >= seeds && !is_endless {
-        return None;
-    }
-
-    // The seed selects the scenario, so that the scenarios take turns.
-    let seed = args.seed.unwrap_or(args.start) + n;
-    let turn = usize::try_from(seed % scenarios.len() as u64).expect("few scenarios");
-    Some(Job::Seed { scenario: scenarios[turn].clone(), seed, nodes: args.nodes })
+fn read_schedule(path: &Path) -> Result<Schedule, String> {
+    let file_name = path.display();
+    let text = std::fs::read_to_string(path).map_err(|error| format!("{file_name}: {error}"))?;
+    text.parse().map_err(|error| format!("{file_name}: {error}"))
 }
 
-/// Runs jobs until none is left, the time is over, or one fails. Returns true if the command succeeds.
+/// Runs simulations in parallel until all are done, the time is up, or one fails.
 ///
-/// `nth_job` returns the n-th job, or None after the last one.
-fn run_jobs(args: &Args, nth_job: &(dyn Fn(u64) -> Option<Job> + Sync)) -> bool {
-    // Each job is a simulated run. It usually runs twice, to check that both runs are equal. `--trace`
-    // prints its events, and `--mutant` adds a deliberate bug.
-    let printed = args.trace.then_some(Filter { from: args.from, to: args.to, node: args.node });
-    let manner =
-        Manner { printed, mutant: args.mutant.clone(), is_repeated: !args.once && !args.trace };
+/// `nth_job` returns the n-th simulation, or None after the last one.
+fn run_jobs(args: &Args, nth_job: impl Fn(u64) -> Option<Job> + Sync) -> ExitCode {
+    let options = args.run_options();
     let start = Instant::now();
-    let has_time = || args.duration.is_none_or(|duration| start.elapsed() < duration);
-    let next = AtomicU64::new(0);
-    let has_stopped = AtomicBool::new(false);
+    let has_time_left = || args.duration.is_none_or(|duration| start.elapsed() < duration);
+    let next_job_index = AtomicU64::new(0);
+    let is_aborted = AtomicBool::new(false);
     let totals = Mutex::new(Totals::default());
 
-    // Each thread takes the next job until the command stops.
-    let run_next_jobs = || {
-        while has_time() && !has_stopped.load(Ordering::Relaxed) {
-            let Some(job) = nth_job(next.fetch_add(1, Ordering::Relaxed)) else { return };
-            let report = runner::run(&job, &manner);
-            let mut totals = totals.lock().expect("nobody panics with it");
-            if has_stopped.load(Ordering::Relaxed) && !args.keep_going {
-                // Another thread has printed a failure meanwhile.
+    let worker = || {
+        while has_time_left() && !is_aborted.load(Ordering::Relaxed) {
+            let job_index = next_job_index.fetch_add(1, Ordering::Relaxed);
+            let Some(job) = nth_job(job_index) else { return };
+            let report = runner::run(&job, &options);
+
+            let mut totals = totals.lock().expect("lock poisoned");
+            if is_aborted.load(Ordering::Relaxed) {
+                // Another thread has already printed a failure.
                 return;
             }
-            let has_failed = report.result.is_err();
-            if has_failed {
-                output::failure(args, &job, &report);
+            if let Err(violation) = &report.result {
+                output::print_failure(args, &job, &report, violation);
+                is_aborted.store(!args.keep_going, Ordering::Relaxed);
             }
             totals.add(&job, &report);
-            output::progress(args, &totals, start.elapsed());
-            if has_failed && !args.keep_going {
-                has_stopped.store(true, Ordering::Relaxed);
-            }
+            output::print_progress(args, &totals, start.elapsed());
         }
     };
-
-    // With `--trace`, the printed events of two runs must not mix.
-    let processors = thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let threads = if args.trace { 1 } else { args.jobs.unwrap_or(processors).max(1) };
     thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(run_next_jobs);
+        for _ in 0..args.thread_count() {
+            scope.spawn(worker);
         }
     });
-    let totals = totals.into_inner().expect("nobody panics with it");
-    output::finish(args, &totals, start.elapsed())
+
+    let totals = totals.into_inner().expect("lock poisoned");
+    output::print_summary(args, &totals, start.elapsed())
 }
 
-/// Prints the names and descriptions of all scenarios and invariants.
-fn list() {
+fn print_scenarios_and_invariants() {
     println!("scenarios");
     for scenario in Scenario::all() {
         println!("  {:<16} {}", scenario.name, scenario.about);
     }
     println!("invariants");
-    for promise in PROMISES {
-        println!("  {:<32} {}", promise.name, promise.sentence);
+    for invariant in PROMISES {
+        println!("  {:<32} {}", invariant.name, invariant.sentence);
     }
 }
 
-/// Default number of seeds.
-const SEEDS: u64 = 20;
-
 /// Parses a duration such as `90s`, `10m` or `2h`.
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    let error = || format!("{text:?} is no time: 90s, 10m, 2h");
-    let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).ok_or_else(error)?;
+    let error = || format!("{text:?} is not a duration, such as 90s, 10m or 2h");
+    let unit_position = text.len().saturating_sub(1);
+    let (number, unit) = text.split_at_checked(unit_position).ok_or_else(error)?;
     let unit_seconds = match unit {
         "s" => 1,
         "m" => 60,
@@ -246,43 +259,8 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(number * unit_seconds))
 }
 
-/// Returns the faults, situations and operations that should have occurred but never did.
-fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
-    // The simulator counts each fault (such as a crash), each situation (such as a new leader) and each
-    // client operation. If one never occurred, the runs have not tested it.
-    let scenario = args.scenario.as_deref().and_then(Scenario::named);
-    match scenario.filter(Scenario::is_of_crdt) {
-        // Only CRDT nodes ran, so situations and operations of Raft nodes cannot occur.
-        Some(scenario) => {
-            let is_possible_fault = |kind| scenario.rates.of(kind) > 0;
-            let has_raft_operations = false;
-            coverage.never_occurred_among(is_possible_fault, Mark::is_of_crdt, has_raft_operations)
-        }
-        None => coverage.never_occurred(),
-    }
-}
-
-/// Returns the pairs of a fault and a situation that never occurred together, although a scenario allows
-/// both.
-fn coverage_gaps_in_pairs(args: &Args, coverage: &Coverage) -> Vec<String> {
-    // A scenario defines which kinds of faults occur. Without `--scenario`, all of them were simulated.
-    let scenarios = match args.scenario.as_deref().and_then(Scenario::named) {
-        Some(scenario) => vec![scenario],
-        None => Scenario::all(),
-    };
-
-    // The simulator counts in how many runs a fault (such as a crash) and a situation (such as a new leader)
-    // both occurred. Only pairs that at least one scenario can produce should not be missing.
-    coverage.pairs_missing(|fault, situation| {
-        scenarios.iter().any(|scenario| {
-            // Situations of Raft nodes and of CRDT nodes do not occur in the same run.
-            scenario.is_of_crdt() == situation.is_of_crdt() && scenario.rates.of(fault) > 0
-        })
-    })
-}
-
-/// Returns the name of a simulated run for reports, such as `seed 17 of clocks`.
-fn name_of(job: &Job) -> String {
+/// Returns the name of a run in reports, which consists of its seed and its scenario.
+fn run_name(job: &Job) -> String {
     match job {
         Job::Seed { scenario, seed, .. } => format!("seed {seed} of {}", scenario.name),
         Job::Schedule(schedule) => format!("the schedule of {}", schedule.plan.scenario),

@@ -1,24 +1,23 @@
 //! Counts the faults, situations and operations that occurred in a set of runs.
 //!
 //! A simulator cannot find bugs in situations that it never produces. It therefore counts every fault,
-//! every situation ([`Mark`]) and every combination of operation and outcome ([`Cell`]). A count of zero
+//! every [`Situation`] and every combination of operation and outcome ([`Cell`]). A count of zero
 //! after many seeds is an error of the simulator.
-
-use std::fmt::Write;
 
 use crate::client::table::{CELLS, Cell};
 use crate::faults::FaultKind;
+pub use crate::old_names::Mark;
 
-macro_rules! marks {
+macro_rules! situations {
     ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)+) => {
-        /// Situation that the simulator should produce.
+        /// Noteworthy situation that simulated runs should reach, such as a change of leader.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Mark {
+        pub enum Situation {
             $(#[doc = $text] #[doc = ""] $(#[doc = $doc])* $name,)+
         }
 
-        impl Mark {
-            /// All situations that the simulator should produce, such as a rejected request.
+        impl Situation {
+            /// All variants, in the order of their declaration.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
             /// Returns the description of this situation for reports, such as
@@ -33,7 +32,7 @@ macro_rules! marks {
     };
 }
 
-marks! {
+situations! {
     SecondLeader = "a second leader is elected",
     ShortLeader = "a leader is replaced within an election timeout",
     PausedLeaderReturns = "a paused leader continues after another node has become leader",
@@ -42,15 +41,16 @@ marks! {
     SnapshotInstalled = "a snapshot is installed",
     StartedFromBoth = "a node starts from a snapshot and the log entries after it",
     CrashInFounding = "a node stops before it belongs to a cluster",
-    /// A node restarts after it has agreed to the list of founders, but before the cluster has started.
+    /// A node restarts after its durable promise (pledge) to bootstrap a cluster, but before that
+    /// cluster has started.
     PledgedStart = "a node restarts after its pledge to start a cluster",
     MemberTellsFounder = "a node that waits to start a cluster learns of an existing one",
     JoinsInstead = "a node that waits to start a cluster joins an existing one",
-    /// Founders have agreed to different lists, so an operator must empty their disks.
+    /// Nodes have promised to bootstrap different clusters, so an operator must wipe their disks.
     FoundersSplit = "nodes have pledged to start different clusters, and must start again",
     UnsyncedLost = "an unsynced batch is lost in a crash",
     UnsyncedSurvived = "an unsynced batch survives a crash",
-    /// Only the process ends, so the next one finds written data that was never synced.
+    /// A process dies while the machine keeps its power, so the restarted process finds unsynced data.
     UnsyncedLeft = "a process stops before a sync, without a power failure",
     CrashInSnapshot = "a node crashes while it saves a snapshot",
     StorageStopped = "a failed disk stops a node",
@@ -64,7 +64,8 @@ marks! {
     ResolvedApplied = "an unknown outcome is resolved: the first attempt was applied",
     /// A client repeats a command with an unknown outcome, and only the repetition is applied.
     ResolvedNow = "an unknown outcome is resolved: only the repetition is applied",
-    /// A client repeats a command that had no effect, with the same session and sequence number.
+    /// A client retries a command that is known not to have been executed, and reuses its sequence
+    /// number.
     SentAgain = "a command without effect is sent again with its sequence number",
     Forwarded = "a request is forwarded to the leader",
     /// A leader rejects a request that another node has forwarded to it.
@@ -73,7 +74,7 @@ marks! {
     ConnectionBroken = "a client loses the connection to its node",
     ClientGaveUp = "a client gives up because its node does not respond",
     SessionExpired = "a client session has expired",
-    /// An entry expires after the leader has changed, by the clock of the new leader.
+    /// An entry that was written under one leader expires under a later leader.
     ExpiredUnderOther = "an entry expires under another leader than the one that wrote it",
     ExpiredInWrite = "a write finds an expired entry that has not been removed yet",
     ClockUnresolved = "a leader is elected although no majority of the clocks agrees",
@@ -93,14 +94,14 @@ marks! {
     /// A replica becomes a full member (*joins*) after it has copied the data of another replica that has
     /// already joined.
     JoinedThroughOne = "a replica joins after copying the data of a joined replica",
-    /// In a new cluster, no replica has all data yet. A replica therefore copies the data of all others
-    /// before it becomes a full member (*joins*).
+    /// A replica of a new cluster becomes a full member (*joins*) after copying the data of all other
+    /// replicas.
     JoinedWithEveryone = "a replica joins after copying the data of all others",
     /// A replica removes a deleted key from memory, because all others know that it is deleted.
     Collected = "a replica drops a tombstone",
     CollectedAfterRestart = "a replica drops a tombstone after a restart",
-    /// A replica removes a key while it copies the data of another one. The key was deleted there, and the
-    /// other replica has already forgotten the delete.
+    /// While copying a peer's data, a replica drops an entry that the peer has deleted and whose
+    /// tombstone is gone.
     DroppedInExchange = "a replica drops an entry because another one has dropped its tombstone",
     FutureRefused = "a write with a timestamp too far in the future is rejected",
     RefusedByClock = "a write is rejected because a clock may be wrong",
@@ -109,8 +110,7 @@ marks! {
     RefusedRemoved = "a request is rejected because the member was removed",
     ExchangeBegunAnew = "a replica that copies missing data starts again from the beginning",
     KeyHashesCompared = "two replicas compare their hash tries to find different entries",
-    /// A replica receives a large value only after it has requested it. Only small values are sent without a
-    /// request.
+    /// A replica requests a value that was too large to be pushed to it.
     LargeValueFetched = "a replica requests a value that is too large to be pushed",
     ReplicaResumed = "a durable replica continues after a restart without data loss",
     StartedFromOldSnapshot = "a durable replica restarts from an older snapshot",
@@ -126,12 +126,13 @@ marks! {
     ExpiredRead = "a read returns no value because the value has expired",
 }
 
-impl Mark {
-    /// Returns true if the situation concerns CRDT replicas.
+impl Situation {
+    /// Returns true if the situation occurs among CRDT replicas rather than Raft nodes.
     #[must_use]
-    pub const fn is_of_crdt(self) -> bool {
-        // These situations stand at the end of the list.
-        self as usize >= Self::JoinedThroughOne as usize
+    pub const fn is_crdt(self) -> bool {
+        // The CRDT variants are declared last.
+        const FIRST_CRDT_VARIANT: Situation = Situation::JoinedThroughOne;
+        self as usize >= FIRST_CRDT_VARIANT as usize
     }
 }
 
@@ -139,9 +140,9 @@ impl Mark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     faults: Vec<u64>,
-    marks: Vec<u64>,
-    cells: Vec<u64>,
-    /// Number of runs in which a fault and a situation both occurred, for each such pair.
+    situations: Vec<u64>,
+    operations: Vec<u64>,
+    /// Number of runs that had both a given fault and a given [`Situation`], indexed by `pair_index`.
     pairs: Vec<u64>,
 }
 
@@ -149,27 +150,27 @@ impl Default for Coverage {
     fn default() -> Self {
         Self {
             faults: vec![0; FaultKind::ALL.len()],
-            marks: vec![0; Mark::ALL.len()],
-            cells: vec![0; CELLS],
-            pairs: vec![0; FaultKind::ALL.len() * Mark::ALL.len()],
+            situations: vec![0; Situation::ALL.len()],
+            operations: vec![0; CELLS],
+            pairs: vec![0; FaultKind::ALL.len() * Situation::ALL.len()],
         }
     }
 }
 
 impl Coverage {
     /// Counts a fault.
-    pub fn fault(&mut self, kind: FaultKind) {
+    pub fn count_fault(&mut self, kind: FaultKind) {
         self.faults[kind as usize] += 1;
     }
 
-    /// Counts a situation.
-    pub fn mark(&mut self, mark: Mark) {
-        self.marks[mark as usize] += 1;
+    /// Counts one occurrence of a situation, such as a change of leader.
+    pub fn count_situation(&mut self, situation: Situation) {
+        self.situations[situation as usize] += 1;
     }
 
-    /// Counts an operation with its outcome.
-    pub fn cell(&mut self, cell: Cell) {
-        self.cells[cell.counter_index()] += 1;
+    /// Counts one client operation with its outcome.
+    pub fn count_operation(&mut self, operation: Cell) {
+        self.operations[operation.counter_index()] += 1;
     }
 
     /// Returns the total number of faults.
@@ -180,103 +181,85 @@ impl Coverage {
 
     /// Returns the number of faults of one kind.
     #[must_use]
-    pub fn of_fault(&self, kind: FaultKind) -> u64 {
+    pub fn fault_count(&self, kind: FaultKind) -> u64 {
         self.faults[kind as usize]
     }
 
-    /// Returns how often a situation occurred.
+    /// Returns how often a situation, such as a change of leader, occurred.
     #[must_use]
-    pub fn of_mark(&self, mark: Mark) -> u64 {
-        self.marks[mark as usize]
+    pub fn situation_count(&self, situation: Situation) -> u64 {
+        self.situations[situation as usize]
+    }
+
+    fn operation_count(&self, operation: Cell) -> u64 {
+        self.operations[operation.counter_index()]
     }
 
     /// Adds the counts of another run.
     pub fn add(&mut self, run: &Self) {
-        // These counts show what a set of simulated runs has tested: how often each fault, each
-        // situation and each operation occurred.
         add_counts(&mut self.faults, &run.faults);
-        add_counts(&mut self.marks, &run.marks);
-        add_counts(&mut self.cells, &run.cells);
+        add_counts(&mut self.situations, &run.situations);
+        add_counts(&mut self.operations, &run.operations);
 
-        // Some bugs need a certain fault in a certain situation. Count the runs in which both
-        // occurred, for each such pair.
+        // Count each pair of a fault (such as a crash) and a situation (such as a change of leader)
+        // that occurred in this run.
         for kind in FaultKind::ALL {
-            for situation in Mark::ALL {
-                let has_both = run.of_fault(*kind) > 0 && run.of_mark(*situation) > 0;
+            for situation in Situation::ALL {
+                let has_both = run.fault_count(*kind) > 0 && run.situation_count(*situation) > 0;
                 self.pairs[pair_index(*kind, *situation)] += u64::from(has_both);
             }
         }
     }
 
-    /// Former name of [`Coverage::never_occurred`].
-    #[must_use]
-    #[deprecated(note = "renamed to `never_occurred`")]
-    pub fn zeros(&self) -> Vec<String> {
-        self.never_occurred()
-    }
-
-    /// Former name of [`Coverage::never_occurred_among`].
-    #[must_use]
-    #[deprecated(note = "renamed to `never_occurred_among`")]
-    pub fn zeros_among(
-        &self,
-        is_expected_fault: impl Fn(FaultKind) -> bool,
-        is_expected_situation: impl Fn(Mark) -> bool,
-        has_operations: bool,
-    ) -> Vec<String> {
-        self.never_occurred_among(is_expected_fault, is_expected_situation, has_operations)
-    }
-
-    /// Returns the names of all faults, situations and operations that never occurred.
+    /// Returns the coverage gaps: each fault, [`Situation`] and client operation with a count of 0.
     #[must_use]
     pub fn never_occurred(&self) -> Vec<String> {
-        self.never_occurred_among(|_| true, |_| true, true)
+        let expects_operations = true;
+        self.never_occurred_among(|_fault| true, |_situation| true, expects_operations)
     }
 
-    /// Returns the names of expected faults, situations and operations that never occurred.
+    /// Returns the coverage gaps among the faults and situations that the predicates select.
     ///
-    /// `has_operations` is true if operations on Raft nodes are expected.
+    /// Gaps among the client operations are included only if `expects_operations` is true.
     #[must_use]
     pub fn never_occurred_among(
         &self,
         is_expected_fault: impl Fn(FaultKind) -> bool,
-        is_expected_situation: impl Fn(Mark) -> bool,
-        has_operations: bool,
+        is_expected_situation: impl Fn(Situation) -> bool,
+        expects_operations: bool,
     ) -> Vec<String> {
-        // A simulator finds no bugs in situations that it never produces. This list therefore shows
-        // the gaps in its tests: everything that should have occurred in the runs, but did not.
         let mut missing = Vec::new();
         for kind in FaultKind::ALL {
-            if is_expected_fault(*kind) && self.of_fault(*kind) == 0 {
+            if is_expected_fault(*kind) && self.fault_count(*kind) == 0 {
                 missing.push(format!("fault {}", kind.as_str()));
             }
         }
-        for situation in Mark::ALL {
-            if is_expected_situation(*situation) && self.of_mark(*situation) == 0 {
+        for situation in Situation::ALL {
+            if is_expected_situation(*situation) && self.situation_count(*situation) == 0 {
                 missing.push(format!("mark: {}", situation.as_str()));
             }
         }
-
-        // A cell is an operation of a client with one of its outcomes, such as a `put` that fails
-        // with a conflict. Some of these combinations are impossible.
-        for cell in Cell::all().filter(|cell| cell.excluded().is_none()) {
-            if has_operations && self.cells[cell.counter_index()] == 0 {
-                missing.push(format!("operation {cell}"));
+        for operation in Cell::all() {
+            let is_possible = operation.excluded().is_none();
+            if expects_operations && is_possible && self.operation_count(operation) == 0 {
+                missing.push(format!("operation {operation}"));
             }
         }
         missing
     }
 
-    /// Returns the pairs of a fault and a situation that never occurred in the same run.
+    /// Returns each pair of a fault and a [`Situation`] that never occurred in the same run.
     ///
-    /// `is_possible` selects the pairs that can occur.
+    /// Some bugs need such a pair, for example a full disk during a snapshot. `is_possible` selects
+    /// the pairs that can occur.
     #[must_use]
-    pub fn pairs_missing(&self, is_possible: impl Fn(FaultKind, Mark) -> bool) -> Vec<String> {
-        // Some bugs need a certain fault in a certain situation, such as a full disk while a node
-        // saves a snapshot. This list shows the pairs that no simulated run has tested.
+    pub fn untested_pairs(
+        &self,
+        is_possible: impl Fn(FaultKind, Situation) -> bool,
+    ) -> Vec<String> {
         let mut missing = Vec::new();
         for kind in FaultKind::ALL {
-            for situation in Mark::ALL {
+            for situation in Situation::ALL {
                 let runs = self.pairs[pair_index(*kind, *situation)];
                 if is_possible(*kind, *situation) && runs == 0 {
                     missing.push(format!("{} with: {}", kind.as_str(), situation.as_str()));
@@ -286,34 +269,26 @@ impl Coverage {
         missing
     }
 
-    /// Returns a report with all counts, and the reason for each operation that cannot occur.
+    /// Returns a table of how often each fault, [`Situation`] and client operation occurred.
     #[must_use]
     pub fn report(&self) -> String {
-        // The report shows what a set of simulated runs has tested: how often each fault, each
-        // situation and each operation occurred.
         let mut text = String::from("faults\n");
         for kind in FaultKind::ALL {
-            let count = self.of_fault(*kind);
-            writeln!(text, "  {count:>9}  {}", kind.as_str()).expect("a string");
+            text += &format!("  {:>9}  {}\n", self.fault_count(*kind), kind.as_str());
         }
-        text.push_str("situations\n");
-        for situation in Mark::ALL {
-            let count = self.of_mark(*situation);
-            writeln!(text, "  {count:>9}  {}", situation.as_str()).expect("a string");
+        text += "situations\n";
+        for situation in Situation::ALL {
+            text += &format!("  {:>9}  {}\n", self.situation_count(*situation), situation.as_str());
         }
-
-        // A cell is an operation with one of its outcomes. Some outcomes should be impossible, and have a
-        // reason for this. If such an outcome occurred nevertheless, the report shows its count and the
-        // reason.
-        text.push_str("operations\n");
-        for cell in Cell::all() {
-            let count = self.cells[cell.counter_index()];
-            match cell.excluded() {
-                None => writeln!(text, "  {count:>9}  {cell}"),
-                Some(reason) if count == 0 => writeln!(text, "          -  {cell}: {reason}"),
-                Some(reason) => writeln!(text, "  {count:>9}  {cell}, although: {reason}"),
-            }
-            .expect("a string");
+        text += "operations\n";
+        for operation in Cell::all() {
+            let count = self.operation_count(operation);
+            let why_impossible = operation.excluded();
+            text += &match why_impossible {
+                None => format!("  {count:>9}  {operation}\n"),
+                Some(reason) if count == 0 => format!("          -  {operation}: {reason}\n"),
+                Some(reason) => format!("  {count:>9}  {operation}, although: {reason}\n"),
+            };
         }
         text
     }
@@ -326,6 +301,6 @@ fn add_counts(sums: &mut [u64], counts: &[u64]) {
 }
 
 /// Returns the position of the counter for a fault and a situation in [`Coverage::pairs`].
-const fn pair_index(kind: FaultKind, mark: Mark) -> usize {
-    kind as usize * Mark::ALL.len() + mark as usize
+const fn pair_index(kind: FaultKind, situation: Situation) -> usize {
+    kind as usize * Situation::ALL.len() + situation as usize
 }

@@ -10,7 +10,16 @@ use std::str::FromStr;
 use crate::names::{NodeName, parse_node};
 use crate::rng::Rng;
 
-macro_rules! kinds {
+/// Probability with which each kind of fault is enabled in a run, in parts per million (65 %).
+const KIND_ENABLED_PER_MILLION: u32 = 650_000;
+/// Smallest rate of a kind of fault in a run, in percent of its usual rate.
+const RATE_PERCENT_MIN: u64 = 30;
+/// Greatest rate of a kind of fault in a run, in percent of its usual rate.
+const RATE_PERCENT_MAX: u64 = 200;
+/// A probability of 100 %, in parts per million.
+const CERTAIN_PER_MILLION: u32 = 1_000_000;
+
+macro_rules! fault_kinds {
     ($($(#[doc = $doc:literal])+ $name:ident = $text:literal,)+) => {
         /// Kind of fault.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,7 +42,7 @@ macro_rules! kinds {
     };
 }
 
-kinds! {
+fault_kinds! {
     /// A message is lost.
     Drop = "drop",
     /// A message arrives twice.
@@ -90,30 +99,16 @@ kinds! {
 }
 
 impl FaultKind {
-    /// Returns true if the text form of the fault names the affected node, as in `pause node=n2`.
-    const fn names_node(self) -> bool {
-        // The record of a simulated run contains each fault as text. Most faults affect one node,
-        // which the text names: `pause node=n2`. Others affect messages, links or all nodes.
-        let affects_one_node = !matches!(
-            self,
-            Self::Drop
-                | Self::Duplicate
-                | Self::Reorder
-                | Self::Partition
-                | Self::OneWay
-                | Self::Bridge
-                | Self::Clog
-                | Self::SlowLink
-                | Self::CrashAll
-        );
-
-        // A fault of a disk operation affects one node too. The record names this node before the
-        // fault, as part of the operation: `file n2 9: sync-error`.
-        let affects_disk_operation = matches!(self, Self::SyncError | Self::CrashInWrite);
-        affects_one_node && !affects_disk_operation
+    /// Returns true if the fault takes a node as a parameter, as in `pause node=n2`.
+    const fn has_node_parameter(self) -> bool {
+        let hits_message = matches!(self, Self::Drop | Self::Duplicate | Self::Reorder);
+        let hits_all_nodes = matches!(self, Self::CrashAll);
+        // A disk operation already belongs to one node.
+        let hits_disk_operation = matches!(self, Self::SyncError | Self::CrashInWrite);
+        !(hits_message || hits_all_nodes || hits_disk_operation || self.has_links())
     }
 
-    /// Returns true if the fault affects the links in [`Fault::set`].
+    /// Returns true if the fault affects network links, as a partition does.
     pub(crate) const fn has_links(self) -> bool {
         matches!(self, Self::Partition | Self::OneWay | Self::Bridge | Self::Clog | Self::SlowLink)
     }
@@ -123,8 +118,8 @@ impl FromStr for FaultKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut all = Self::ALL.iter().copied();
-        all.find(|kind| kind.as_str() == text).ok_or_else(|| format!("no fault {text:?}"))
+        let kind = Self::ALL.iter().find(|kind| kind.as_str() == text);
+        kind.copied().ok_or_else(|| format!("unknown kind of fault {text:?}"))
     }
 }
 
@@ -174,10 +169,9 @@ impl Fault {
         self
     }
 
-    /// Sets the size of the fault. Its unit depends on the kind of fault, for example milliseconds for a
-    /// clock step.
+    /// Sets the size of the fault, for example the milliseconds by which a clock jumps.
     #[must_use]
-    pub const fn by(mut self, amount: i64) -> Self {
+    pub const fn with_amount(mut self, amount: i64) -> Self {
         self.amount = amount;
         self
     }
@@ -185,17 +179,14 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The record of a simulated run contains each fault as text, such as
-        // `pause node=n2 for_ms=900`. It omits parameters that are 0, because most faults do not
-        // use all of them.
-        let Self { kind, node, set, for_ms, amount } = self;
+        // Write a text such as `pause node=n2 for_ms=900`. Omit unused parameters, which are 0.
+        let Self { kind, node, set: bit_set, for_ms, amount } = self;
         write!(f, "{}", kind.as_str())?;
-        if kind.names_node() || *node != 0 {
+        if kind.has_node_parameter() || *node != 0 {
             write!(f, " node={}", NodeName(*node))?;
         }
-        // This set has one bit for each affected link or node, and is written in hexadecimal form.
-        if *set != 0 {
-            write!(f, " set={set:x}")?;
+        if *bit_set != 0 {
+            write!(f, " set={bit_set:x}")?;
         }
         if *for_ms != 0 {
             write!(f, " for_ms={for_ms}")?;
@@ -212,21 +203,23 @@ impl FromStr for Fault {
 
     /// Parses a kind of fault and its parameters, such as `pause node=n2 for_ms=900`.
     fn from_str(text: &str) -> Result<Self, String> {
-        // The record of a simulated run contains each fault as text, such as
-        // `pause node=n2 for_ms=900`. The first word is the kind of fault.
         let mut words = text.split_whitespace();
-        let mut fault = Self::new(words.next().ok_or("a fault has a kind")?.parse()?);
+        let kind = words.next().ok_or("the kind of fault is missing")?;
+        let mut fault = Self::new(kind.parse()?);
 
-        // The other words are parameters, in any order. Those that are missing are 0.
-        for word in words {
-            let (name, value) = word.split_once('=').ok_or_else(|| format!("no {word:?}"))?;
-            let error = |_| format!("{word:?} is no number");
+        // The remaining words are parameters, such as `node=n2` or `for_ms=900`.
+        for parameter in words {
+            let Some((name, value)) = parameter.split_once('=') else {
+                return Err(format!("expected name=value, found {parameter:?}"));
+            };
+            let not_a_number = |_| format!("the value in {parameter:?} is not a number");
             match name {
                 "node" => fault.node = parse_node(value)?,
-                "set" => fault.set = u64::from_str_radix(value, 16).map_err(error)?,
-                "for_ms" => fault.for_ms = value.parse().map_err(error)?,
-                "amount" => fault.amount = value.parse().map_err(error)?,
-                _ => return Err(format!("a fault has no {name:?}")),
+                // The bit set of the affected links or nodes is written in hex.
+                "set" => fault.set = u64::from_str_radix(value, 16).map_err(not_a_number)?,
+                "for_ms" => fault.for_ms = value.parse().map_err(not_a_number)?,
+                "amount" => fault.amount = value.parse().map_err(not_a_number)?,
+                _ => return Err(format!("unknown fault parameter {name:?}")),
             }
         }
         Ok(fault)
@@ -236,10 +229,9 @@ impl FromStr for Fault {
 /// Rate at which each kind of fault occurs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
-    /// Number of faults per million opportunities, by kind.
+    /// Probability of each kind of fault, in parts per million.
     ///
-    /// The opportunity for a message fault is a message, for a disk fault a disk operation, and for any
-    /// other fault a time slot.
+    /// The probability applies to each message, disk operation or time slot, depending on the kind.
     per_million: Vec<(FaultKind, u32)>,
 }
 
@@ -250,7 +242,7 @@ impl Rates {
         Self { per_million: Vec::new() }
     }
 
-    /// Sets how many of a million opportunities, such as messages or time slots, get a fault of this kind.
+    /// Sets the probability of a kind of fault, in parts per million.
     #[must_use]
     pub fn with(mut self, kind: FaultKind, per_million: u32) -> Self {
         self.per_million.retain(|(other, _)| *other != kind);
@@ -258,9 +250,9 @@ impl Rates {
         self
     }
 
-    /// Returns how many of a million opportunities, such as messages or time slots, get a fault of this kind.
+    /// Returns the probability of a kind of fault, in parts per million.
     #[must_use]
-    pub fn of(&self, kind: FaultKind) -> u32 {
+    pub fn per_million(&self, kind: FaultKind) -> u32 {
         self.per_million.iter().find(|(other, _)| *other == kind).map_or(0, |(_, rate)| *rate)
     }
 
@@ -273,7 +265,7 @@ impl Rates {
     ///
     /// Some bugs appear only while many other faults are absent (Groce and others: "Swarm testing", 2012).
     #[must_use]
-    pub fn swarm(&self, rng: &mut Rng) -> Self {
+    pub fn draw_subset(&self, rng: &mut Rng) -> Self {
         Self { per_million: draw_rates(&self.per_million, rng) }
     }
 }
@@ -281,30 +273,20 @@ impl Rates {
 /// Returns the fault rates of one run: a random subset of the kinds, each with 30 % to 200 % of its usual
 /// rate.
 pub(crate) fn draw_rates<K: Copy>(usual_rates: &[(K, u32)], rng: &mut Rng) -> Vec<(K, u32)> {
-    // Some bugs appear only while other faults are absent. Each simulated run therefore has only
-    // some of the faults, at random rates. This method is known as *swarm testing*.
+    // Enable a random subset, because some bugs appear only while other faults are absent.
     let mut rates = Vec::new();
     for (kind, usual_rate) in usual_rates {
         let percent = rng.between(RATE_PERCENT_MIN, RATE_PERCENT_MAX);
-        let is_included = rng.chance(INCLUDED_PER_MILLION);
-        if is_included {
-            let rate = u64::from(*usual_rate) * percent / 100;
-            rates.push((*kind, u32::try_from(rate).unwrap_or(ALWAYS_PER_MILLION)));
+        let is_enabled = rng.chance(KIND_ENABLED_PER_MILLION);
+        if is_enabled {
+            let scaled_rate = u64::from(*usual_rate) * percent / 100;
+            rates.push((*kind, u32::try_from(scaled_rate).unwrap_or(CERTAIN_PER_MILLION)));
         }
     }
 
-    // A run without any faults would test little.
+    // Never disable all faults.
     if rates.is_empty() { usual_rates.to_vec() } else { rates }
 }
-
-/// Probability that a run includes a certain kind of fault, per million.
-const INCLUDED_PER_MILLION: u32 = 650_000;
-/// Smallest rate of a kind of fault in a run, in percent of its usual rate.
-const RATE_PERCENT_MIN: u64 = 30;
-/// Greatest rate of a kind of fault in a run, in percent of its usual rate.
-const RATE_PERCENT_MAX: u64 = 200;
-/// Rate of a fault that occurs at every opportunity, per million.
-const ALWAYS_PER_MILLION: u32 = 1_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -313,10 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_are_lines_of_text() {
-        // The record of a simulated run contains each fault as text, such as
-        // `pause node=n2 for_ms=900`. A replay of the run reads this text, and must get the same
-        // fault.
+    fn fault_round_trips_through_text() {
         for kind in FaultKind::ALL {
             let with_parameters =
                 Fault { kind: *kind, node: 2, set: 0x1f, for_ms: 900, amount: -40 };
@@ -324,6 +303,10 @@ mod tests {
             let without_parameters = Fault::new(*kind);
             assert_eq!(without_parameters.to_string().parse(), Ok(without_parameters));
         }
+    }
+
+    #[test]
+    fn malformed_fault_is_rejected() {
         for bad in ["", "rain", "drop node", "drop node=x", "drop colour=1"] {
             assert!(bad.parse::<Fault>().is_err(), "{bad:?}");
         }
@@ -331,15 +314,13 @@ mod tests {
 
     #[test]
     fn run_draws_a_nonempty_subset_of_faults() {
-        // Some bugs appear only while other faults are absent, so each simulated run has only some
-        // of the possible faults. Here, two kinds are possible.
         let per_million = 100;
         let rates =
             Rates::none().with(FaultKind::Crash, per_million).with(FaultKind::Drop, per_million);
         let mut rng = Rng::new(1);
         let mut subset_sizes = BTreeSet::new();
         for _ in 0..50 {
-            subset_sizes.insert(rates.swarm(&mut rng).kinds().count());
+            subset_sizes.insert(rates.draw_subset(&mut rng).kinds().count());
         }
         assert_eq!(subset_sizes, [1, 2].into());
     }

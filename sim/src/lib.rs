@@ -35,7 +35,7 @@ pub mod scenario;
 pub mod trace;
 pub mod world;
 
-/// Runs the examples of the simulation manual as tests.
+/// Includes `docs/simulation.md` as documentation, so that its examples run as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/simulation.md")]
-struct Tour;
+struct ManualExamples;

@@ -4,23 +4,21 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
-        Some("madsim") => simulate_production(),
+        Some("madsim") => madsim_main(),
         Some("convergence") => plimsoll_sim::convergence::cli::main(std::env::args().skip(1)),
         _ => plimsoll_sim::cli::main(),
     }
 }
 
-/// Runs `cargo madsim`, which simulates the complete production node.
+/// Entry point of `cargo madsim`, which runs production nodes on a simulated async runtime.
 #[cfg(madsim)]
-fn simulate_production() -> ExitCode {
+fn madsim_main() -> ExitCode {
     plimsoll_sim::production::cli::main(std::env::args().skip(1))
 }
 
-/// Prints an error, because this build cannot run `cargo madsim`.
-///
-/// Only a build with the cfg `madsim` contains the simulated runtime that the command needs.
+/// Stub for the command `cargo madsim` in builds without the cfg `madsim`. Prints an error.
 #[cfg(not(madsim))]
-fn simulate_production() -> ExitCode {
+fn madsim_main() -> ExitCode {
     eprintln!(
         "error: this was built without the cfg `madsim`: RUSTFLAGS or a build configuration of yours \
          wins over sim/madsim.toml. Unset RUSTFLAGS and CARGO_ENCODED_RUSTFLAGS, and try again."

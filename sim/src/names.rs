@@ -5,8 +5,14 @@
 
 use std::fmt;
 
-use crate::world::host_of;
 use plimsoll::raft::RaftId;
+
+use crate::world::host_of;
+
+/// Maximum number of nodes in a simulated cluster.
+pub(crate) const NODES_MAX: u8 = 8;
+/// Highest number of a node's disk. The number grows each time a lost disk is replaced.
+const DISK_NUMBER_MAX: u64 = 0xffff;
 
 /// Displays the name of the node with this index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,23 +24,27 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// Displays the name of a member, from its Raft id or its id as a CRDT member.
+/// Displays a member id as a node name, such as `n1` or `n1 (disk 2)`.
 ///
-/// In `cargo madsim`, these ids are random and are displayed in hexadecimal form. Its reports replace them
-/// with names later.
+/// An id that encodes no node, such as the random id of a production node, is displayed in hex.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberName(pub u64);
 
 impl fmt::Display for MemberName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The lowest byte of an id contains the index of the node, and the others the number of its disk.
-        // Any other id is a random one.
-        let (disk, index) = (self.0 >> 8, host_of(RaftId(self.0)));
-        if disk == 0 || disk > DISKS_MAX || index >= NODES_MAX {
-            return write!(f, "{:x}", self.0);
+        // A simulated id has the node in its lowest byte, and the disk number in the higher bytes.
+        let Self(id) = *self;
+        let node = host_of(RaftId(id));
+        let disk_number = id >> 8;
+        let is_simulated_id = node < NODES_MAX && (1..=DISK_NUMBER_MAX).contains(&disk_number);
+        if !is_simulated_id {
+            return write!(f, "{id:x}");
         }
-        NodeName(index).fmt(f)?;
-        if disk > 1 { write!(f, " (disk {disk})") } else { Ok(()) }
+        NodeName(node).fmt(f)?;
+        if disk_number > 1 {
+            write!(f, " (disk {disk_number})")?;
+        }
+        Ok(())
     }
 }
 
@@ -52,11 +62,6 @@ pub(crate) fn parse_node(text: &str) -> Result<u8, String> {
     let index = text.strip_prefix('n').unwrap_or(text).parse();
     index.map_err(|_| format!("{text:?} is not the name of a node, such as n0"))
 }
-
-/// Largest number of disks that one simulated node can have had.
-const DISKS_MAX: u64 = 0xffff;
-/// Largest number of nodes in a simulated cluster.
-const NODES_MAX: u8 = 8;
 
 #[cfg(test)]
 mod tests {

@@ -11,91 +11,94 @@ use std::panic;
 use crate::invariants::{NO_PANIC, Violation};
 use crate::names::NodeName;
 
-/// Maximum number of functions in the report of a panic, which lists the functions that were running.
-const FUNCTIONS_MAX: usize = 8;
+/// Maximum number of stack frames in the report of a panic.
+const FRAMES_MAX: usize = 8;
 
-/// Location of a panic, and the functions that were running.
+/// Source location and backtrace of a panic.
 #[derive(Clone, Debug, Default)]
-struct PanicSource {
+struct PanicSite {
     /// Simulated process that panicked, or None if the simulator itself did.
     #[cfg(madsim)]
     process: Option<madsim::task::NodeId>,
     /// File, line and column.
     location: String,
-    /// Functions of the engine that were running, innermost first.
-    functions: Vec<String>,
+    /// Function names of the stack frames in the crate `plimsoll`, innermost first.
+    frames: Vec<String>,
 }
 
 thread_local! {
-    /// Source of the last panic on this thread.
-    static LAST_PANIC: RefCell<PanicSource> = RefCell::new(PanicSource::default());
+    /// Location and backtrace of the last panic on this thread.
+    static LAST_PANIC: RefCell<PanicSite> = RefCell::new(PanicSite::default());
 }
 
-/// Stops panics from printing to the terminal; failure reports contain them instead.
+/// Installs a panic hook that records each panic for the failure report instead of printing it.
 pub fn quiet_panics() {
-    // Only the hook knows where a panic happened. The code that catches the panic later receives nothing but
-    // its message.
+    // Replace the default hook, which prints the panic. Save the location and the backtrace,
+    // because `catch_unwind` returns only the message.
     panic::set_hook(Box::new(|info| {
         let location = info.location().map(ToString::to_string).unwrap_or_default();
-        let functions = functions_in(&Backtrace::force_capture().to_string());
-        LAST_PANIC.set(PanicSource {
+        let frames = plimsoll_frames(&Backtrace::force_capture().to_string());
+        LAST_PANIC.set(PanicSite {
             #[cfg(madsim)]
             process: current_process(&location),
             location,
-            functions,
+            frames,
         });
     }));
 }
 
-/// Returns the simulated process whose code is at this location and has just panicked.
+/// Returns the running simulated process, or None if the panic is in the simulated runtime.
 #[cfg(madsim)]
-fn current_process(location: &str) -> Option<madsim::task::NodeId> {
-    // The simulated runtime has no current process while it runs code of its own.
-    let is_in_process =
-        madsim::runtime::Handle::try_current().is_ok() && !location.contains("/madsim-");
-    is_in_process.then(madsim::plugin::node)
+fn current_process(panic_location: &str) -> Option<madsim::task::NodeId> {
+    let has_runtime = madsim::runtime::Handle::try_current().is_ok();
+    let has_runtime_panicked = panic_location.contains("/madsim-");
+    if !has_runtime || has_runtime_panicked {
+        return None;
+    }
+    Some(madsim::plugin::node())
 }
 
 /// Returns the simulated process that has panicked on this thread.
 #[cfg(madsim)]
 pub(crate) fn process() -> Option<madsim::task::NodeId> {
-    LAST_PANIC.with_borrow(|source| source.process)
+    LAST_PANIC.with_borrow(|site| site.process)
 }
 
 /// Returns the violation for a panic that was caught on this thread.
 ///
 /// `node` is the node whose event was processed, if it is known.
 pub(crate) fn violation(panic: &(dyn Any + Send), node: Option<u8>) -> Violation {
-    let PanicSource { location, functions, .. } = LAST_PANIC.take();
-    let subject = node.map_or_else(|| "the run".to_owned(), |node| NodeName(node).to_string());
+    let PanicSite { location, frames, .. } = LAST_PANIC.take();
+    let culprit = node.map_or_else(|| "the run".to_owned(), |node| NodeName(node).to_string());
     let location = if location.is_empty() { String::new() } else { format!(" at {location}") };
-    let mut details = format!("{subject} panicked{location}: {}", message_of(panic));
-    for function in functions {
+    let mut details = format!("{culprit} panicked{location}: {}", panic_message(panic));
+    for function in frames {
         details += &format!("\n  in {function}");
     }
     Violation { name: NO_PANIC.name, sentence: NO_PANIC.sentence, details }
 }
 
 /// Returns the message of a panic.
-pub(crate) fn message_of(panic: &(dyn Any + Send)) -> String {
-    // The message is a `&str` if it is constant, and otherwise a `String`.
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-    text.unwrap_or_else(|| "no message".to_owned())
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    if let Some(literal) = panic.downcast_ref::<&str>() {
+        literal
+    } else if let Some(formatted) = panic.downcast_ref::<String>() {
+        formatted
+    } else {
+        "no message"
+    }
 }
 
-/// Returns the functions of the engine in a backtrace, innermost first.
-fn functions_in(backtrace: &str) -> Vec<String> {
-    let mut functions = Vec::new();
-    for line in backtrace.lines() {
-        // The line of a function consists of its position and its name, such as `12: plimsoll::raft::start`.
-        let Some((_, name)) = line.trim().split_once(": ") else { continue };
-        let is_of_engine = name.contains("plimsoll::") && !name.contains("plimsoll_sim::");
-        if is_of_engine && functions.len() < FUNCTIONS_MAX {
-            functions.push(name.to_owned());
-        }
-    }
-    functions
+/// Returns the innermost function names in a backtrace that belong to the crate `plimsoll`.
+fn plimsoll_frames(backtrace: &str) -> Vec<String> {
+    // A frame looks like `12: plimsoll::raft::start`.
+    backtrace
+        .lines()
+        .filter_map(|line| line.trim().split_once(": "))
+        .map(|(_frame_number, function)| function.to_owned())
+        .filter(|function| function.contains("plimsoll::") && !function.contains("plimsoll_sim::"))
+        .take(FRAMES_MAX)
+        .collect()
 }
 
 #[cfg(test)]
@@ -112,8 +115,8 @@ mod tests {
     }
 
     #[test]
-    fn only_functions_of_the_engine_are_named() {
+    fn frames_of_other_crates_are_omitted() {
         let backtrace = "   0: std::panicking::panic\n   1: plimsoll::kv::machine::StateMachine::apply\n             at ./src/kv/machine.rs:12:5\n   2: plimsoll_sim::world::World::step\n";
-        assert_eq!(functions_in(backtrace), ["plimsoll::kv::machine::StateMachine::apply"]);
+        assert_eq!(plimsoll_frames(backtrace), ["plimsoll::kv::machine::StateMachine::apply"]);
     }
 }

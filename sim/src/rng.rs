@@ -18,17 +18,15 @@ impl Rng {
         Self(seed)
     }
 
-    /// Returns the generator for one of several purposes that share a seed.
-    ///
-    /// Each purpose has its own number, and its random numbers do not depend on those of the others.
+    /// Returns an independent generator for one of several purposes that share a seed.
     #[must_use]
-    pub const fn of(seed: u64, purpose: u64) -> Self {
+    pub const fn for_purpose(seed: u64, purpose: u64) -> Self {
         Self(mix(seed ^ mix(purpose)))
     }
 
     /// Returns the next random number, which uses all 64 bits.
     pub const fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(GOLDEN);
+        self.0 = self.0.wrapping_add(GOLDEN_GAMMA);
         mix(self.0)
     }
 
@@ -38,9 +36,9 @@ impl Rng {
         ((self.next() as u128 * end as u128) >> 64) as u64
     }
 
-    /// Returns a number from `least` to `most`, both included.
-    pub const fn between(&mut self, least: u64, most: u64) -> u64 {
-        least + self.below(most.saturating_sub(least).saturating_add(1))
+    /// Returns a number from `min` to `max`, both included.
+    pub const fn between(&mut self, min: u64, max: u64) -> u64 {
+        min + self.below(max.saturating_sub(min).saturating_add(1))
     }
 
     /// Returns true with a probability of `per_million` in a million.
@@ -54,7 +52,7 @@ impl Rng {
     /// If the slice is empty.
     pub fn pick<T: Copy>(&mut self, elements: &[T]) -> T {
         let index = self.below(elements.len() as u64);
-        elements[usize::try_from(index).expect("below a length")]
+        elements[usize::try_from(index).expect("an index fits in usize")]
     }
 }
 
@@ -67,7 +65,7 @@ pub const fn mix(mut bits: u64) -> u64 {
 }
 
 /// Difference between two successive states of the generator: 2^64 divided by the golden ratio.
-const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[cfg(test)]
 mod tests {
@@ -86,7 +84,7 @@ mod tests {
 
     #[test]
     fn numbers_lie_within_their_bounds_and_reach_them() {
-        let mut rng = Rng::of(1, 2);
+        let mut rng = Rng::for_purpose(1, 2);
         let drawn: std::collections::BTreeSet<_> = (0..200).map(|_| rng.between(3, 6)).collect();
         assert_eq!(drawn, (3..=6).collect());
         assert_eq!((rng.below(0), rng.chance(0)), (0, false));

@@ -1,7 +1,7 @@
 //! Runs seeds and recorded schedules, and checks that each run is repeatable.
 //!
 //! Each run has its own thread with fresh thread-local state, such as the random numbers of libraries and
-//! the active deliberate bug. A run therefore does not depend on earlier runs. If [`Manner::is_repeated`]
+//! the active deliberate bug. A run therefore does not depend on earlier runs. If [`RunOptions::is_repeated`]
 //! is set, the runner runs each job twice and compares a hash of all effects, such as sent messages.
 
 use std::thread;
@@ -11,7 +11,9 @@ use crate::choices::Schedule;
 use crate::client::Clients;
 use crate::coverage::Coverage;
 use crate::crdt::CrdtWorld;
-use crate::invariants::Violation;
+use crate::invariants::{Promise, Violation};
+#[allow(deprecated)]
+pub use crate::old_names::Manner;
 pub use crate::panics::quiet_panics;
 use crate::report::Failure;
 use crate::report::text::Replacements;
@@ -19,6 +21,17 @@ use crate::rng::Rng;
 use crate::scenario::{Plan, Scenario};
 use crate::trace::{Filter, SimTime};
 use crate::world::{FaultSource, Simulated, Summary, WALL_START_MS, Workload, World};
+
+/// Salt that is mixed into the seed of a run to draw its fault rates.
+const FAULT_RATES_SALT: u64 = 0x7261_7465;
+/// Stack size of the thread that runs a simulation, in bytes.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Invariant that the simulator is deterministic.
+pub(crate) const REPEATABLE: Promise = Promise {
+    name: "repeatable",
+    sentence: "two runs of the same seed have exactly the same effects",
+};
 
 /// One simulation to run.
 #[derive(Clone, Debug)]
@@ -49,7 +62,8 @@ impl Job {
     fn fault_source(&self) -> FaultSource {
         match self {
             Self::Seed { scenario, seed, .. } => {
-                let rates = scenario.rates.swarm(&mut Rng::of(*seed, RATES));
+                let mut rng = Rng::for_purpose(*seed, FAULT_RATES_SALT);
+                let rates = scenario.rates.draw_subset(&mut rng);
                 FaultSource::Drawn(*seed, rates)
             }
             Self::Schedule(schedule) => FaultSource::Recorded(schedule.clone()),
@@ -57,9 +71,9 @@ impl Job {
     }
 }
 
-/// Options for a run.
+/// Options for a simulated run.
 #[derive(Clone, Debug, Default)]
-pub struct Manner {
+pub struct RunOptions {
     /// Filter for the events to print; None prints nothing.
     pub printed: Option<Filter>,
     /// Name of the deliberate bug to enable in the engine, or None.
@@ -79,19 +93,19 @@ pub struct Report {
     pub steps: u64,
     /// Simulated duration of the run.
     pub simulated: Duration,
-    /// Real time that the first run took.
+    /// Wall-clock time of the run, not counting a repetition that checks determinism.
     pub wall: Duration,
-    /// Number of times that each fault and each situation occurred.
+    /// Counts of what the run has tested, such as crashes and changes of leader.
     pub coverage: Coverage,
     /// Settings and faults of the run. They are enough to replay it.
     pub schedule: Schedule,
-    /// Number of faults that could not occur and were skipped.
+    /// Number of faults that were skipped, for example because their node was already down.
     pub skipped: usize,
     /// Descriptions of the last events.
     pub newest: Vec<String>,
     /// Description of all nodes at the end.
     pub overview: String,
-    /// Events and nodes that explain the violation; None if the run succeeded.
+    /// Relevant events and final node states of a failed run; None if the run succeeded.
     pub failure: Option<Failure>,
 }
 
@@ -107,35 +121,40 @@ impl Report {
     pub fn is_weak(&self) -> bool {
         let Ok(summary) = self.result else { return false };
         let has_faults = self.coverage.faults_fired() > 0;
-        let has_known_outcomes = summary.definite * 2 >= summary.operations;
-        !has_faults || !has_known_outcomes
+        let known_outcomes = summary.definite;
+        let are_most_outcomes_unknown = known_outcomes * 2 < summary.operations;
+        !has_faults || are_most_outcomes_unknown
     }
 }
 
 /// Runs a simulation with the simulator's own clients.
 #[must_use]
-pub fn run(job: &Job, manner: &Manner) -> Report {
-    run_with(job, manner, |plan| Box::new(Clients::new(plan)), |_| {})
+pub fn run(job: &Job, options: &RunOptions) -> Report {
+    run_with(job, options, |plan| Box::new(Clients::new(plan)), |_| {})
 }
 
-/// Runs a simulation with other clients, which `workload` creates. `prepare` can change the simulated cluster
-/// before it starts.
+/// Runs a simulation with custom clients, which `new_workload` creates.
 ///
-/// CRDT scenarios ignore `workload` and `prepare`, because they always use their own clients.
+/// `prepare` can change the cluster before it starts. CRDT scenarios ignore both closures, because
+/// they always use the built-in clients.
 #[must_use]
 pub fn run_with(
     job: &Job,
-    manner: &Manner,
-    workload: impl Fn(&Plan) -> Box<dyn Workload> + Sync,
+    options: &RunOptions,
+    new_workload: impl Fn(&Plan) -> Box<dyn Workload> + Sync,
     prepare: impl Fn(&mut World) + Sync,
 ) -> Report {
-    let first = run_once(job, manner, &workload, &prepare);
-    if !manner.is_repeated || first.result.is_err() {
+    let run_once = |options: &RunOptions| {
+        let deliberate_bug = options.mutant.as_deref();
+        in_new_thread(deliberate_bug, || run_on_this_thread(job, options, &new_workload, &prepare))
+    };
+    let first = run_once(options);
+    if !options.is_repeated || first.result.is_err() {
         return first;
     }
 
-    // A second run must have the same effects. Otherwise, a seed could not reproduce a failure.
-    let second = run_once(job, &Manner { printed: None, ..manner.clone() }, &workload, &prepare);
+    // Check determinism: a second, silent run must have the same effects.
+    let second = run_once(&RunOptions { printed: None, ..options.clone() });
     if (first.hash, first.steps) == (second.hash, second.steps) {
         return first;
     }
@@ -148,75 +167,59 @@ pub fn run_with(
     Report { result: Err(REPEATABLE.broken(details)), failure: Some(failure), ..first }
 }
 
-pub(crate) const REPEATABLE: crate::invariants::Promise = crate::invariants::Promise {
-    name: "repeatable",
-    sentence: "two runs of the same seed have exactly the same effects",
-};
-
-/// Runs a simulation in a thread of its own.
-fn run_once(
-    job: &Job,
-    manner: &Manner,
-    workload: &(impl Fn(&Plan) -> Box<dyn Workload> + Sync),
-    prepare: &(impl Fn(&mut World) + Sync),
-) -> Report {
-    let mutant = manner.mutant.as_deref();
-    in_new_thread(mutant, || run_on_this_thread(job, manner, workload, prepare))
-}
-
-/// Calls `run` in a thread of its own, in which the engine has this deliberate bug, or none.
+/// Calls `run` in a new thread, with the deliberate bug `mutant` enabled if one is given.
 pub(crate) fn in_new_thread<T: Send>(mutant: Option<&str>, run: impl FnOnce() -> T + Send) -> T {
-    // A simulated run must depend only on its seed. Some libraries keep state for each thread, which an
-    // earlier run could have changed. In a new thread, this state is new too.
+    // A new thread has fresh thread-local state, so earlier runs cannot influence this run.
     thread::scope(|scope| {
         let run = move || {
-            set_mutant(mutant);
+            enable_deliberate_bug(mutant);
             run()
         };
         let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run);
-        let joined = thread.expect("a thread can be started").join();
-        joined.expect("panics are caught within")
+        let thread = thread.expect("failed to spawn the simulation thread");
+        thread.join().expect("a simulated run catches its own panics")
     })
 }
 
 /// Runs a simulation on the current thread, which must not have run another one.
 fn run_on_this_thread(
     job: &Job,
-    manner: &Manner,
-    workload: &impl Fn(&Plan) -> Box<dyn Workload>,
+    options: &RunOptions,
+    new_workload: &impl Fn(&Plan) -> Box<dyn Workload>,
     prepare: &impl Fn(&mut World),
 ) -> Report {
-    let start = Instant::now();
+    let started_at = Instant::now();
     let plan = job.plan();
+    let trace_filter = options.printed;
 
-    // CRDT nodes have a simulator of their own, with its own clients.
-    if plan.crdt > 0 {
-        return report(CrdtWorld::new(plan, job.fault_source(), manner.printed), start);
+    if plan.is_crdt() {
+        let world = CrdtWorld::new(plan, job.fault_source(), trace_filter);
+        return run_to_end(world, started_at);
     }
 
-    let clients = workload(&plan);
-    let world = World::new(plan, job.fault_source(), clients, manner.printed);
-    let mut world = world.expect("nothing has happened yet");
+    let clients = new_workload(&plan);
+    let mut world = World::new(plan, job.fault_source(), clients, trace_filter)
+        .expect("a new cluster violates no invariant");
     prepare(&mut world);
-    report(world, start)
+    run_to_end(world, started_at)
 }
 
-/// Runs a simulated cluster and reports the result.
-fn report(mut world: impl Simulated, start: Instant) -> Report {
-    // The text of a violation can contain times that simulated clocks show, such as 1700000012345. The report
-    // replaces each with the time since the start of the run, such as 12.345 s.
+/// Runs a simulated cluster to its end. `started_at` is the real time at which its setup began.
+fn run_to_end(mut world: impl Simulated, started_at: Instant) -> Report {
+    // Show timestamps such as 1700000012345 as the time since the start, such as 12.345 s.
     let replacements = Replacements { clock_start_ms: WALL_START_MS, ..Replacements::default() };
     let result = world.run().map_err(|violation| Violation {
         details: replacements.apply(&violation.details),
         ..violation
     });
-    let wall = start.elapsed();
+    let wall = started_at.elapsed();
+    let failure = match &result {
+        Ok(_) => None,
+        Err(violation) => Some(Failure::from_world(&world, violation, &replacements)),
+    };
     let state = world.state();
     Report {
-        failure: result
-            .as_ref()
-            .err()
-            .map(|violation| Failure::of(&world, violation, &replacements)),
+        failure,
         result,
         hash: state.hash,
         steps: state.steps,
@@ -230,19 +233,14 @@ fn report(mut world: impl Simulated, start: Instant) -> Report {
     }
 }
 
-/// Enables a deliberate bug on this thread, or none.
+/// Enables the named deliberate bug on this thread. None disables all deliberate bugs.
 #[cfg(feature = "mutants")]
-fn set_mutant(name: Option<&str>) {
+fn enable_deliberate_bug(name: Option<&str>) {
     plimsoll::mutant::set(name);
 }
 
-/// Accepts only None, because this build has no deliberate bugs.
+/// Panics if a deliberate bug is requested, because this build contains no deliberate bugs.
 #[cfg(not(feature = "mutants"))]
-fn set_mutant(name: Option<&str>) {
+fn enable_deliberate_bug(name: Option<&str>) {
     assert!(name.is_none(), "built without mutants");
 }
-
-/// Distinguishes the random numbers for the fault rates from others with the same seed.
-const RATES: u64 = 0x7261_7465;
-/// Stack size of the thread that runs a simulation, in bytes.
-const STACK_BYTES: usize = 8 << 20;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use plimsoll_sim::choices::Schedule;
-use plimsoll_sim::runner::{Job, Manner, run};
+use plimsoll_sim::runner::{Job, RunOptions, run};
 use plimsoll_sim::scenario::Scenario;
 
 fn corpus() -> Vec<PathBuf> {
@@ -24,7 +24,7 @@ fn saved_schedules_break_no_guarantee() {
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("# "), "{} has no story", path.display());
         let schedule: Schedule = text.parse().unwrap();
-        let report = run(&Job::Schedule(Box::new(schedule)), &Manner::default());
+        let report = run(&Job::Schedule(Box::new(schedule)), &RunOptions::default());
         assert!(report.result.is_ok(), "{}: {}", path.display(), report.result.unwrap_err());
     }
 }
@@ -36,11 +36,11 @@ fn recorded_schedule_replays_the_run_of_its_seed() {
     {
         let scenario = Scenario::named(name).unwrap();
         let job = Job::Seed { scenario, seed: 7, nodes: Some(3) };
-        let drawn = run(&job, &Manner::default());
+        let drawn = run(&job, &RunOptions::default());
         let summary = drawn.result.unwrap_or_else(|violation| panic!("{name}: {violation}"));
         assert!(summary.operations > 2_500, "{name}: {summary:?}");
         let text = drawn.schedule.to_string();
-        let replayed = run(&Job::Schedule(Box::new(text.parse().unwrap())), &Manner::default());
+        let replayed = run(&Job::Schedule(Box::new(text.parse().unwrap())), &RunOptions::default());
         assert_eq!(replayed.result, Ok(summary), "{name}");
         assert_eq!((replayed.hash, replayed.skipped), (drawn.hash, 0), "{name}");
     }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use plimsoll::raft::Response;
 use plimsoll_sim::invariants::Violation;
-use plimsoll_sim::runner::{Job, Manner, Report, run, run_with};
+use plimsoll_sim::runner::{Job, Report, RunOptions, run, run_with};
 use plimsoll_sim::scenario::Scenario;
 use plimsoll_sim::world::{Context, Summary, Workload};
 
@@ -17,8 +17,8 @@ fn job(scenario: &str, seed: u64) -> Job {
 
 /// Runs seeds with a deliberate bug until one fails. Returns its report and the text of the report.
 fn fail(scenario: &str, mutant: &str) -> (Report, String) {
-    let manner = Manner { mutant: Some(mutant.to_owned()), ..Manner::default() };
-    let mut reports = (1..100).map(|seed| run(&job(scenario, seed), &manner));
+    let options = RunOptions { mutant: Some(mutant.to_owned()), ..RunOptions::default() };
+    let mut reports = (1..100).map(|seed| run(&job(scenario, seed), &options));
     let report = reports.find(|report| report.result.is_err()).expect("a seed finds the bug");
     let violation = report.result.as_ref().unwrap_err();
     let text = report.failure.as_ref().unwrap().report(scenario, violation);
@@ -44,7 +44,7 @@ fn every_cluster_mutant_is_caught() {
         let (report, _) = fail(scenario, mutant);
         // Without the bug, the same faults break nothing.
         let replay = Job::Schedule(Box::new(report.schedule));
-        assert!(run(&replay, &Manner::default()).result.is_ok(), "{mutant}");
+        assert!(run(&replay, &RunOptions::default()).result.is_ok(), "{mutant}");
     }
 }
 
@@ -117,7 +117,7 @@ impl Workload for Panicking {
 
 #[test]
 fn panic_is_reported_with_events_and_nodes() {
-    let report = run_with(&job("calm", 1), &Manner::default(), |_| Box::new(Panicking), |_| {});
+    let report = run_with(&job("calm", 1), &RunOptions::default(), |_| Box::new(Panicking), |_| {});
     let violation = report.result.unwrap_err();
     assert_eq!(violation.name, "no panic");
     assert!(violation.details.contains("a value is missing"), "{violation}");

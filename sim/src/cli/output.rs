@@ -2,216 +2,164 @@
 
 use std::fs;
 use std::io::{IsTerminal, Write};
-use std::process::Command;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use super::{Args, Job, name_of};
-use crate::coverage::Coverage;
-use crate::runner::Report;
+use super::totals::Totals;
+use super::{Args, run_name};
+use crate::coverage::{Coverage, Situation};
+use crate::invariants::Violation;
+use crate::runner::{Job, Report};
+use crate::scenario::Scenario;
 
-/// Totals of all runs.
-#[derive(Debug, Default)]
-pub(super) struct Totals {
-    pub seeds: u64,
-    pub failed: u64,
-    /// Number of successful runs that tested little; see [`Report::is_weak`].
-    pub weak: u64,
-    steps: u64,
-    operations: u64,
-    faults: u64,
-    simulated: Duration,
-    /// Real time of all runs without their repetitions, summed over all threads.
-    real_time: Duration,
-    pub coverage: Coverage,
-    /// Names of the first successful runs that tested little.
-    weak_names: Vec<String>,
-}
-
-impl Totals {
-    /// Adds the result of a run.
-    pub fn add(&mut self, job: &Job, report: &Report) {
-        self.seeds += 1;
-        self.failed += u64::from(report.result.is_err());
-
-        // A successful run is weak if it tested little: no fault occurred, or the outcomes of most
-        // operations are unknown. With too many weak runs, the command fails and prints the names of the
-        // first ones.
-        if report.is_weak() {
-            self.weak += 1;
-            if self.weak_names.len() < WEAK_NAMES_MAX {
-                self.weak_names.push(name_of(job));
-            }
-        }
-
-        self.steps += report.steps;
-        self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
-        self.faults += report.coverage.faults_fired();
-        self.simulated += report.simulated;
-        self.real_time += report.wall;
-        self.coverage.add(&report.coverage);
-    }
-
-    /// Returns the simulated time divided by the real time that one processor needs for it.
-    fn ratio(&self) -> f64 {
-        self.simulated.as_secs_f64() / self.real_time.as_secs_f64().max(1e-9)
-    }
-
-    /// Returns the summary as a line of text. `wall` is the real time since the start of the command.
-    fn line(&self, wall: Duration) -> String {
-        format!(
-            "seeds={} failed={} weak={} steps={} ops={} faults={} simulated={}s wall={:.1}s ratio={:.0}x",
-            self.seeds,
-            self.failed,
-            self.weak,
-            self.steps,
-            self.operations,
-            self.faults,
-            self.simulated.as_secs(),
-            wall.as_secs_f64(),
-            self.ratio(),
-        )
-    }
-
-    /// Returns the summary as a JSON object.
-    fn json(&self, wall: Duration) -> String {
-        format!(
-            "{{\"seeds\":{},\"failed\":{},\"weak\":{},\"steps\":{},\"ops\":{},\"faults\":{},\
-             \"simulated_s\":{},\"wall_s\":{:.1},\"ratio\":{:.0}}}",
-            self.seeds,
-            self.failed,
-            self.weak,
-            self.steps,
-            self.operations,
-            self.faults,
-            self.simulated.as_secs(),
-            wall.as_secs_f64(),
-            self.ratio(),
-        )
-    }
-}
+/// Control characters that empty the current line of a terminal.
+const CLEAR_LINE: &str = "\r\x1b[2K";
 
 /// Updates the progress line, if stderr is a terminal.
-pub(super) fn progress(args: &Args, totals: &Totals, wall: Duration) {
+pub(super) fn print_progress(args: &Args, totals: &Totals, elapsed: Duration) {
     let mut stderr = std::io::stderr();
     if args.trace || !stderr.is_terminal() {
         return;
     }
-    // The simulations take minutes. Each update replaces the same line of the terminal. An error here must
-    // not stop the simulations.
-    let _ = write!(stderr, "{CLEAR_LINE}{}", totals.line(wall));
+    // Ignore write errors, which must not stop the simulations.
+    let _ = write!(stderr, "{CLEAR_LINE}{}", totals.to_line(elapsed));
     let _ = stderr.flush();
 }
 
-/// Prints a failure with everything that is needed to investigate it.
-pub(super) fn failure(args: &Args, job: &Job, report: &Report) {
-    // A simulated run has violated an invariant: a promise of the engine.
-    let Err(violation) = &report.result else { return };
-    clear_line();
-
-    // The seed repeats the run only at this commit. The schedule file also works after changes of the code.
-    let file = write_schedule(args, job, report);
-    if args.json {
-        println!(
-            "{{\"failed\":{},\"step\":{},\"promise\":{},\"sentence\":{},\"details\":{},\"schedule\":{},\
-             \"reproduce\":{}}}",
-            quote(&name_of(job)),
-            report.steps,
-            quote(violation.name),
-            quote(violation.sentence),
-            quote(&violation.details),
-            quote(&file),
-            quote(&reproduction(args, job, &file)),
-        );
-        return;
-    }
-
-    let failure = report.failure.clone().unwrap_or_default();
-    print!("{}", failure.report(&name_of(job), violation));
-    let faults = report.schedule.deviations.len();
-    println!("faults: {faults}, listed in {file}");
-    if let Job::Seed { .. } = job {
-        println!("reproduce at a later commit: cargo sim --replay {file}{}", mutant_argument(args));
-    }
-    println!("reproduce: {}", reproduction(args, job, &file));
-}
-
-/// Returns the argument that enables the same deliberate bug again, or an empty string.
-fn mutant_argument(args: &Args) -> String {
-    args.mutant.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"))
-}
-
-/// Returns the command that repeats a run. `file` is the path of its schedule, the file with the settings and
-/// faults of the run.
-fn reproduction(args: &Args, job: &Job, file: &str) -> String {
-    // The seed or the schedule file determines the whole simulated run. A deliberate bug must be enabled
-    // again.
-    let mutant = mutant_argument(args);
-    match job {
-        Job::Schedule(_) => format!("cargo sim --replay {file}{mutant}"),
-        Job::Seed { scenario, seed, nodes } => {
-            let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
-            format!("cargo sim --seed {seed} --scenario {}{nodes}{mutant}", scenario.name)
-        }
-    }
-}
-
-/// Saves the settings and faults of a run (its *schedule*). Returns the path of the file, or a description of
-/// the error.
-fn write_schedule(args: &Args, job: &Job, report: &Report) -> String {
-    // The schedule lists all faults of the simulated run. With this file, `cargo sim --replay` repeats the
-    // run.
-    let name = match job {
-        Job::Seed { scenario, seed, .. } => format!("{}-{seed}.schedule", scenario.name),
-        Job::Schedule(schedule) => format!("{}-replayed.schedule", schedule.plan.scenario),
-    };
-    let path = args.schedules.join(name);
-    let text = format!("# Recorded at commit {}.\n{}", commit(), report.schedule);
-    let written = fs::create_dir_all(&args.schedules).and_then(|()| fs::write(&path, text));
-    match written {
-        Ok(()) => path.display().to_string(),
-        Err(why) => format!("not written to {}: {why}", path.display()),
-    }
-}
-
-/// Prints the coverage if requested, and the summary. Returns true if the command succeeds.
-pub(super) fn finish(args: &Args, totals: &Totals, wall: Duration) -> bool {
-    // The simulator itself fails too, if its runs have tested too little.
-    clear_line();
-    let mut has_succeeded = totals.failed == 0;
-
-    // With `--coverage`, the simulator must also have produced each kind of fault and each situation.
-    if args.coverage {
-        println!("{}", totals.coverage.report().trim_end());
-        for missing in super::coverage_gaps(args, &totals.coverage) {
-            println!("never reached: {missing}");
-            has_succeeded = false;
-        }
-    }
-    if args.pairs {
-        for missing in super::coverage_gaps_in_pairs(args, &totals.coverage) {
-            println!("never together: {missing}");
-        }
-    }
-
-    // A weak run tests little. With many of them, a success proves nothing.
-    if totals.weak * 100 > totals.seeds * WEAK_PERCENT_MAX {
-        let names = totals.weak_names.join(", ");
-        println!("too many weak seeds: {} of {}: {names}", totals.weak, totals.seeds);
-        has_succeeded = false;
-    }
-    println!("{}", if args.json { totals.json(wall) } else { totals.line(wall) });
-    has_succeeded
-}
-
-/// Removes the progress line from the terminal.
-fn clear_line() {
+fn clear_progress_line() {
     if std::io::stderr().is_terminal() {
         eprint!("{CLEAR_LINE}");
     }
 }
 
+/// Prints the report of a failed run, and saves a file from which the run can be replayed.
+pub(super) fn print_failure(args: &Args, job: &Job, report: &Report, violation: &Violation) {
+    clear_progress_line();
+    let schedule_path = save_schedule(args, job, report);
+    let command = reproduction_command(args, job, &schedule_path);
+    if args.json {
+        println!(
+            "{{\"failed\":{},\"step\":{},\"promise\":{},\"sentence\":{},\"details\":{},\"schedule\":{},\
+             \"reproduce\":{}}}",
+            json_string(&run_name(job)),
+            report.steps,
+            json_string(violation.name),
+            json_string(violation.sentence),
+            json_string(&violation.details),
+            json_string(&schedule_path),
+            json_string(&command),
+        );
+        return;
+    }
+
+    let failure = report.failure.clone().unwrap_or_default();
+    print!("{}", failure.report(&run_name(job), violation));
+    let fault_count = report.schedule.deviations.len();
+    println!("faults: {fault_count}, listed in {schedule_path}");
+    // A seed reproduces the run only at this commit, but the saved file survives code changes.
+    if let Job::Seed { .. } = job {
+        println!("reproduce at a later commit: {}", replay_command(args, &schedule_path));
+    }
+    println!("reproduce: {command}");
+}
+
+/// Returns the shell command that repeats a run.
+fn reproduction_command(args: &Args, job: &Job, schedule_path: &str) -> String {
+    match job {
+        Job::Schedule(_) => replay_command(args, schedule_path),
+        Job::Seed { scenario, seed, nodes } => {
+            let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
+            let mutant = mutant_argument(args);
+            format!("cargo sim --seed {seed} --scenario {}{nodes}{mutant}", scenario.name)
+        }
+    }
+}
+
+fn replay_command(args: &Args, schedule_path: &str) -> String {
+    format!("cargo sim --replay {schedule_path}{}", mutant_argument(args))
+}
+
+/// Returns the `--mutant` argument of the command line, or an empty string if it has no such argument.
+fn mutant_argument(args: &Args) -> String {
+    args.mutant.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"))
+}
+
+/// Saves the settings and faults of a run for `--replay`. Returns the path or an error message.
+fn save_schedule(args: &Args, job: &Job, report: &Report) -> String {
+    let file_name = match job {
+        Job::Seed { scenario, seed, .. } => format!("{}-{seed}.schedule", scenario.name),
+        Job::Schedule(schedule) => format!("{}-replayed.schedule", schedule.plan.scenario),
+    };
+    let path = args.schedules.join(file_name);
+    let text = format!("# Recorded at commit {}.\n{}", git_commit(), report.schedule);
+    let result = fs::create_dir_all(&args.schedules).and_then(|()| fs::write(&path, text));
+    match result {
+        Ok(()) => path.display().to_string(),
+        Err(error) => format!("not written to {}: {error}", path.display()),
+    }
+}
+
+/// Prints the totals and the requested coverage, and returns the exit code of `cargo sim`.
+pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> ExitCode {
+    clear_progress_line();
+    let mut has_failed = totals.failed_runs > 0;
+
+    if args.coverage {
+        println!("{}", totals.coverage.report().trim_end());
+        for gap in coverage_gaps(args, &totals.coverage) {
+            println!("never reached: {gap}");
+            has_failed = true;
+        }
+    }
+    if args.pairs {
+        for combination in untested_combinations(args, &totals.coverage) {
+            println!("never together: {combination}");
+        }
+    }
+
+    // Weak runs (no faults, or mostly unknown outcomes) prove nothing.
+    if totals.has_too_many_weak_runs() {
+        let examples = totals.weak_run_examples.join(", ");
+        println!("too many weak seeds: {} of {}: {examples}", totals.weak_runs, totals.runs);
+        has_failed = true;
+    }
+    println!("{}", if args.json { totals.to_json(elapsed) } else { totals.to_line(elapsed) });
+    if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+/// Returns everything that the runs should have tested but did not, such as a kind of fault.
+fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
+    let selected_scenario = args.scenario.as_deref().and_then(Scenario::named);
+    match selected_scenario {
+        // Only CRDT nodes ran, so expect nothing that needs Raft nodes.
+        Some(scenario) if scenario.is_crdt() => {
+            let is_possible_fault = |kind| scenario.rates.per_million(kind) > 0;
+            let expects_raft_operations = false;
+            coverage.never_occurred_among(
+                is_possible_fault,
+                Situation::is_crdt,
+                expects_raft_operations,
+            )
+        }
+        _ => coverage.never_occurred(),
+    }
+}
+
+/// Returns each possible pair of a fault and a [`Situation`] that never occurred in the same run.
+fn untested_combinations(args: &Args, coverage: &Coverage) -> Vec<String> {
+    let scenarios = args.selected_scenarios().unwrap_or_else(|_| Scenario::all());
+    let is_possible = |fault, situation: Situation| {
+        scenarios.iter().any(|scenario| {
+            let injects_fault = scenario.rates.per_million(fault) > 0;
+            let can_reach_situation = scenario.is_crdt() == situation.is_crdt();
+            injects_fault && can_reach_situation
+        })
+    };
+    coverage.untested_pairs(is_possible)
+}
+
 /// Returns the git commit of the working directory, or `unknown`.
-fn commit() -> String {
+fn git_commit() -> String {
     let output = Command::new("git").args(["describe", "--always", "--dirty"]).output();
     match output {
         Ok(output) if output.status.success() => {
@@ -222,7 +170,7 @@ fn commit() -> String {
 }
 
 /// Returns the text as a JSON string.
-fn quote(text: &str) -> String {
+fn json_string(text: &str) -> String {
     let mut quoted = String::from("\"");
     for character in text.chars() {
         match character {
@@ -240,19 +188,12 @@ fn quote(text: &str) -> String {
     quoted
 }
 
-/// Control characters that empty the current line of a terminal.
-const CLEAR_LINE: &str = "\r\x1b[2K";
-/// Maximum number of weak runs that the summary names.
-const WEAK_NAMES_MAX: usize = 20;
-/// Maximum percentage of weak runs, which tested little. With more of them, the command fails.
-const WEAK_PERCENT_MAX: u64 = 5;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn strings_are_quoted() {
-        assert_eq!(quote("a\"b\\c\nd\u{1}é"), "\"a\\\"b\\\\c\\nd\\u0001é\"");
+    fn json_string_escapes_special_characters() {
+        assert_eq!(json_string("a\"b\\c\nd\u{1}é"), "\"a\\\"b\\\\c\\nd\\u0001é\"");
     }
 }

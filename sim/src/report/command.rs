@@ -6,7 +6,7 @@ use plimsoll::entry::Condition;
 use plimsoll::kv::{Action, KeyEvent, LogEntry, StateMachine, Write};
 use plimsoll::raft::Node;
 
-/// Describes the command at a log index, or returns None if the node's log does not contain one there.
+/// Describes the command at a log index, or returns None if that index holds no command.
 pub(crate) fn command_at(node: &Node, index: u64) -> Option<String> {
     let entry = node.log().entry(index).filter(|entry| !entry.data.is_empty())?;
     let decoded = LogEntry::decode(Bytes::copy_from_slice(&entry.data)).ok()?;
@@ -25,7 +25,6 @@ pub(crate) fn action_text(action: &Action) -> String {
 }
 
 fn write_text(write: &Write) -> String {
-    // Traces and failure reports show the write in this form, for example `put left/a0 = 17 if absent`.
     let key = write.key();
     let text = match write {
         Write::Put { value, ttl, .. } => {
@@ -42,15 +41,16 @@ fn write_text(write: &Write) -> String {
     }
 }
 
-/// Describes the last change of a state machine, for example `revision 12: expire left/a0`.
+/// Describes the latest change of a state machine: its revision, its changed keys and the log time.
 pub(crate) fn last_change(machine: &StateMachine) -> String {
-    // A report shows this if the state machines of two nodes differ. Each change has a revision.
     let revision = machine.revision();
-    let changes = machine.changes_after(revision.saturating_sub(1));
-    let last = changes.and_then(|mut changes| changes.next());
-    let events = last.map_or(Vec::new(), |change| change.events.iter().map(event_text).collect());
-    let time = machine.log_time();
-    format!("revision {revision} ({}), log time {time:?}", events.join("; "))
+    let previous_revision = revision.saturating_sub(1);
+    let change = machine.changes_after(previous_revision).and_then(|mut changes| changes.next());
+    let key_events = match change {
+        Some(change) => change.events.iter().map(event_text).collect(),
+        None => Vec::new(),
+    };
+    format!("revision {revision} ({}), log time {:?}", key_events.join("; "), machine.log_time())
 }
 
 fn event_text(event: &KeyEvent) -> String {

@@ -8,10 +8,10 @@ pub(crate) mod command;
 pub(crate) mod text;
 pub(crate) mod timeline;
 
-use std::fmt::Write;
+use std::fmt::Display;
 
 use crate::invariants::Violation;
-use crate::trace::{Note, SimTime};
+use crate::trace::SimTime;
 use crate::world::Simulated;
 use text::Replacements;
 use timeline::{Event, MentionedNumbers};
@@ -21,7 +21,7 @@ use timeline::{Event, MentionedNumbers};
 pub struct Failure {
     /// Time at which the violation was found.
     pub time: SimTime,
-    /// True if the violation was found when the results of the whole run were checked.
+    /// True if a final check of the whole run found the violation, rather than a check after one step.
     pub is_whole_run: bool,
     /// Selected events that explain the violation, one line each.
     pub events: Vec<String>,
@@ -30,78 +30,66 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Collects the details of a failed run.
-    pub(crate) fn of(
+    /// Collects the relevant events and the node states from a simulated cluster that has failed.
+    pub(crate) fn from_world(
         world: &impl Simulated,
         violation: &Violation,
         replacements: &Replacements,
     ) -> Self {
-        // A simulated run has violated an invariant. The simulator has recorded its last events, but without
-        // their text.
-        let state = world.state();
-        let notes = state.trace.notes();
-        let event = |note: &Note| Event {
-            time: SimTime { step: note.step, at_us: note.at_us },
-            node: note.node,
-            importance: note.what.importance(),
-            request: note.what.request(),
-            applied_index: note.what.applied_index(),
-        };
-        let events: Vec<_> = notes.iter().map(event).collect();
+        let run = world.state();
+        let recorded_events = run.trace.notes();
+        let events: Vec<_> = recorded_events.iter().map(Event::from).collect();
 
-        // The report shows the events of all requests, steps and log indexes that the text of the violation
-        // mentions. Only the selected events get a text.
+        // Include the events that the violation refers to, such as those of "request 17".
         let mentioned = MentionedNumbers::in_text(&violation.details);
-        let event_text = |position: usize| {
-            let text = notes[position].line(|payload| world.describe(payload));
-            replacements.apply(&text)
+
+        // Format an event only if the report shows it.
+        let format_event = |position: usize| {
+            let line = recorded_events[position].format_line(|payload| world.describe(payload));
+            replacements.apply(&line)
         };
 
-        let nodes = world.overview().lines().map(str::to_owned).collect();
-        Self::new(state.time(), &events, &mentioned, state.is_over, event_text, nodes)
+        let node_states = world.overview().lines().map(str::to_owned).collect();
+        let is_final_check = run.is_over;
+        Self::new(run.time(), &events, &mentioned, is_final_check, format_event, node_states)
     }
 
-    /// Creates the report of a violation, and selects the events that explain it.
+    /// Creates a failure that contains only the events that explain the violation.
     ///
-    /// `mentioned` contains the requests, steps and log indexes in the text of the violation. `is_whole_run`
-    /// is true if the failed check examined all results at the end of the run. `event_text` returns the text
-    /// of the event at a position. `nodes` describes the state of each node.
+    /// See [`timeline::select`] for `mentioned` and `is_final_check`.
     pub(crate) fn new(
         time: SimTime,
-        events: &[Event],
+        all_events: &[Event],
         mentioned: &MentionedNumbers,
-        is_whole_run: bool,
-        event_text: impl Fn(usize) -> String,
-        nodes: Vec<String>,
+        is_final_check: bool,
+        format_event: impl Fn(usize) -> String,
+        node_states: Vec<String>,
     ) -> Self {
-        // A simulated run has violated an invariant. Of its many thousand events, the report shows only
-        // those that explain the violation. Most of them belong to a request, a step or a log index that the
-        // text of the violation mentions by its number.
-        let selected = timeline::select(events, mentioned, is_whole_run);
-        let events = selected.into_iter().map(event_text).collect();
-        Self { time, is_whole_run, events, nodes }
+        let relevant_positions = timeline::select(all_events, mentioned, is_final_check);
+        let events = relevant_positions.into_iter().map(format_event).collect();
+        Self { time, is_whole_run: is_final_check, events, nodes: node_states }
     }
 
-    /// Returns the report of a failed run, without the command that reproduces it.
-    ///
-    /// `run` names the run, for example `seed 17 of clocks`.
+    /// Returns the text of the failure report: the violation, the relevant events and the node states.
     #[must_use]
-    pub fn report(&self, run: &str, violation: &Violation) -> String {
-        // A simulated run has violated an invariant (a promise of the engine). Some invariants concern the
-        // whole run, and can only be checked at its end.
-        let when = match self.is_whole_run {
-            true => "found at the end of the run".to_owned(),
-            false => format!("at {}", self.time),
+    pub fn report(&self, run_name: &str, violation: &Violation) -> String {
+        let when = if self.is_whole_run {
+            "found at the end of the run".to_owned()
+        } else {
+            format!("at {}", self.time)
         };
-        let mut text = format!("FAILED: {run}, {when}\n");
-        let Violation { name, sentence, details } = violation;
-        let _ = writeln!(text, "violated invariant \"{name}\": {sentence}");
-        details.lines().for_each(|line| text.push_str(&format!("  {line}\n")));
-        text.push_str("events around the violation (--trace prints all events):\n");
-        let _ = writeln!(text, "  {:>7} {:>11} node", "step", "seconds");
-        self.events.iter().for_each(|event| text.push_str(&format!("  {event}\n")));
-        text.push_str("nodes at the end of the run:\n");
-        self.nodes.iter().for_each(|node| text.push_str(&format!("  {node}\n")));
+        let mut text = format!("FAILED: {run_name}, {when}\n");
+        text += &format!("violated invariant \"{}\": {}\n", violation.name, violation.sentence);
+        text += &indent(violation.details.lines());
+        text += "events around the violation (--trace prints all events):\n";
+        text += &format!("  {:>7} {:>11} node\n", "step", "seconds");
+        text += &indent(&self.events);
+        text += "nodes at the end of the run:\n";
+        text += &indent(&self.nodes);
         text
     }
+}
+
+fn indent(lines: impl IntoIterator<Item: Display>) -> String {
+    lines.into_iter().map(|line| format!("  {line}\n")).collect()
 }

@@ -8,21 +8,18 @@
 use std::collections::BTreeSet;
 
 use super::text::numbers_after;
-use crate::trace::{Importance, SimTime};
+use crate::trace::{Importance, Note, SimTime};
 
-/// Maximum number of events that a report shows because the violation mentions their request, step or log
-/// index.
-const MENTIONED_MAX: usize = 24;
-/// Maximum number of events that a report shows after the arrival of a request, such as messages to the
-/// leader.
+/// Maximum number of events in a report for the requests, steps and log indexes in the violation.
+const MENTIONED_EVENTS_MAX: usize = 24;
+/// Maximum number of direct effects, such as sent messages, that a report shows for one request.
 const EFFECTS_MAX: usize = 3;
-/// Maximum number of events that a report shows because they happened just before the failed check.
+/// Maximum number of events in a report from just before the failed check.
+const RECENT_EVENTS_MAX: usize = 16;
+/// Maximum number of earlier major events (faults, restarts, leader changes) in a report.
 ///
-/// If the report also shows events that the violation mentions, it contains only half as many of these.
-const LAST_MAX: usize = 16;
-/// Maximum number of faults, starts and changes of leaders that a report shows although they happened long
-/// before the failure. One of them can be its cause.
-const MAJOR_MAX: usize = 9;
+/// The limit applies twice: before the last mentioned event, and before the last selected event.
+const MAJOR_EVENTS_MAX: usize = 9;
 
 /// Event of a run, without its text.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +33,19 @@ pub(crate) struct Event {
     pub applied_index: Option<u64>,
 }
 
+impl From<&Note> for Event {
+    fn from(note: &Note) -> Self {
+        let Note { step, at_us, node, what: kind } = *note;
+        Self {
+            time: SimTime { step, at_us },
+            node,
+            importance: kind.importance(),
+            request: kind.request(),
+            applied_index: kind.applied_index(),
+        }
+    }
+}
+
 /// Numbers of the requests, steps and log indexes that the text of a violation mentions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MentionedNumbers {
@@ -45,144 +55,168 @@ pub(crate) struct MentionedNumbers {
 }
 
 impl MentionedNumbers {
-    /// Finds the numbers in the text of a violation.
+    /// Extracts the request numbers, step numbers and log indexes from the text of a violation.
     pub fn in_text(text: &str) -> Self {
-        // The text explains why a simulated run has failed, for example: `request 17 found nothing, although
-        // n1 had applied index 120`.
-        let after = |words: [&'static str; 2]| {
+        // Extract, for example, 17 and 120 from "request 17 found nothing at index 120".
+        let numbers_after_any = |words: [&str; 2]| {
             words.into_iter().flat_map(|word| numbers_after(text, word)).collect()
         };
         Self {
-            requests: after(["request", "requests"]),
-            steps: after(["step", "steps"]),
-            log_indexes: after(["index", "indexes"]),
+            requests: numbers_after_any(["request", "requests"]),
+            steps: numbers_after_any(["step", "steps"]),
+            log_indexes: numbers_after_any(["index", "indexes"]),
         }
     }
 
-    /// Returns true if an event belongs to one of the mentioned requests, log indexes or steps.
-    fn includes(&self, event: &Event) -> bool {
-        // A simulated run has failed. The text of the violation mentions some requests, log indexes and
-        // simulation steps by their numbers, and the report shows the events that belong to them.
-        let is_in = |numbers: &BTreeSet<u64>, number: Option<u64>| {
-            number.is_some_and(|number| numbers.contains(&number))
-        };
-        if is_in(&self.requests, event.request) || is_in(&self.log_indexes, event.applied_index) {
-            return true;
+    /// Returns true if the violation mentions the request, log index or step of an event.
+    fn mentions(&self, event: &Event) -> bool {
+        // One step can apply hundreds of commands, so match a command only by its log index.
+        if let Some(index) = event.applied_index {
+            return self.log_indexes.contains(&index);
         }
-
-        // A node can handle hundreds of requests and commands in a single step, for example after a pause.
-        // If only the step is mentioned, its commands are left out. Its requests are left out too if the
-        // text mentions other requests, which are then the important ones.
-        let is_other_command = event.applied_index.is_some();
-        let is_other_request = event.request.is_some() && !self.requests.is_empty();
-        self.steps.contains(&event.time.step)
-            && event.importance >= Importance::Normal
-            && !is_other_command
-            && !is_other_request
+        // If the violation names any requests, match a request only by its number.
+        if let Some(request) = event.request
+            && !self.requests.is_empty()
+        {
+            return self.requests.contains(&request);
+        }
+        self.steps.contains(&event.time.step) && event.importance >= Importance::Normal
     }
 }
 
-/// Selects the events that the report of a failed run shows, and returns their positions in order.
+/// Selects the events that explain a violation, and returns their positions in ascending order.
 ///
-/// `is_whole_run` is true if the failed check judged the whole run at its end. The last events then have
-/// nothing to do with the violation.
+/// `mentioned` has the requests, steps and log indexes that the violation names. `is_final_check`
+/// is true if the failed check examined the whole run at its end.
 pub(crate) fn select(
     events: &[Event],
     mentioned: &MentionedNumbers,
-    is_whole_run: bool,
+    is_final_check: bool,
 ) -> Vec<usize> {
-    // A failed run has 100,000 events or more, and the report shows about 40 of them. Its text mentions the
-    // numbers of some requests, steps and log indexes. First, show the last events that belong to them, each
-    // with its direct effects.
-    let mentioned_events = events_of(mentioned, events);
-    let first_shown = mentioned_events.len().saturating_sub(MENTIONED_MAX);
+    // Select the events that the violation refers to, each with its direct effects.
+    let mentioned_positions = mentioned_positions(events, mentioned);
     let mut selected = BTreeSet::new();
-    for position in &mentioned_events[first_shown..] {
-        selected.insert(*position);
-        selected.extend(effects(events, *position));
+    for &position in mentioned_positions.iter().rev().take(MENTIONED_EVENTS_MAX) {
+        selected.insert(position);
+        selected.extend(effect_positions(events, position));
     }
 
-    // Second, show what happened just before the failed check, because this is often the cause. But a check
-    // of the whole run happens at its end, long after the cause. These events are then a last resort.
-    let has_mentioned_events = !selected.is_empty();
-    if !is_whole_run || !has_mentioned_events {
-        let count = if has_mentioned_events { LAST_MAX / 2 } else { LAST_MAX };
-        let is_shown = |position: &usize| events[*position].importance > Importance::Routine;
-        selected.extend((0..events.len()).rev().filter(is_shown).take(count));
-    }
+    // Add the events just before the failed check. The final check runs long after the cause, so
+    // for that check they are only a last resort.
+    let recent_count = if selected.is_empty() {
+        RECENT_EVENTS_MAX
+    } else if is_final_check {
+        0
+    } else {
+        RECENT_EVENTS_MAX / 2
+    };
+    selected.extend(latest_positions(events, Importance::Message).take(recent_count));
 
-    // Third, show the last major events before all these: a fault, a restart or a change of the leader can
-    // be the cause even if it happened much earlier.
-    let is_major = |position: &usize| events[*position].importance == Importance::Major;
-    let ends = [mentioned_events.last().copied(), selected.last().copied()];
-    for end in ends.into_iter().flatten() {
-        selected.extend((0..end).rev().filter(is_major).take(MAJOR_MAX));
+    // Add earlier faults, restarts and leader changes, which can cause a failure much later.
+    let major_events_before =
+        |end: usize| latest_positions(&events[..end], Importance::Major).take(MAJOR_EVENTS_MAX);
+    if let Some(&last_selected) = selected.last() {
+        selected.extend(major_events_before(last_selected));
+    }
+    if let Some(&last_mentioned) = mentioned_positions.last() {
+        selected.extend(major_events_before(last_mentioned));
     }
     selected.into_iter().collect()
 }
 
-/// Returns the positions of the events that belong to the mentioned requests, steps and log indexes.
-fn events_of(mentioned: &MentionedNumbers, events: &[Event]) -> Vec<usize> {
-    // After each restart, a simulated node applies the commands in its log again. Only the first time
-    // counts.
-    let mut applied = BTreeSet::new();
+/// Returns the positions of the events with at least the given importance, latest first.
+fn latest_positions(events: &[Event], importance_min: Importance) -> impl Iterator<Item = usize> {
+    (0..events.len()).rev().filter(move |&position| events[position].importance >= importance_min)
+}
+
+/// Returns the positions of the events whose request, step or log index the violation mentions.
+fn mentioned_positions(events: &[Event], mentioned: &MentionedNumbers) -> Vec<usize> {
+    let mut applied_commands = BTreeSet::new();
     let mut positions = Vec::new();
     for (position, event) in events.iter().enumerate() {
-        let is_command = event.applied_index.is_some();
-        let is_repeated = is_command && !applied.insert((event.node, event.applied_index));
-        if mentioned.includes(event) && !is_repeated {
+        // A restarted node applies its log again. Keep only the first time for each command.
+        if let Some(index) = event.applied_index {
+            let is_first_time = applied_commands.insert((event.node, index));
+            if !is_first_time {
+                continue;
+            }
+        }
+        if mentioned.mentions(event) {
             positions.push(position);
         }
     }
     positions
 }
 
-/// Returns the events that directly follow from the arrival of a request, such as messages to the leader.
-fn effects(events: &[Event], position: usize) -> impl Iterator<Item = usize> {
-    // In one step of the simulation, a node receives a request and sends messages because of it. The next
-    // request or command in the same step has other effects.
-    let Event { time, request, .. } = events[position];
-    let is_effect = move |event: &Event| {
-        event.time.step == time.step && event.request.is_none() && event.applied_index.is_none()
+/// Returns the positions of the events that a request directly causes, such as sent messages.
+///
+/// The result is empty if the event at `cause_position` concerns no request.
+fn effect_positions(events: &[Event], cause_position: usize) -> Vec<usize> {
+    let cause = &events[cause_position];
+    if cause.request.is_none() {
+        return Vec::new();
+    }
+
+    // The effects of a request end with its step, or at the next request or applied command.
+    let is_effect = |event: &Event| {
+        let is_new_cause = event.request.is_some() || event.applied_index.is_some();
+        event.time.step == cause.time.step && !is_new_cause
     };
-    let last = events.len().min(position + 1 + EFFECTS_MAX);
-    let following = if request.is_some() { position + 1..last } else { 0..0 };
-    following.take_while(move |next| is_effect(&events[*next]))
+    let later_positions = cause_position + 1..events.len();
+    later_positions.take(EFFECTS_MAX).take_while(|&position| is_effect(&events[position])).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn event(step: u64, importance: Importance, request: Option<u64>) -> Event {
-        let time = SimTime { step, at_us: step * 10 };
-        Event { time, node: None, importance, request, applied_index: None }
-    }
+    const FAULT_STEP: usize = 50;
+    const REQUEST_STEP: usize = 100;
+    const RESPONSE_STEP: usize = 110;
+    const LAST_STEP: usize = 999;
 
-    /// Returns a run with a fault at step 50, and a request at steps 100 and 110.
-    fn events() -> Vec<Event> {
-        let kind = |step| match step {
-            50 => event(step, Importance::Major, None),
-            100 | 110 => event(step, Importance::Normal, Some(7)),
-            step if step % 2 == 0 => event(step, Importance::Routine, None),
-            step => event(step, Importance::Normal, None),
+    /// Returns one event for each step, including a fault and the arrival and response of request 7.
+    fn sample_events() -> Vec<Event> {
+        let event_at = |step: usize| {
+            let (importance, request) = match step {
+                FAULT_STEP => (Importance::Major, None),
+                REQUEST_STEP | RESPONSE_STEP => (Importance::Normal, Some(7)),
+                _ if step.is_multiple_of(2) => (Importance::Routine, None),
+                _ => (Importance::Normal, None),
+            };
+            let time = SimTime { step: step as u64, at_us: step as u64 * 10 };
+            Event { time, node: None, importance, request, applied_index: None }
         };
-        (0..1_000).map(kind).collect()
+        (0..=LAST_STEP).map(event_at).collect()
     }
 
     #[test]
     fn events_of_mentioned_requests_are_selected_with_earlier_faults() {
         let mentioned = MentionedNumbers::in_text("request 7 of client 2 found nothing");
-        assert_eq!(select(&events(), &mentioned, true), [50, 100, 110]);
-        let with_last = select(&events(), &mentioned, false);
-        assert_eq!(with_last[..3], [50, 100, 110]);
-        assert_eq!(with_last.len(), 3 + LAST_MAX / 2);
-        assert_eq!(with_last.last(), Some(&999));
+        let is_final_check = true;
+        let selected = select(&sample_events(), &mentioned, is_final_check);
+        assert_eq!(selected, [FAULT_STEP, REQUEST_STEP, RESPONSE_STEP]);
     }
 
     #[test]
-    fn last_events_are_selected_if_the_violation_mentions_none() {
-        let selected = select(&events(), &MentionedNumbers::default(), true);
-        assert_eq!((selected[0], selected.len()), (50, 1 + LAST_MAX));
+    fn recent_events_are_added_if_a_check_fails_during_the_run() {
+        let mentioned = MentionedNumbers::in_text("request 7 of client 2 found nothing");
+        let is_final_check = false;
+        let selected = select(&sample_events(), &mentioned, is_final_check);
+
+        let (earlier, recent) = selected.split_at(3);
+        assert_eq!(earlier, [FAULT_STEP, REQUEST_STEP, RESPONSE_STEP]);
+        assert_eq!(recent.len(), RECENT_EVENTS_MAX / 2);
+        assert_eq!(recent.last(), Some(&LAST_STEP));
+    }
+
+    #[test]
+    fn recent_events_are_selected_if_the_violation_mentions_nothing() {
+        let is_final_check = true;
+        let selected = select(&sample_events(), &MentionedNumbers::default(), is_final_check);
+
+        let (earlier, recent) = selected.split_at(1);
+        assert_eq!(earlier, [FAULT_STEP]);
+        assert_eq!(recent.len(), RECENT_EVENTS_MAX);
     }
 }

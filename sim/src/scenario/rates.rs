@@ -4,9 +4,7 @@ use crate::faults::FaultKind;
 
 use FaultKind as F;
 
-/// Number of faults per million opportunities.
-///
-/// Depending on the fault, an opportunity is a message, a disk operation or a time slot.
+/// Probability of a fault for each message, disk operation or time slot, in parts per million.
 type RatePerMillion = u32;
 
 /// Faults of the network: lost, late and repeated messages, and broken links.
@@ -21,7 +19,7 @@ pub(super) const NETWORK: &[(FaultKind, RatePerMillion)] = &[
     (F::SlowLink, 8_000),
 ];
 
-/// Faults of the scenario `elections`, which end the term of a leader.
+/// Faults of the scenario `elections`: leaders pause, crash, are cut off or hand over.
 pub(super) const ELECTIONS: &[(FaultKind, RatePerMillion)] = &[
     (F::Pause, 15_000),
     (F::Transfer, 20_000),
@@ -120,7 +118,7 @@ pub(super) const RACES: &[(FaultKind, RatePerMillion)] = &[
 ];
 
 /// Faults of the scenario `lost-majority`: a majority of the nodes loses its disks.
-pub(super) const LOST: &[(FaultKind, RatePerMillion)] =
+pub(super) const LOST_MAJORITY: &[(FaultKind, RatePerMillion)] =
     &[(F::LostMajority, 2_000), (F::Crash, 8_000), (F::Drop, 10_000), (F::Partition, 6_000)];
 
 /// Faults of the scenario `founding`, in which a cluster starts for the first time.
@@ -143,7 +141,7 @@ pub(super) const FOUNDING: &[(FaultKind, RatePerMillion)] = &[
     (F::LostMajority, 500),
 ];
 
-/// Faults of the scenario `crdt`. CRDT nodes need no majority, so all disks and clocks may fail at once.
+/// Faults of the scenario `crdt`: the network, nodes, disks and clocks fail, and members change.
 pub(super) const CRDT: &[(FaultKind, RatePerMillion)] = &[
     (F::Drop, 20_000),
     (F::Duplicate, 20_000),
@@ -169,7 +167,7 @@ pub(super) const CRDT: &[(FaultKind, RatePerMillion)] = &[
     (F::Remove, 5_000),
 ];
 
-/// Faults of the scenario `everything`, which also has all faults of the network.
+/// Faults that the scenario `everything` has in addition to [`NETWORK`].
 pub(super) const EVERYTHING: &[(FaultKind, RatePerMillion)] = &[
     (F::Pause, 6_000),
     (F::Crash, 8_000),

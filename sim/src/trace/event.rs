@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::fault::{FaultText, Links};
-use super::message::{CrdtMessage, RaftMessage, Received, Sent, space_name};
+use super::message::{CrdtMessage, RaftMessage, Received, Sent, replica_name};
 use crate::faults::{Fault, FaultKind};
 
 /// Event of a simulated run, with its details.
@@ -20,7 +20,7 @@ pub enum EventKind {
     Send(RaftMessage),
     /// A Raft node sends a message over a link that a fault has cut.
     SendLost(RaftMessage),
-    /// A fault drops, duplicates or delays a message between Raft nodes.
+    /// A Raft message is troubled by a fault: it is dropped, duplicated or delayed.
     Troubled(RaftMessage, Fault),
     /// A CRDT node receives a message.
     Hear(CrdtMessage),
@@ -28,27 +28,27 @@ pub enum EventKind {
     Say(CrdtMessage),
     /// A CRDT node sends a message over a link that a fault has cut.
     SayLost(CrdtMessage),
-    /// A fault drops, duplicates or delays a message between CRDT nodes.
+    /// A CRDT message is disturbed by a fault: it is dropped, duplicated or delayed.
     Disturbed(CrdtMessage, Fault),
     /// A CRDT replica accepts a write from a client.
     Put {
         /// True for the durable replica, false for the volatile one.
         is_durable: bool,
-        /// Wall-clock time in the stamp of the write.
+        /// Wall-clock part of the timestamp of the write, in milliseconds.
         wall: u64,
-        /// Number of the write among those of its author.
+        /// Sequence number of the write at the replica that accepted it.
         counter: u64,
     },
-    /// A node writes a batch to its disk.
+    /// A node writes a batch of changes to its disk, without syncing it yet.
     Write {
-        /// Number of the last persistence step in the batch.
+        /// Sequence number of the last change in the batch.
         number: u64,
         /// Index of the last log entry in the batch, or 0 if it contains none.
         last: u64,
     },
-    /// A node has synced a batch.
+    /// A node has synced its disk, so a batch of written changes is durable.
     Sync {
-        /// Number of the last persistence step that is durable.
+        /// Sequence number of the last change that is now durable.
         number: u64,
     },
     /// A node has saved a snapshot.
@@ -73,7 +73,7 @@ pub enum EventKind {
         /// Term of the new leader.
         term: u64,
     },
-    /// A node receives a client request.
+    /// A client sends a request, and the node receives it.
     Ask {
         /// Number of the request.
         request: u64,
@@ -87,7 +87,7 @@ pub enum EventKind {
     },
     /// A node starts.
     Start {
-        /// Number of this start among all starts of the node.
+        /// Boot counter of the node, which grows with each restart.
         start: u64,
         /// Index of the last log entry on the disk of the node.
         last: u64,
@@ -103,9 +103,9 @@ pub enum EventKind {
         /// Bit set of the links that the fault affected; 0 for a fault of a disk.
         links: u64,
     },
-    /// Any other event, in a few words.
+    /// An important event that is described only by a short text.
     Word(&'static str),
-    /// Any other event that rarely explains a failure, in a few words.
+    /// A minor event that is described only by a short text.
     Detail(&'static str),
 }
 
@@ -138,32 +138,20 @@ pub(crate) enum Importance {
 
 impl EventKind {
     pub(crate) fn importance(&self) -> Importance {
-        // The report of a failed run shows only the most important of its events. Raft nodes `Receive` and
-        // `Send` their messages, CRDT nodes `Hear` and `Say` theirs. A `Word` is any other event that may
-        // explain a failure.
+        let message_importance =
+            |is_routine| if is_routine { Importance::Routine } else { Importance::Message };
         match self {
             Self::Tick => Importance::Routine,
-            Self::Receive(message) | Self::Send(message) | Self::SendLost(message)
-                if message.is_routine() =>
+            Self::Receive(raft_message)
+            | Self::Send(raft_message)
+            | Self::SendLost(raft_message) => message_importance(raft_message.is_routine()),
+            Self::Hear(crdt_message) | Self::Say(crdt_message) | Self::SayLost(crdt_message) => {
+                message_importance(crdt_message.is_routine())
+            }
+            // A network fault that affects no link has no effect.
+            Self::Fault(Fault { kind, set: links, .. }) | Self::FaultEnds { kind, links }
+                if kind.has_links() && Links(*links).is_empty() =>
             {
-                Importance::Routine
-            }
-            Self::Hear(message) | Self::Say(message) | Self::SayLost(message)
-                if message.is_routine() =>
-            {
-                Importance::Routine
-            }
-            Self::Receive(_)
-            | Self::Send(_)
-            | Self::SendLost(_)
-            | Self::Hear(_)
-            | Self::Say(_)
-            | Self::SayLost(_) => Importance::Message,
-            // A random fault may affect no link at all.
-            Self::Fault(fault) if fault.kind.has_links() && Links(fault.set).is_empty() => {
-                Importance::Routine
-            }
-            Self::FaultEnds { kind, links } if kind.has_links() && Links(*links).is_empty() => {
                 Importance::Routine
             }
             Self::Install { .. }
@@ -196,8 +184,7 @@ impl EventKind {
 
 impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A trace lists the events of a simulated run. Each line begins with the name of a node, so the text
-        // of the event continues with what that node does.
+        // The text follows the name of a node, as in "n1 becomes the leader of term 4".
         match self {
             Self::Tick => f.write_str("timer tick"),
             Self::Receive(message) => write!(f, "receives {}", Received(message)),
@@ -213,7 +200,7 @@ impl fmt::Display for EventKind {
                 write!(f, "fault: {} ({})", FaultText(*fault), Sent(message))
             }
             Self::Put { is_durable, counter, .. } => {
-                write!(f, "accepts write {counter} into its {} replica", space_name(*is_durable))
+                write!(f, "accepts write {counter} into its {} replica", replica_name(*is_durable))
             }
             Self::Write { number, last: 0 } => write!(f, "writes batch {number} to disk"),
             Self::Write { number, last } => {
@@ -251,27 +238,31 @@ impl fmt::Display for EventKind {
 /// Describes how much of the log the disk has kept and lost in the crash.
 impl fmt::Display for Crash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A simulated node has crashed. A loss of power destroys data that the node had written to its disk
-        // but not synced. The end of the process alone destroys only the data in memory.
-        let Self { is_power_lost, written, kept, in_memory } = self;
-        f.write_str(if *is_power_lost { "loses power" } else { "is killed" })?;
-        write!(f, ": its disk kept the log up to index {kept}")?;
-        let lost_on_disk = written.saturating_sub(*kept);
-        if lost_on_disk > 0 {
-            write!(f, " and lost {}, written but not synced", Indexes(kept + 1, *written))?;
+        let Self {
+            is_power_lost,
+            written: last_written_index,
+            kept: last_kept_index,
+            in_memory: last_index_in_memory,
+        } = *self;
+        f.write_str(if is_power_lost { "loses power" } else { "is killed" })?;
+        write!(f, ": its disk kept the log up to index {last_kept_index}")?;
+        if last_written_index > last_kept_index {
+            let unsynced = IndexRange(last_kept_index + 1, last_written_index);
+            write!(f, " and lost {unsynced}, written but not synced")?;
         }
-        let last_seen = *written.max(kept);
-        if *in_memory > last_seen {
-            write!(f, "; {} had not been written", Indexes(last_seen + 1, *in_memory))?;
+        let first_unwritten_index = last_written_index.max(last_kept_index) + 1;
+        if last_index_in_memory >= first_unwritten_index {
+            let unwritten = IndexRange(first_unwritten_index, last_index_in_memory);
+            write!(f, "; {unwritten} had not been written")?;
         }
         Ok(())
     }
 }
 
 /// Displays a range of log indexes.
-struct Indexes(u64, u64);
+struct IndexRange(u64, u64);
 
-impl fmt::Display for Indexes {
+impl fmt::Display for IndexRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(first, last) = self;
         if first == last { write!(f, "index {first}") } else { write!(f, "{first} to {last}") }

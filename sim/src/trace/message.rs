@@ -14,74 +14,86 @@ pub struct RaftMessage {
     pub(crate) to: u8,
     pub(crate) kind: &'static str,
     term: u64,
-    index: u64,
-    commit: u64,
-    entries: usize,
-    reject: bool,
+    /// Log index, or a hash of the contents if the message is a bootstrap hello.
+    index_or_hash: u64,
+    /// Commit index of a Raft message, or byte offset of a snapshot chunk.
+    commit_or_offset: u64,
+    entry_count: usize,
+    is_rejection: bool,
 }
 
 impl RaftMessage {
     /// Returns the summary of a message.
     #[must_use]
-    pub(crate) fn of(packet: &Packet) -> Self {
+    pub(crate) fn from_packet(packet: &Packet) -> Self {
         match packet {
-            Packet::Member(envelope) => Self::of_envelope(envelope),
-            Packet::Hello { to, hello } => Self::of_hello(*to, hello),
+            Packet::Member(envelope) => Self::from_envelope(envelope),
+            Packet::Hello { to, hello } => Self::from_hello(*to, hello),
         }
     }
 
-    /// Summarizes a hello, a message of a node that bootstraps or joins a cluster.
-    ///
-    /// The field `index` contains a number derived from the hello, because a hello has no log index.
-    fn of_hello(to: RaftId, hello: &Hello) -> Self {
-        // A simulated node sends a hello to find other nodes. It says whether the sender belongs to a
-        // cluster already, or has agreed (pledged) to start a new one.
-        let (from, to) = (host_of(hello.member.id), host_of(to));
+    #[deprecated(note = "renamed to `from_packet`")] // TEMPORARY
+    pub(crate) fn of(packet: &Packet) -> Self {
+        Self::from_packet(packet)
+    }
+
+    /// Returns a summary that has only a sender, a receiver and a kind.
+    const fn header_only(from: RaftId, to: RaftId, kind: &'static str) -> Self {
+        Self {
+            from: host_of(from),
+            to: host_of(to),
+            kind,
+            term: 0,
+            index_or_hash: 0,
+            commit_or_offset: 0,
+            entry_count: 0,
+            is_rejection: false,
+        }
+    }
+
+    /// Summarizes a hello, the message with which nodes find each other to bootstrap a cluster.
+    fn from_hello(to: RaftId, hello: &Hello) -> Self {
+        // A pledge is the sender's promise to bootstrap a certain new cluster.
         let kind = match (&hello.cluster, &hello.pledge) {
             (Some(_), _) => "hello-of-member",
             (None, Some(_)) => "hello-of-pledged",
             (None, None) => "hello",
         };
-        let index = number_of(hello);
-        Self { from, to, kind, term: 0, index, commit: 0, entries: 0, reject: false }
+        let content_hash = number_of(hello);
+        Self { index_or_hash: content_hash, ..Self::header_only(hello.member.id, to, kind) }
     }
 
-    fn of_envelope(envelope: &Envelope) -> Self {
-        // The trace of a simulated run shows such a summary for each message between two nodes.
-        let (from, to) = (host_of(envelope.from), host_of(envelope.to));
-        let kind = envelope.body.kind();
-        let none = Self { from, to, kind, term: 0, index: 0, commit: 0, entries: 0, reject: false };
-
-        // All kinds of messages share these fields. A part of a snapshot has no commit index, so `commit`
-        // contains its offset in the snapshot instead.
+    fn from_envelope(envelope: &Envelope) -> Self {
+        let header = Self::header_only(envelope.from, envelope.to, envelope.body.kind());
         match &envelope.body {
             Body::Raft(message) => Self {
                 term: message.term,
-                index: message.index,
-                commit: message.commit,
-                entries: message.entries.len(),
-                reject: message.reject,
-                ..none
+                index_or_hash: message.index,
+                commit_or_offset: message.commit,
+                entry_count: message.entries.len(),
+                is_rejection: message.reject,
+                ..header
             },
             Body::Chunk { snapshot, offset, .. } | Body::ChunkReceived { snapshot, offset } => {
-                Self { index: snapshot.index, commit: *offset, ..none }
+                Self { index_or_hash: snapshot.index, commit_or_offset: *offset, ..header }
             }
-            Body::NotMember { index } => Self { index: *index, ..none },
-            Body::Forward { .. } | Body::ForwardChange { .. } | Body::Decline { .. } => none,
+            Body::NotMember { index } => Self { index_or_hash: *index, ..header },
+            Body::Forward { .. } | Body::ForwardChange { .. } | Body::Decline { .. } => header,
         }
     }
 
-    /// Returns a number that stands for this message in the hash of all events of a run.
-    ///
-    /// Different messages usually have different numbers. Two runs with the same seed must have the same
-    /// hash.
+    /// Returns a cheap hash of the message, which serves to check that two runs are equal.
     #[must_use]
-    pub const fn number(&self) -> u64 {
-        // Combine all fields. Each is shifted by another number of bits, so that they rarely cancel out.
-        let head =
+    pub const fn fingerprint(&self) -> u64 {
+        // Shift the fields by different amounts, so that they rarely cancel out.
+        let header =
             (self.from as u64) << 60 | (self.to as u64) << 56 | (self.kind.len() as u64) << 50;
-        let body = self.term << 40 ^ self.index << 16 ^ self.commit ^ (self.entries as u64) << 32;
-        head ^ body ^ self.reject as u64
+        header
+            ^ self.term << 40
+            ^ (self.entry_count as u64) << 32
+            ^ self.index_or_hash << 16
+            ^ self.commit_or_offset
+            ^ self.is_rejection as u64
     }
 
     /// Returns true for messages that nodes exchange all the time and that rarely explain a failure.
@@ -89,28 +101,30 @@ impl RaftMessage {
         matches!(self.kind, "heartbeat" | "heartbeat-response")
     }
 
-    /// Writes the contents of the message, for example `: term 4, index 120`.
+    /// Appends the nonzero fields of the message to its name, as in `append: term 4, index 120`.
     fn write_contents(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Traces of a simulated run show only the fields that a message has. All others are 0.
-        let Self { kind, term, index, commit, entries, reject, .. } = self;
-        if kind.starts_with("hello") {
+        // A hello (bootstrap message) has no term, index or entries.
+        if self.kind.starts_with("hello") {
             return Ok(());
         }
+        let is_snapshot_chunk = self.kind.starts_with("chunk");
+        let fields = [
+            ("term", self.term),
+            ("index", self.index_or_hash),
+            (if is_snapshot_chunk { "offset" } else { "commit" }, self.commit_or_offset),
+        ];
         let mut parts = Vec::new();
-        let mut add = |name: &str, value: u64| {
+        for (name, value) in fields {
             if value > 0 {
                 parts.push(format!("{name} {value}"));
             }
-        };
-        add("term", *term);
-        add("index", *index);
-        add(if kind.starts_with("chunk") { "offset" } else { "commit" }, *commit);
-        match entries {
+        }
+        match self.entry_count {
             0 => {}
             1 => parts.push("1 entry".to_owned()),
-            _ => parts.push(format!("{entries} entries")),
+            count => parts.push(format!("{count} entries")),
         }
-        if *reject {
+        if self.is_rejection {
             parts.push("rejected".to_owned());
         }
         if parts.is_empty() { Ok(()) } else { write!(f, ": {}", parts.join(", ")) }
@@ -126,28 +140,31 @@ pub struct CrdtMessage {
     pub kind: &'static str,
     /// True if the message concerns the durable replica, false for the volatile one.
     pub is_durable: bool,
-    /// Four numbers in the message: the incarnation of the sender, the version (epoch) of its member
-    /// list, the number of the exchange between both replicas, and the step of this exchange.
+    /// Header fields of the message, in this order:
+    /// 1. the sender's incarnation, which identifies one life of its replica
+    /// 2. the version of the sender's member list
+    /// 3. the id of the anti-entropy exchange, or 0 outside of an exchange
+    /// 4. the position of the message in that exchange
     pub numbers: [u64; 4],
     /// Length of the message in bytes.
     pub bytes: usize,
 }
 
 impl CrdtMessage {
-    /// Returns a number that stands for this message in the hash of all events of a run.
-    ///
-    /// Different messages usually have different numbers. Two runs with the same seed must have the same
-    /// hash.
+    /// Returns a cheap hash of the message, which serves to check that two runs are equal.
     #[must_use]
-    pub const fn number(&self) -> u64 {
-        // Combine all fields. Each is shifted by another number of bits, so that they rarely cancel out.
-        let [incarnation, epoch, exchange, step] = self.numbers;
-        let head = (self.link.0 as u64) << 60 | (self.link.1 as u64) << 56 | self.bytes as u64;
-        head ^ (self.kind.len() as u64) << 50
+    pub const fn fingerprint(&self) -> u64 {
+        let (from, to) = self.link;
+        let [incarnation, member_list_version, exchange_id, part] = self.numbers;
+
+        // Shift the fields by different amounts, so that they rarely cancel out.
+        let header = (from as u64) << 60 | (to as u64) << 56 | self.bytes as u64;
+        header
+            ^ (self.kind.len() as u64) << 50
             ^ incarnation << 40
-            ^ epoch << 32
-            ^ exchange << 24
-            ^ step << 20
+            ^ member_list_version << 32
+            ^ exchange_id << 24
+            ^ part << 20
     }
 
     /// Returns true for messages that nodes exchange all the time and that rarely explain a failure.
@@ -155,26 +172,25 @@ impl CrdtMessage {
         self.kind == "swim"
     }
 
-    /// Writes the contents of the message, for example `: durable, member list 2, 340 bytes`.
+    /// Appends the header fields and the size of the message to its name, after a colon.
     fn write_contents(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Each CRDT node has a durable and a volatile replica, and most messages concern one of them. A
-        // `swim` message only checks whether another node is alive.
-        let Self { kind, is_durable, numbers, bytes, .. } = self;
-        let [incarnation, epoch, exchange, step] = numbers;
+        let [incarnation, member_list_version, exchange_id, part] = self.numbers;
         f.write_str(": ")?;
-        if *kind != "swim" {
-            let space = space_name(*is_durable);
-            write!(f, "{space}, incarnation {incarnation}, member list {epoch}, ")?;
+        // SWIM (failure detection) messages concern the node, not one of its replicas.
+        if self.kind != "swim" {
+            let replica = replica_name(self.is_durable);
+            write!(f, "{replica}, incarnation {incarnation}, member list {member_list_version}, ")?;
         }
-        if *exchange > 0 {
-            write!(f, "exchange {exchange}, part {step}, ")?;
+        let is_anti_entropy_exchange = exchange_id > 0;
+        if is_anti_entropy_exchange {
+            write!(f, "exchange {exchange_id}, part {part}, ")?;
         }
-        write!(f, "{bytes} bytes")
+        write!(f, "{} bytes", self.bytes)
     }
 }
 
 /// Returns the name of a replica: each CRDT node has a durable and a volatile one.
-pub(crate) const fn space_name(is_durable: bool) -> &'static str {
+pub(crate) const fn replica_name(is_durable: bool) -> &'static str {
     if is_durable { "durable" } else { "volatile" }
 }
 

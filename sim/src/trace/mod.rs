@@ -15,9 +15,12 @@ pub use event::{Crash, EventKind};
 pub use message::{CrdtMessage, RaftMessage};
 
 use crate::names::NodeName;
+#[allow(deprecated)]
+pub use crate::old_names::{Said, Saying, What};
 
-/// Maximum number of events of a run that the simulator remembers. It forgets the oldest ones first. A run of
-/// one simulated minute has about 100,000 events.
+/// Maximum number of events in a trace; the oldest are dropped first.
+///
+/// A run of one simulated minute has about 100,000 events.
 const EVENTS_MAX: usize = 500_000;
 /// Maximum number of events that [`Trace::newest`] returns.
 const NEWEST_MAX: usize = 40;
@@ -47,12 +50,12 @@ impl fmt::Display for Seconds {
     }
 }
 
-/// Client request or replicated command whose contents a trace shows.
+/// Reference to a client request or a replicated command, by which its contents are looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
-    /// Client request with this number.
+    /// A client request, identified by its number.
     Request(u64),
-    /// Command at this log index.
+    /// A replicated command, identified by its log index.
     Command(u64),
 }
 
@@ -70,13 +73,15 @@ pub struct Note {
 }
 
 impl Note {
-    /// Returns this event as a line of text. `describe` returns the contents of a request or a command.
-    pub(crate) fn line(&self, describe: impl FnOnce(Payload) -> Option<String>) -> String {
-        // An event of a simulated run contains only numbers. The simulator knows what a client has
-        // requested, and which command stands in the log.
+    /// Returns the event as a line of text, followed by the contents of its request or command.
+    pub(crate) fn format_line(
+        &self,
+        look_up_contents: impl FnOnce(Payload) -> Option<String>,
+    ) -> String {
+        // An event stores only a request number or a log index, so look up the contents.
         let contents = match self.what {
-            EventKind::Ask { request } => describe(Payload::Request(request)),
-            EventKind::Apply { index, .. } => describe(Payload::Command(index)),
+            EventKind::Ask { request } => look_up_contents(Payload::Request(request)),
+            EventKind::Apply { index, .. } => look_up_contents(Payload::Command(index)),
             _ => None,
         };
         match contents {
@@ -112,9 +117,11 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Returns true if an event must be printed.
+    /// Returns true if the filter selects an event, given its step and its node.
     pub(crate) fn selects(&self, step: u64, node: Option<u8>) -> bool {
-        (self.from..=self.to).contains(&step) && (self.node.is_none() || node == self.node)
+        let matches_step = (self.from..=self.to).contains(&step);
+        let matches_node = self.node.is_none() || node == self.node;
+        matches_step && matches_node
     }
 }
 
@@ -122,26 +129,36 @@ impl Filter {
 #[derive(Debug)]
 pub struct Trace {
     notes: VecDeque<Note>,
-    printed: Option<Filter>,
+    print_filter: Option<Filter>,
 }
 
 impl Trace {
-    /// Creates an empty record of events. If there is a filter, the events that match it are also printed as
-    /// they occur.
+    /// Creates an empty trace. Events that match `print_filter` are also printed as they occur.
     #[must_use]
-    pub fn new(printed: Option<Filter>) -> Self {
-        Self { notes: VecDeque::new(), printed }
+    pub fn new(print_filter: Option<Filter>) -> Self {
+        Self { notes: VecDeque::new(), print_filter }
     }
 
-    /// Records an event. `describe` returns the contents of a request or a command.
-    pub(crate) fn note(&mut self, note: Note, describe: impl FnOnce(Payload) -> Option<String>) {
+    /// Records an event, and prints it if the filter selects it.
+    ///
+    /// Only a printed event needs `look_up_contents`, which describes its request or command.
+    pub(crate) fn record(
+        &mut self,
+        note: Note,
+        look_up_contents: impl FnOnce(Payload) -> Option<String>,
+    ) {
         if self.notes.len() == EVENTS_MAX {
             self.notes.pop_front();
         }
         self.notes.push_back(note);
-        if self.printed.is_some_and(|filter| filter.selects(note.step, note.node)) {
-            println!("{}", note.line(describe));
+        if self.print_filter.is_some_and(|filter| filter.selects(note.step, note.node)) {
+            println!("{}", note.format_line(look_up_contents));
         }
+    }
+
+    #[deprecated(note = "renamed to `record`")] // TEMPORARY
+    pub(crate) fn note(&mut self, note: Note, describe: impl FnOnce(Payload) -> Option<String>) {
+        self.record(note, describe);
     }
 
     pub(crate) const fn notes(&self) -> &VecDeque<Note> {
@@ -155,12 +172,3 @@ impl Trace {
         self.notes.range(first..).map(Note::to_string).collect()
     }
 }
-
-/// Former name of [`EventKind`].
-pub use event::EventKind as What;
-/// Former name of [`RaftMessage`].
-#[deprecated(note = "use RaftMessage")]
-pub type Said = RaftMessage;
-/// Former name of [`CrdtMessage`].
-#[deprecated(note = "use CrdtMessage")]
-pub type Saying = CrdtMessage;

@@ -1,0 +1,98 @@
+//! Sums up the results of all runs of `cargo sim`.
+//!
+//! A successful run is *weak* if no fault occurred, or if most operations have an unknown outcome.
+//! Weak runs prove little, so `cargo sim` fails if there are too many.
+
+use std::time::Duration;
+
+use super::run_name;
+use crate::coverage::Coverage;
+use crate::runner::{Job, Report};
+
+/// Maximum number of weak runs (see [`Report::is_weak`]) that the summary lists by name.
+const WEAK_EXAMPLES_MAX: usize = 20;
+/// Percentage of weak runs (see [`Report::is_weak`]) above which `cargo sim` fails.
+const WEAK_PERCENT_MAX: u64 = 5;
+
+/// Totals of all runs.
+#[derive(Debug, Default)]
+pub(super) struct Totals {
+    pub runs: u64,
+    pub failed_runs: u64,
+    /// Number of successful runs without faults, or with mostly unknown outcomes.
+    pub weak_runs: u64,
+    steps: u64,
+    operations: u64,
+    faults: u64,
+    simulated: Duration,
+    /// Real time of all runs, summed over all threads. Repeats that check determinism do not count.
+    real_time: Duration,
+    pub coverage: Coverage,
+    /// Names of a few runs that had no faults or mostly unknown outcomes.
+    pub weak_run_examples: Vec<String>,
+}
+
+impl Totals {
+    /// Adds the result of a run.
+    pub fn add(&mut self, job: &Job, report: &Report) {
+        self.runs += 1;
+        self.failed_runs += u64::from(report.result.is_err());
+
+        // A weak run had no faults, or mostly unknown outcomes.
+        if report.is_weak() {
+            self.weak_runs += 1;
+            if self.weak_run_examples.len() < WEAK_EXAMPLES_MAX {
+                self.weak_run_examples.push(run_name(job));
+            }
+        }
+
+        self.steps += report.steps;
+        self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
+        self.faults += report.coverage.faults_fired();
+        self.simulated += report.simulated;
+        self.real_time += report.wall;
+        self.coverage.add(&report.coverage);
+    }
+
+    pub const fn has_too_many_weak_runs(&self) -> bool {
+        self.weak_runs * 100 > self.runs * WEAK_PERCENT_MAX
+    }
+
+    /// Returns the simulated time divided by the real time that one processor needs for it.
+    fn speedup(&self) -> f64 {
+        self.simulated.as_secs_f64() / self.real_time.as_secs_f64().max(1e-9)
+    }
+
+    /// Returns the totals as a line of text. `elapsed` is the real time since the program started.
+    pub fn to_line(&self, elapsed: Duration) -> String {
+        format!(
+            "seeds={} failed={} weak={} steps={} ops={} faults={} simulated={}s wall={:.1}s ratio={:.0}x",
+            self.runs,
+            self.failed_runs,
+            self.weak_runs,
+            self.steps,
+            self.operations,
+            self.faults,
+            self.simulated.as_secs(),
+            elapsed.as_secs_f64(),
+            self.speedup(),
+        )
+    }
+
+    /// Returns the summary as a JSON object.
+    pub fn to_json(&self, elapsed: Duration) -> String {
+        format!(
+            "{{\"seeds\":{},\"failed\":{},\"weak\":{},\"steps\":{},\"ops\":{},\"faults\":{},\
+             \"simulated_s\":{},\"wall_s\":{:.1},\"ratio\":{:.0}}}",
+            self.runs,
+            self.failed_runs,
+            self.weak_runs,
+            self.steps,
+            self.operations,
+            self.faults,
+            self.simulated.as_secs(),
+            elapsed.as_secs_f64(),
+            self.speedup(),
+        )
+    }
+}
