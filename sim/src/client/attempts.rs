@@ -17,93 +17,108 @@ use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Context;
 
+/// Offset that gives retries other random numbers than operations and watches.
+const RETRY_RNG_OFFSET: u32 = 1 << 30;
+/// Shortest wait before a retry, in microseconds.
+const RETRY_WAIT_MIN_US: u64 = 50_000;
+/// Longest wait before a retry, in microseconds.
+const RETRY_WAIT_MAX_US: u64 = 1_500_000;
+/// Longest wait before a retry once all faults are repaired, in microseconds.
+const RETRY_WAIT_MAX_AFTER_HEALING_US: u64 = 300_000;
+/// Probability, per million, that a client sends an operation to its connected node.
+const CONNECTED_NODE_PER_MILLION: u32 = 700_000;
+/// Probability, per million, that a list request continues after the client's previous page.
+const CONTINUED_LISTINGS_PER_MILLION: u32 = 500_000;
+/// Upper limit for the number of clients.
+const CLIENTS_MAX: i64 = 16;
+/// Shortest timeout of an operation, in milliseconds.
+const TIMEOUT_MIN_MS: u64 = 500;
+/// How long a client still waits for a response after the request's deadline, in milliseconds.
+const GRACE_PERIOD_MS: u64 = 500;
+/// How often clients look for overdue requests once all faults are repaired, in microseconds.
+pub(super) const POLL_INTERVAL_AFTER_HEALING_US: u64 = 300_000;
+/// Number of attempts after which a client gives up a write.
+const ATTEMPTS_MAX: u32 = 200;
+
 impl Clients {
     /// Starts several operations of a client at once (a *burst*), and schedules the next burst.
-    pub(super) fn run_burst(&mut self, index: u8, context: &mut Context<'_>) {
-        // The simulated clients work in bursts, with pauses between them. Before each burst, a
-        // client gives up requests that a fault has left without a response, and restarts its
-        // watch.
-        self.give_up_overdue_requests(context);
-        self.tend_watch(index, context);
+    pub(super) fn run_burst(&mut self, client: u8, context: &mut Context<'_>) {
+        self.time_out_overdue_requests(context);
+        self.maintain_watch(client, context);
+
+        // After all faults are healed, the run is ending. Only wait for the pending requests.
         if self.is_healed {
-            // At the end of the run, clients start no operations any more, but still give up
-            // overdue requests.
-            if !self.pending.is_empty() {
-                context.wake_at(context.now_us + BURST_AFTER_HEALING_US, u32::from(index));
+            if !self.pending_requests.is_empty() {
+                context.wake_at(context.now_us + POLL_INTERVAL_AFTER_HEALING_US, u32::from(client));
             }
             return;
         }
 
-        // The next burst begins after 50 % to 150 % of the average time.
-        let n = self.clients[usize::from(index)].operation_count;
-        let mut rng = context.rng_for(Subject::Operation { client: index, n });
+        // Schedule the next burst after 50 % to 150 % of the average period.
+        let operation_count = self.clients[usize::from(client)].operation_count;
+        let mut rng = client_rng(client, operation_count, context);
         let period_us = context.plan.burst_period_ms * 1_000;
         let wait_us = rng.between(period_us / 2, period_us * 3 / 2);
-        context.wake_at(context.now_us + wait_us, u32::from(index));
+        context.wake_at(context.now_us + wait_us, u32::from(client));
 
-        for _ in 0..rng.between(1, context.plan.burst_max) {
-            self.start_operation(index, context);
+        let burst_size = rng.between(1, context.plan.burst_max);
+        for _ in 0..burst_size {
+            self.start_operation(client, context);
         }
     }
 
     /// Starts a random operation of a client.
-    fn start_operation(&mut self, index: u8, context: &mut Context<'_>) {
-        // The seed of the run and the number of the operation determine what a simulated client
-        // does.
-        let client = &mut self.clients[usize::from(index)];
+    fn start_operation(&mut self, client_index: u8, context: &mut Context<'_>) {
+        let client = &mut self.clients[usize::from(client_index)];
         client.operation_count += 1;
-        let connected_to = client.connected_to;
-        let subject = Subject::Operation { client: index, n: client.operation_count };
-
-        // A recorded schedule can list operations that the replay must leave out, in the same way
-        // as it lists faults. Random runs perform all operations, so they draw no such fault.
-        let draw_no_fault = |_: &mut Rng| None;
-        let is_left_out = context.choices.choose_fault(subject, draw_no_fault).is_some();
-        if is_left_out {
+        let connected_node = client.connected_node;
+        let subject = Subject::Operation { client: client_index, n: client.operation_count };
+        if is_skipped_by_replay(subject, context) {
             return;
         }
 
-        // Most operations go to the node to which the client is connected, and the others to a
-        // random one.
         let mut rng = context.rng_for(subject);
-        let generated = self.generate(index, context.plan, &mut rng);
+        let generated = self.generate_operation(client_index, context.plan, &mut rng);
+
+        // Send most operations to the connected node, and the rest to a random node.
         let uses_connected_node = rng.chance(CONNECTED_NODE_PER_MILLION);
-        let node = if uses_connected_node { connected_to } else { any_node(&mut rng, context) };
-        let operation = self.record_start(index, node, generated);
+        let node =
+            if uses_connected_node { connected_node } else { random_node(&mut rng, context) };
+        let operation = self.record_start(client_index, node, generated);
         self.send_operation(operation, node, context);
     }
 
     /// Generates a random operation for a client.
-    pub(super) fn generate(&self, index: u8, plan: &Plan, rng: &mut Rng) -> GeneratedOperation {
-        // A listing returns only one page. Half of the listings continue where the last page ended.
-        let client = &self.clients[usize::from(index)];
-        let is_continued = rng.chance(CONTINUED_LISTINGS_PER_MILLION);
-        let cursor = if is_continued { client.cursor.as_str() } else { "" };
-
-        // Each write of a run has a unique value, so that a read shows which write it returns.
+    pub(super) fn generate_operation(
+        &self,
+        client_index: u8,
+        plan: &Plan,
+        rng: &mut Rng,
+    ) -> GeneratedOperation {
+        let client = &self.clients[usize::from(client_index)];
+        let continues_listing = rng.chance(CONTINUED_LISTINGS_PER_MILLION);
         let generator = OperationGenerator {
             plan,
             keys: &self.keys,
             known_versions: &client.known_versions,
-            cursor,
-            unique: i64::from(client.operation_count) * CLIENTS_MAX + i64::from(index),
+            list_cursor: if continues_listing { client.list_cursor.as_str() } else { "" },
+            operation_id: i64::from(client.operation_count) * CLIENTS_MAX + i64::from(client_index),
         };
         generator.generate(rng)
     }
 
-    /// Records the start of an operation.
+    /// Records the start of an operation for the linearizability check.
     pub(super) fn record_start(
         &mut self,
-        index: u8,
+        client: u8,
         node: u8,
         generated: GeneratedOperation,
     ) -> OpenOperation {
-        // The history contains the start, the end and the result of each client operation. The
-        // final check of the run decides whether the results are correct.
         let keyspace = &self.keys.keyspaces[generated.keyspace];
+        let call_index = self.recording.begin_call(client, node, keyspace, generated.request);
         OpenOperation {
-            client: index,
-            call: self.recording.begin_call(index, node, keyspace, generated.request),
+            client,
+            call_index,
             method: generated.method,
             variant: generated.variant,
             keyspace: generated.keyspace,
@@ -115,64 +130,72 @@ impl Clients {
         }
     }
 
-    /// Sends an operation to a node. A write first waits for an open session.
+    /// Sends a read or a write to a node.
     pub(super) fn send_operation(
         &mut self,
-        mut operation: OpenOperation,
+        operation: OpenOperation,
         node: u8,
         context: &mut Context<'_>,
     ) {
-        // Only a write has an action, which is its command. A read needs no session.
-        let Some(action) = operation.action.clone() else {
-            let content = RequestContent::Operation(operation);
-            return self.send_request(content, node, Request::Read, context);
-        };
-        let session = &mut self.clients[usize::from(operation.client)].session;
-        if operation.stamp.is_none() && session.needs_opening() {
-            return self.wait_for_session(operation, node, context);
+        if let Some(write_action) = operation.action.clone() {
+            self.send_write(operation, write_action, node, context);
+        } else {
+            self.send_request(RequestContent::Operation(operation), node, Request::Read, context);
         }
-
-        // The stamp of a write consists of the session and a number. If the client repeats the
-        // write under the same number, the state machine does not execute it again.
-        let stamp = match operation.stamp {
-            None => {
-                let Ok(stamp) = session.begin() else {
-                    return self.finish_failed(&operation, ErrorKind::RateLimited, context);
-                };
-                self.recording.record_stamp(operation.call, stamp);
-                stamp
-            }
-            Some(first) => {
-                // The session may have ended, or have given up this write.
-                let Some(stamp) = session.stamp_for_retry(first) else {
-                    return self.finish_unknown(&operation, context);
-                };
-                stamp
-            }
-        };
-
-        operation.stamp = Some(stamp);
-        operation.send_count += 1;
-        // The history contains the log position of the write once a node has executed it.
-        let log_position = self.recording.call_at(operation.call).label;
-        operation.was_applied_before = log_position.is_some();
-        let command = Command { session: Some(stamp), action };
-        let content = RequestContent::Operation(operation);
-        self.send_request(content, node, Request::Write(command), context);
     }
 
-    /// Keeps a write until its client has a session, and opens a session if that has not begun.
-    fn wait_for_session(&mut self, write: OpenOperation, node: u8, context: &mut Context<'_>) {
-        let index = write.client;
-        let client = &mut self.clients[usize::from(index)];
+    /// Sends a write to a node, or queues the write if its client has no session yet.
+    fn send_write(
+        &mut self,
+        mut write: OpenOperation,
+        action: Action,
+        node: u8,
+        context: &mut Context<'_>,
+    ) {
+        // The cluster deduplicates writes by their stamp (session id and sequence number).
+        let session = &mut self.clients[usize::from(write.client)].session;
+        let stamp = if let Some(previous_stamp) = write.stamp {
+            let Some(stamp) = session.stamp_for_retry(previous_stamp) else {
+                // The session has ended or has given up the write, so a retry is not safe.
+                return self.finish_unknown(&write, context);
+            };
+            stamp
+        } else if session.needs_opening() {
+            return self.queue_until_session_opens(write, node, context);
+        } else {
+            let Ok(stamp) = session.begin() else {
+                // The session has too many unfinished writes.
+                return self.finish_failed(&write, ErrorKind::RateLimited, context);
+            };
+            self.recording.record_stamp(write.call_index, stamp);
+            stamp
+        };
+
+        write.stamp = Some(stamp);
+        write.send_count += 1;
+        write.was_applied_before = self.recording.log_position(write.call_index).is_some();
+        let request = Request::Write(Command { session: Some(stamp), action });
+        self.send_request(RequestContent::Operation(write), node, request, context);
+    }
+
+    /// Queues a write until its client has a session. The first queued write requests the session.
+    fn queue_until_session_opens(
+        &mut self,
+        write: OpenOperation,
+        node: u8,
+        context: &mut Context<'_>,
+    ) {
+        let client_index = write.client;
+        let client = &mut self.clients[usize::from(client_index)];
         client.waiting_writes.push(write);
-        if client.opening.is_none() {
+        if !client.is_opening_session {
+            client.is_opening_session = true;
             let request = Request::Write(Command::new(Action::OpenSession));
-            self.send_request(RequestContent::OpenSession(index), node, request, context);
+            self.send_request(RequestContent::OpenSession(client_index), node, request, context);
         }
     }
 
-    /// Sends a request to a node, and records it until its response arrives.
+    /// Sends a request to a node, and tracks the request until its response arrives.
     fn send_request(
         &mut self,
         content: RequestContent,
@@ -180,61 +203,49 @@ impl Clients {
         request: Request,
         context: &mut Context<'_>,
     ) {
-        // Operations have different timeouts: a quarter, half, three quarters or all of the longest
-        // one. Some of them therefore expire in the middle of a fault.
-        let timeout_max_ms = context.plan.patience_ms;
-        let timeout_ms = match &content {
-            RequestContent::Operation(operation) => {
-                let quarters = 1 + u64::from(operation.call) % 4;
-                (timeout_max_ms * quarters / 4).max(TIMEOUT_MIN_MS)
-            }
-            RequestContent::OpenSession(_) => timeout_max_ms,
-        };
+        let timeout_ms = request_timeout_ms(&content, context.plan.patience_ms);
+        let request_id = context.ask(node, request, timeout_ms);
 
-        // Failure reports describe each request by its purpose.
-        let id = context.ask(node, request, timeout_ms);
+        // Record the purpose of the request for failure reports.
         let purpose = match &content {
-            RequestContent::Operation(operation) => Purpose::Call(operation.call),
-            RequestContent::OpenSession(client) => {
-                self.clients[usize::from(*client)].opening = Some(id);
-                Purpose::OpenSession(*client)
+            RequestContent::Operation(operation) => {
+                Purpose::Call { call_index: operation.call_index }
             }
+            RequestContent::OpenSession(client) => Purpose::OpenSession { client: *client },
         };
+        self.recording.record_request(request_id, purpose);
 
-        self.recording.record_request(id, purpose);
-
-        // The node responds by the deadline, unless a fault has paused or crashed it. The client
-        // then gives up a little later.
-        let give_up_us = context.now_us + (timeout_ms + GRACE_MS) * 1_000;
-        self.pending.insert(id, PendingRequest { content, node, give_up_us });
+        // A paused or crashed node does not respond, so the client needs its own deadline.
+        let give_up_us = context.now_us + (timeout_ms + GRACE_PERIOD_MS) * 1_000;
+        self.pending_requests.insert(request_id, PendingRequest { content, node, give_up_us });
     }
 
-    /// Gives up requests without a response in time. Their node may be paused or gone.
-    fn give_up_overdue_requests(&mut self, context: &mut Context<'_>) {
+    /// Fails all overdue requests with a timeout error.
+    fn time_out_overdue_requests(&mut self, context: &mut Context<'_>) {
         let now_us = context.now_us;
-        for request in self.pending_where(|request| request.give_up_us <= now_us) {
+        for request in self.find_pending(|request| request.give_up_us <= now_us) {
             context.coverage.mark(Mark::ClientGaveUp);
             self.fail_request(request, ErrorKind::Timeout, context);
         }
     }
 
-    /// Handles a request that will get no response. A write may still have been applied, or be
-    /// applied later.
+    /// Handles a request that has timed out or has lost its connection.
     pub(super) fn fail_request(
         &mut self,
-        request: RequestId,
+        request_id: RequestId,
         kind: ErrorKind,
         context: &mut Context<'_>,
     ) {
-        // The request of a simulated client has timed out, or its connection has broken. A read has
-        // no effect, so it has simply failed. But the cluster may have executed a write.
-        let Some(request) = self.pending.remove(&request) else { return };
+        let Some(request) = self.pending_requests.remove(&request_id) else { return };
         match request.content {
-            RequestContent::OpenSession(client) => self.fail_opening(client, kind, context),
-            RequestContent::Operation(read) if read.action.is_none() => {
-                self.finish_failed(&read, kind, context);
+            RequestContent::OpenSession(client) => {
+                self.handle_session_failure(client, kind, context)
             }
-            RequestContent::Operation(write) => self.handle_unknown_outcome(write, context),
+            // The cluster may have applied the write, or may still apply it.
+            RequestContent::Operation(write) if write.is_write() => {
+                self.handle_unknown_outcome(write, context)
+            }
+            RequestContent::Operation(read) => self.finish_failed(&read, kind, context),
         }
     }
 
@@ -244,14 +255,15 @@ impl Clients {
         mut write: OpenOperation,
         context: &mut Context<'_>,
     ) {
-        // The cluster may or may not have executed the write. To learn this, the client sends the
-        // write again under the same number (stamp) of its session. The cluster executes a number
-        // only once, and returns the first result to a repetition.
+        // Keep the stamp (session id and sequence number), so that the cluster can deduplicate
+        // the retry.
         let stamp = write.stamp.expect("a write that was sent has a stamp");
         self.clients[usize::from(write.client)].session.keep_for_retry(stamp);
+
+        // Record the unknown outcome only once.
         if !write.has_unknown_outcome {
             write.has_unknown_outcome = true;
-            self.recording.end_call(write.call, CallResult::Unknown, None);
+            self.recording.end_call(write.call_index, CallResult::Unknown, None);
             count_operation(context.coverage, write.method, write.variant, Ending::Unknown);
         }
 
@@ -264,62 +276,61 @@ impl Clients {
     /// Schedules another attempt of an operation, after a random wait.
     pub(super) fn schedule_retry(&mut self, operation: OpenOperation, context: &mut Context<'_>) {
         // Once all faults are repaired, the clients hurry to finish their operations.
-        let mut rng = retry_rng(operation.client, operation.call, context);
+        let mut rng =
+            client_rng(operation.client, RETRY_RNG_OFFSET + operation.call_index, context);
         let wait_max_us =
             if self.is_healed { RETRY_WAIT_MAX_AFTER_HEALING_US } else { RETRY_WAIT_MAX_US };
         let wait_us = rng.between(RETRY_WAIT_MIN_US, wait_max_us);
 
-        // The simulator wakes the client at that time, and passes the token of this wake-up.
+        // Start a timer with a new token, and store the operation under that token.
         self.last_retry_token += 1;
         context.wake_at(context.now_us + wait_us, self.last_retry_token);
         self.retries.insert(self.last_retry_token, operation);
     }
 
-    /// Sends an operation again. `wake_up` is the number of the timer that has ended the wait.
+    /// Resends an operation whose retry timer has fired.
     pub(super) fn retry(
         &mut self,
         operation: OpenOperation,
-        wake_up: u32,
+        timer_token: u32,
         context: &mut Context<'_>,
     ) {
-        // An earlier attempt of this client operation has failed, or its outcome is unknown. The
-        // next one goes to a random node. At the end of the run, when all faults are repaired, it
-        // goes to a member of the cluster: a removed node could not execute it.
-        let mut rng = retry_rng(operation.client, wake_up, context);
+        let mut rng = client_rng(operation.client, RETRY_RNG_OFFSET + timer_token, context);
         let node = if self.is_healed {
-            rng.pick(&context.nodes.wanted())
+            // The run is ending and the retry must succeed, so avoid removed nodes.
+            let members = context.nodes.wanted();
+            rng.pick(&members)
         } else {
-            any_node(&mut rng, context)
+            random_node(&mut rng, context)
         };
 
-        // A repeated write has the same session and number (its stamp) as before, so that the
-        // cluster executes it only once. The simulator counts how often this was tested.
-        let has_same_stamp = operation.stamp.is_some();
-        if has_same_stamp {
+        // Count the retries that test the deduplication of writes.
+        let was_sent_before = operation.stamp.is_some();
+        if was_sent_before {
             context.coverage.mark(Mark::SentAgain);
         }
         self.send_operation(operation, node, context);
     }
 
-    /// Records the final outcome of an operation.
+    /// Records the final result of an operation.
     pub(super) fn finish_operation(
         &mut self,
         operation: &OpenOperation,
-        outcome: CallResult,
+        result: CallResult,
         context: &mut Context<'_>,
     ) {
-        // The simulator counts how each operation ended, to show what the runs have tested. If the
-        // outcome was unknown, the client has now learned it by repeating the write.
+        // Update the coverage statistics. A retry that reveals an unknown outcome counts as
+        // `Resolve`.
         if operation.has_unknown_outcome {
             count_operation(context.coverage, Method::Resolve, Variant::Plain, Ending::Done);
         }
-        let ending = Ending::of(&outcome);
+        let ending = Ending::from_result(&result);
         count_operation(context.coverage, operation.method, operation.variant, ending);
-        self.known_outcomes += 1;
+        self.known_outcome_count += 1;
 
-        self.learn_from_result(operation, &outcome);
-        self.recording.end_call(operation.call, outcome, None);
-        self.release_stamp(operation);
+        self.remember_result(operation, &result);
+        self.recording.end_call(operation.call_index, result, None);
+        self.finish_in_session(operation);
     }
 
     /// Ends an operation that has failed without an effect.
@@ -334,103 +345,96 @@ impl Clients {
 
     /// Ends a write whose outcome stays unknown.
     pub(super) fn finish_unknown(&mut self, write: &OpenOperation, context: &mut Context<'_>) {
-        self.recording.end_call(write.call, CallResult::Unknown, None);
+        self.recording.end_call(write.call_index, CallResult::Unknown, None);
         if !write.has_unknown_outcome {
             count_operation(context.coverage, write.method, write.variant, Ending::Unknown);
         }
-        self.release_stamp(write);
+        self.finish_in_session(write);
     }
 
-    /// Allows the session to forget a write, because the client will not send it again.
-    fn release_stamp(&mut self, operation: &OpenOperation) {
+    /// Marks a write as finished in its client's session, so that the cluster may discard its
+    /// result.
+    fn finish_in_session(&mut self, operation: &OpenOperation) {
         if let Some(stamp) = operation.stamp {
             self.clients[usize::from(operation.client)].session.finish(stamp);
         }
     }
 
-    /// Remembers the versions in a result, for conditions of later writes, and the position at
-    /// which a listing ended.
-    pub(super) fn learn_from_result(&mut self, operation: &OpenOperation, outcome: &CallResult) {
+    /// Remembers the key versions and the list cursor in a result, for the client's later
+    /// operations.
+    pub(super) fn remember_result(&mut self, operation: &OpenOperation, result: &CallResult) {
         use history::Request;
 
-        // Some writes of the simulated clients have a condition: they succeed only if the key still
-        // has a certain version. For these conditions, each client remembers the versions that it
-        // has seen.
+        // The client uses the versions that it has seen as conditions of later writes.
         let client = &mut self.clients[usize::from(operation.client)];
-        let mut remember = |key: &Key, version: Version| {
-            if let Some(index) = self.keys.index_of(operation.keyspace, key) {
+        let mut remember_version = |key: &Key, version: Version| {
+            if let Some(index) = self.keys.find_flat_index(operation.keyspace, key) {
                 client.known_versions[index].add(version);
             }
         };
 
-        match (outcome, &self.recording.call_at(operation.call).request) {
+        match (result, &self.recording.call(operation.call_index).request) {
             (
                 CallResult::Ok(ReturnValue::Entry(entry)),
                 Request::Get(key) | Request::Entry(key),
             ) => {
-                remember(key, entry.version);
+                remember_version(key, entry.version);
             }
             (CallResult::Ok(ReturnValue::Entry(entry)), Request::Put(put)) => {
-                remember(&put.key, entry.version);
+                remember_version(&put.key, entry.version);
             }
             (CallResult::Ok(ReturnValue::Page(page)), _) => {
                 for item in &page.items {
-                    remember(&item.key, item.version);
+                    remember_version(&item.key, item.version);
                 }
                 // A later listing can continue after this page.
-                client.cursor = if page.has_more { page.cursor.clone() } else { String::new() };
+                client.list_cursor =
+                    if page.has_more { page.cursor.clone() } else { String::new() };
             }
-            // The error of a put contains the version that the key has.
-            (CallResult::Failed(refusal), Request::Put(put)) => {
-                if let Some(version) = refusal.current {
-                    remember(&put.key, version);
+            // A rejected put reports the key's current version.
+            (CallResult::Failed(rejection), Request::Put(put)) => {
+                if let Some(version) = rejection.current {
+                    remember_version(&put.key, version);
                 }
             }
             _ => {}
         }
     }
 
-    /// Connects a client to another node after its node has ended.
-    pub(super) fn change_node(&mut self, client: u8, context: &mut Context<'_>) {
-        // The random choice depends on the seed of the run, on the client and on this number.
-        let n = self.last_retry_token;
-        let mut rng = context.rng_for(Subject::Operation { client, n });
-        self.clients[usize::from(client)].connected_to = any_node(&mut rng, context);
+    /// Connects a client to a random node.
+    pub(super) fn reconnect(&mut self, client: u8, context: &mut Context<'_>) {
+        // The retry token only serves as a counter that varies the random choice.
+        let mut rng = client_rng(client, self.last_retry_token, context);
+        self.clients[usize::from(client)].connected_node = random_node(&mut rng, context);
     }
 }
 
-/// Returns a random node that clients know. It may be down.
-pub(super) fn any_node(rng: &mut Rng, context: &Context<'_>) -> u8 {
+/// Picks a random node for a client to contact. The node may be down.
+pub(super) fn random_node(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.known())
 }
 
-/// Returns the random numbers for a decision about a retry. They depend only on the seed of the
-/// run, on the client and on `number`.
-fn retry_rng(client: u8, number: u32, context: &Context<'_>) -> Rng {
-    let n = FIRST_RETRY_DECISION + number;
-    context.rng_for(Subject::Operation { client, n })
+/// Returns a random generator that depends only on the run's seed, `client` and `stream`.
+pub(super) fn client_rng(client: u8, stream: u32, context: &Context<'_>) -> Rng {
+    context.rng_for(Subject::Operation { client, n: stream })
 }
 
-/// Smallest number that seeds a random decision about a retry. Smaller numbers seed the operations
-/// of the client.
-const FIRST_RETRY_DECISION: u32 = 1 << 30;
-/// Shortest wait before an operation is sent again, in microseconds.
-const RETRY_WAIT_MIN_US: u64 = 50_000;
-/// Longest wait before an operation is sent again, in microseconds.
-const RETRY_WAIT_MAX_US: u64 = 1_500_000;
-/// Longest wait before an operation is sent again, after all faults are repaired, in microseconds.
-const RETRY_WAIT_MAX_AFTER_HEALING_US: u64 = 300_000;
-/// Probability, per million, that an operation goes to the node to which its client is connected.
-const CONNECTED_NODE_PER_MILLION: u32 = 700_000;
-/// Probability, per million, that a listing continues where the client's last one ended.
-const CONTINUED_LISTINGS_PER_MILLION: u32 = 500_000;
-/// Upper limit for the number of clients.
-const CLIENTS_MAX: i64 = 16;
-/// Shortest timeout of an operation, in milliseconds.
-const TIMEOUT_MIN_MS: u64 = 500;
-/// Time for which a client waits after the deadline of its request, in milliseconds.
-const GRACE_MS: u64 = 500;
-/// Time between the wake-ups of a client at the end of a run, in microseconds.
-pub(super) const BURST_AFTER_HEALING_US: u64 = 300_000;
-/// Number of attempts after which a client gives up a write.
-const ATTEMPTS_MAX: u32 = 200;
+/// Returns true if the run replays a schedule file that omits this operation.
+fn is_skipped_by_replay(operation: Subject, context: &mut Context<'_>) -> bool {
+    // A schedule file lists omitted operations among its faults. Random runs omit no operations.
+    let draw_no_fault = |_: &mut Rng| None;
+    context.choices.choose_fault(operation, draw_no_fault).is_some()
+}
+
+/// Returns the timeout of a request in milliseconds.
+fn request_timeout_ms(content: &RequestContent, timeout_max_ms: u64) -> u64 {
+    match content {
+        RequestContent::Operation(operation) => {
+            // Use one to four quarters of the maximum, so that some requests time out during a
+            // fault.
+            let quarters = 1 + u64::from(operation.call_index) % 4;
+            (timeout_max_ms * quarters / 4).max(TIMEOUT_MIN_MS)
+        }
+        RequestContent::OpenSession(_) => timeout_max_ms,
+    }
+}

@@ -14,7 +14,7 @@ use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, KeyEvent, RevisionChange, SessionStamp};
 use plimsoll::raft::RequestId;
 
-use super::recording::{ANY_NODE, Purpose};
+use super::recording::{Purpose, UNKNOWN_NODE};
 use super::watch::Watch;
 use super::{Clients, OpenOperation};
 use crate::choices::{Choices, Subject};
@@ -22,24 +22,23 @@ use crate::invariants::{Promise, Violation};
 use crate::scenario::Plan;
 use crate::trace::SimTime;
 
-/// Operation for a remote client to perform.
+/// Operation that a client in its own simulated process sends over the network.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteOperation {
-    /// Number of the operation in the trace, among all requests.
+    /// Request id under which traces and failure reports show the operation.
     pub number: u64,
     pub keyspace: Keyspace,
     pub request: Request,
     /// Command of a write; None for a read.
     pub action: Option<Action>,
-    /// Data that every simulated client keeps about an unfinished operation, such as its position
-    /// in the recorded history.
-    record: OpenOperation,
+    open: OpenOperation,
 }
 
-/// Watch of a remote client.
+/// Subscription to changes of keys, for a client in its own simulated process.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteWatch {
-    /// Unique id in the history. A watch that cannot resume gets a new id.
+    /// Id under which the delivered changes are recorded. Changes when the watch restarts after a
+    /// gap.
     pub id: u64,
     pub client: u8,
     pub keyspace: Keyspace,
@@ -49,21 +48,38 @@ pub(crate) struct RemoteWatch {
     pub last: Option<Version>,
 }
 
+impl RemoteWatch {
+    fn from_local(watch: &Watch) -> Self {
+        Self {
+            id: watch.id,
+            client: watch.client,
+            keyspace: watch.keyspace.clone(),
+            prefix: watch.prefix.clone(),
+            last: None,
+        }
+    }
+}
+
 impl RemoteOperation {
-    /// Returns the position of the operation in the history.
+    /// Returns the index of the operation in the list of recorded calls.
+    pub const fn call_index(&self) -> u32 {
+        self.open.call_index
+    }
+
+    #[deprecated(note = "renamed to `call_index`")] // TEMPORARY
     pub const fn call(&self) -> u32 {
-        self.record.call
+        self.call_index()
     }
 }
 
 impl Clients {
-    /// Turns some clients into remote clients, and returns their watches.
+    /// Hands these clients over to the caller, which then runs them over the simulated network.
     ///
-    /// From then on, the caller must perform the operations and watches of these clients.
+    /// Returns the watches of these clients, which the caller must run too.
     pub(crate) fn make_remote(&mut self, clients: &[u8]) -> Vec<RemoteWatch> {
         self.remote_clients = clients.iter().copied().collect();
         let watches = self.watches.iter().filter(|watch| clients.contains(&watch.client));
-        watches.map(Watch::to_remote).collect()
+        watches.map(RemoteWatch::from_local).collect()
     }
 
     /// Sets the current time. All events are recorded with this time until the next call.
@@ -77,50 +93,45 @@ impl Clients {
         operation: &RemoteOperation,
         outcome: &CallResult,
     ) -> String {
-        self.recording.result_text(&operation.request, outcome)
+        self.recording.describe_result(&operation.request, outcome)
     }
 
-    /// Generates an operation for a remote client and records its start. `request` is its number in
-    /// the trace.
+    /// Generates the next operation of a remote client, and records its start.
     pub(crate) fn start_remote_operation(
         &mut self,
-        index: u8,
+        client_index: u8,
         plan: &Plan,
         choices: &mut Choices,
-        request: RequestId,
+        request_id: RequestId,
     ) -> RemoteOperation {
-        // A remote client runs in a simulated process of its own, and sends its operations over the
-        // network. Here, the next one is only generated, and recorded in the history of all
-        // clients.
-        let client = &mut self.clients[usize::from(index)];
+        let client = &mut self.clients[usize::from(client_index)];
         client.operation_count += 1;
-        let subject = Subject::Operation { client: index, n: client.operation_count };
-        let generated = self.generate(index, plan, &mut choices.rng_for(subject));
-        let (contents, action) = (generated.request.clone(), generated.action.clone());
+        let subject = Subject::Operation { client: client_index, n: client.operation_count };
+        let generated = self.generate_operation(client_index, plan, &mut choices.rng_for(subject));
+        let request = generated.request.clone();
+        let action = generated.action.clone();
         let keyspace = self.keys.keyspaces[generated.keyspace].clone();
 
-        // The history names no node, because the remote client itself chooses one. With the request
-        // number, a failure report finds the events of this operation.
-        let record = self.record_start(index, ANY_NODE, generated);
-        self.recording.record_request(request, Purpose::Call(record.call));
-        self.remote_pending += 1;
-        RemoteOperation { number: request.0, keyspace, request: contents, action, record }
+        // The node is unknown here, because the remote client chooses the node itself.
+        let open = self.record_start(client_index, UNKNOWN_NODE, generated);
+        self.recording.record_request(request_id, Purpose::Call { call_index: open.call_index });
+        self.remote_pending_count += 1;
+        RemoteOperation { number: request_id.0, keyspace, request, action, open }
     }
 
-    /// Records the id under which a remote client sends a write: its session and a number.
+    /// Records the stamp (session id and sequence number) of a remote client's write.
     ///
-    /// The nodes execute the write under the same id, so that the history can connect both. If the
-    /// client sends the write under another id later, the history keeps the first one.
+    /// The stamp links the client's call to the command that the nodes apply.
     pub(crate) fn record_remote_stamp(
         &mut self,
         operation: &mut RemoteOperation,
         stamp: SessionStamp,
     ) {
-        // The cluster executes a write with the same session and number (its stamp) only once.
-        let is_first = operation.record.stamp.replace(stamp).is_none();
-        if is_first {
-            self.recording.record_stamp(operation.call(), stamp);
+        // A retry may report a stamp again. Record only the stamp of the first attempt.
+        if operation.open.stamp.is_none() {
+            self.recording.record_stamp(operation.call_index(), stamp);
         }
+        operation.open.stamp = Some(stamp);
     }
 
     /// Records that the outcome of a write is unknown for now.
@@ -128,28 +139,24 @@ impl Clients {
     /// [`Clients::finish_remote_operation`] replaces this record once the client has learned the
     /// outcome.
     pub(crate) fn record_unknown_outcome(&mut self, operation: &RemoteOperation) {
-        self.recording.end_call(operation.call(), CallResult::Unknown, None);
+        self.recording.end_call(operation.call_index(), CallResult::Unknown, None);
     }
 
-    /// Records the final outcome of an operation. For a read, `log_position` is that of the state
-    /// that it saw.
+    /// Records the final result of a remote client's operation.
+    ///
+    /// For a read, `log_position` is the last log entry that the read saw.
     pub(crate) fn finish_remote_operation(
         &mut self,
         operation: &RemoteOperation,
-        outcome: CallResult,
+        result: CallResult,
         log_position: Option<LogPosition>,
     ) {
-        // A remote client runs in a simulated process of its own. At the end of the run, the
-        // simulator waits until no operation is pending. If most outcomes are unknown, the run has
-        // tested little.
-        self.remote_pending -= 1;
-        let has_known_outcome = outcome != CallResult::Unknown;
-        self.known_outcomes += u64::from(has_known_outcome);
-
-        // Later operations of the client use what this one has returned. The final check of the run
-        // compares the outcome with those of all other operations.
-        self.learn_from_result(&operation.record, &outcome);
-        self.recording.end_call(operation.call(), outcome, log_position);
+        self.remote_pending_count -= 1;
+        if result != CallResult::Unknown {
+            self.known_outcome_count += 1;
+        }
+        self.remember_result(&operation.open, &result);
+        self.recording.end_call(operation.call_index(), result, log_position);
     }
 
     /// Checks that the response to a write names the log position at which the write was executed.
@@ -161,12 +168,12 @@ impl Clients {
         operation: &RemoteOperation,
         reported: LogPosition,
     ) -> Result<(), Violation> {
-        // The state machines have reported where in the log they executed the write.
-        let executed = self.recording.call_at(operation.call()).label;
+        let executed = self.recording.log_position(operation.call_index());
         if executed == Some(reported) {
             return Ok(());
         }
-        let executed = executed.map_or("not at all".to_owned(), |label| format!("at {label}"));
+        let executed =
+            executed.map_or("not at all".to_owned(), |position| format!("at {position}"));
         Err(RESPONSE_NAMES_INDEX.broken(format!(
             "request {} ({}): the response names {reported}, but the state machines executed it {executed}",
             operation.number, operation.request
@@ -180,29 +187,26 @@ impl Clients {
         epoch: u64,
         change: &RevisionChange,
     ) {
-        // The final check of the run compares what each watch has delivered with all writes. It
-        // finds missing and repeated changes through `after`, the revision of the previous
-        // delivery.
-        let revision = Version::Numbered { epoch, revision: change.revision };
+        let version = Version::Numbered { epoch, revision: change.revision };
         let events = change.events.iter().map(KeyEvent::to_event).collect();
         self.recording.record_delivery(Delivery {
             watch: watch.id,
             client: u32::from(watch.client),
-            node: u32::from(ANY_NODE),
+            node: u32::from(UNKNOWN_NODE),
             keyspace: watch.keyspace.clone(),
             prefix: watch.prefix.clone(),
+            // Link to the previous delivery, so that the checker can detect gaps and duplicates.
             after: watch.last,
             // The recording sets the time.
             delivered_at: 0,
-            change: Change { revision, events },
+            change: Change { revision: version, events },
         });
-        watch.last = Some(revision);
+        watch.last = Some(version);
     }
 
-    /// Turns a watch that cannot resume into a new one.
+    /// Restarts a watch under a new id, because the cluster has discarded changes that it missed.
     ///
-    /// The cluster no longer has all changes since the last one that the watch delivered. The
-    /// history must not treat the later changes as a continuation.
+    /// With the old id, the checker would report the missed changes as a violation.
     pub(crate) fn restart_remote_watch(&mut self, watch: &mut RemoteWatch) {
         watch.id = self.next_watch_id;
         watch.last = None;

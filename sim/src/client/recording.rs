@@ -1,8 +1,11 @@
-//! Records the history of all clients, with the simulated time and requests of each call.
+//! Records the history of all clients, checks it, and explains violations.
 //!
-//! The history numbers its events and its calls. A reader of a failure report finds neither number
-//! in the trace. If the history violates an invariant, the recording therefore judges a copy that
-//! uses simulated times and request numbers instead, and reports the violation of that copy.
+//! The *history* lists each client operation (a *call*) and each change that a watch delivered. It
+//! numbers its events and its calls, but the trace of a run shows simulated times and request ids.
+//! If the history violates an invariant, the recording therefore checks a copy that uses these
+//! times and ids instead, and reports the violation of that copy.
+//!
+//! The history stores the log position of a call in the field `label`.
 
 use std::collections::BTreeMap;
 
@@ -21,45 +24,46 @@ use crate::names::NodeName;
 use crate::report::text::{replace_words, shorten};
 use crate::trace::{Seconds, SimTime};
 
-/// Node number in the history for calls of remote clients, which choose the node themselves.
-pub(super) const ANY_NODE: u8 = u8::MAX;
+/// Placeholder for the node of a recorded call, if the client chose the node itself.
+pub(super) const UNKNOWN_NODE: u8 = u8::MAX;
+/// Offset for the ids of calls that were never sent, so that they differ from all request ids.
+const UNSENT_CALL_ID_OFFSET: u64 = 1 << 40;
 
 /// History of the calls of all simulated clients, and the simulated time of each event in it.
 #[derive(Debug, Default)]
 pub(super) struct Recording {
     recorder: Recorder,
-    /// Current time. The clients set it whenever the simulator calls them.
+    /// Current simulated time, with which new events are recorded.
     pub now: SimTime,
-    /// Simulated time of each event in the history. The recorder numbers the events from 1.
-    times: Vec<SimTime>,
+    /// Simulated time of each recorded event. Event number 1 has index 0.
+    event_times: Vec<SimTime>,
     /// Purpose of each request.
     purposes: BTreeMap<RequestId, Purpose>,
-    /// Requests of each call, oldest first. A call has several if its client repeats it.
-    requests: BTreeMap<u32, Vec<RequestId>>,
+    /// Requests that were sent for each call: the first attempt, then the retries.
+    requests_by_call: BTreeMap<u32, Vec<RequestId>>,
 }
 
-/// Result of a check that found no violation.
+/// Result of a linearizability check that found no violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verified {
-    /// The history is linearizable.
+pub(super) enum HistoryVerdict {
     Linearizable,
-    /// The history proves nothing, because the cluster never served a request.
-    Nothing,
+    /// The cluster never served a request, so the check proves nothing.
+    NothingSucceeded,
 }
 
-/// Purpose of a client request.
+/// Reason why a client sends a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
-    /// Makes or repeats the call at this position of the history.
-    Call(u32),
-    /// Opens a session for a client.
-    OpenSession(u8),
-    /// Starts a watch of a client.
-    Watch(u8),
+    /// The request is the first attempt or a retry of a recorded call.
+    Call { call_index: u32 },
+    /// The request opens a session for the client.
+    OpenSession { client: u8 },
+    /// The request connects the client's watch.
+    Watch { client: u8 },
 }
 
 impl Recording {
-    /// Records the start of a call, and returns its position in the history.
+    /// Records the start of a call, and returns the index of the call.
     pub fn begin_call(
         &mut self,
         client: u8,
@@ -67,140 +71,151 @@ impl Recording {
         keyspace: &Keyspace,
         request: Request,
     ) -> u32 {
-        // The recorder numbers the events of the history. The simulated time of each one is kept
-        // here.
-        self.times.push(self.now);
+        self.event_times.push(self.now);
         self.recorder.call(client, node, keyspace, request)
     }
 
     /// Records a request that a client sends.
     pub fn record_request(&mut self, request: RequestId, purpose: Purpose) {
         self.purposes.insert(request, purpose);
-        if let Purpose::Call(call) = purpose {
-            self.requests.entry(call).or_default().push(request);
+        if let Purpose::Call { call_index } = purpose {
+            self.requests_by_call.entry(call_index).or_default().push(request);
         }
     }
 
-    /// Records the identity under which a write is sent. It connects the call with the command that
-    /// the state machines execute.
-    pub fn record_stamp(&mut self, call: u32, stamp: SessionStamp) {
-        self.recorder.stamp(call, stamp);
+    /// Records the stamp (session id and sequence number) of a write.
+    ///
+    /// The stamp links the client's call to the command that the nodes apply.
+    pub fn record_stamp(&mut self, call_index: u32, stamp: SessionStamp) {
+        self.recorder.stamp(call_index, stamp);
     }
 
-    /// Records the end of a call. For a read, `label` is the log position of the state that it saw.
-    pub fn end_call(&mut self, call: u32, outcome: CallResult, label: Option<LogPosition>) {
-        self.times.push(self.now);
-        self.recorder.end(call, outcome, label);
+    /// Records the end of a call. For a read, `log_position` is the last log entry that the read
+    /// saw.
+    pub fn end_call(
+        &mut self,
+        call_index: u32,
+        result: CallResult,
+        log_position: Option<LogPosition>,
+    ) {
+        self.event_times.push(self.now);
+        self.recorder.end(call_index, result, log_position);
     }
 
-    /// Records a revision that a watch returned.
+    /// Records that a watch has delivered a change to its client.
     pub fn record_delivery(&mut self, delivery: Delivery) {
-        self.times.push(self.now);
+        self.event_times.push(self.now);
         self.recorder.deliver(delivery);
     }
 
-    /// Records a command that no node has applied before. Returns whether it executes a recorded
-    /// call for the first time.
+    /// Records a command when the first node applies it.
+    ///
+    /// The result distinguishes the first execution of a write from a deduplicated retry.
     pub fn record_command(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
         self.recorder.applied(applied, epoch)
     }
 
-    /// Records that the cluster was recovered from one node, and continues after this log position.
-    pub fn record_recovery(&mut self, label: LogPosition) {
-        self.recorder.restored(label);
+    /// Records that the cluster was recovered from one surviving node, at this log position.
+    pub fn record_recovery(&mut self, log_position: LogPosition) {
+        self.recorder.restored(log_position);
     }
 
-    /// Returns the epoch of the state machine that applied the last command.
+    /// Returns the epoch of the last applied command. Each recovery of the cluster begins a new
+    /// epoch.
     pub const fn epoch(&self) -> u64 {
         self.recorder.epoch()
     }
 
     /// Returns the number of calls.
-    pub fn calls_len(&self) -> usize {
+    pub fn call_count(&self) -> usize {
         self.recorder.history.calls.len()
     }
 
-    /// Returns the call at a position of the history.
-    pub fn call_at(&self, call: u32) -> &Call {
-        &self.recorder.history.calls[call as usize]
+    /// Returns the recorded call with this index.
+    pub fn call(&self, call_index: u32) -> &Call {
+        &self.recorder.history.calls[call_index as usize]
     }
 
-    /// Returns the call at a position of the history, for changes.
-    pub fn call_at_mut(&mut self, call: u32) -> &mut Call {
-        &mut self.recorder.history.calls[call as usize]
+    /// Returns the log position at which a call was executed, or None if it was not executed yet.
+    pub fn log_position(&self, call_index: u32) -> Option<LogPosition> {
+        self.call(call_index).label
     }
 
-    /// Returns the first request of a call, or None if its client has not sent it.
-    pub fn first_request(&self, call: u32) -> Option<RequestId> {
-        self.requests.get(&call).map(|requests| requests[0])
+    /// Records the log position at which a read was executed.
+    pub fn set_log_position(&mut self, call_index: u32, log_position: LogPosition) {
+        self.recorder.history.calls[call_index as usize].label = Some(log_position);
     }
 
-    /// Returns the contents of a request, for example `put "ab0" = 17 in left (client 2)`.
+    /// Returns the request id of a call's first attempt, or None if the call was never sent.
+    pub fn first_request(&self, call_index: u32) -> Option<RequestId> {
+        self.requests_by_call.get(&call_index).map(|requests| requests[0])
+    }
+
+    /// Describes a request for traces and reports, for example `open a session (client 2)`.
     pub fn describe(&self, request: RequestId) -> Option<String> {
-        // Failure reports and traces show requests of the simulated clients in this form.
         Some(match *self.purposes.get(&request)? {
-            Purpose::OpenSession(client) => format!("open a session (client {client})"),
-            Purpose::Watch(client) => format!("start a watch (client {client})"),
-            Purpose::Call(position) => {
-                let call = self.call_at(position);
-                let contents = shorten(&self.without_epochs(&call.request.to_string()));
-                // A client repeats a write whose outcome is unknown.
-                let first = self.requests[&position][0];
-                let repeats = if request == first {
+            Purpose::OpenSession { client } => format!("open a session (client {client})"),
+            Purpose::Watch { client } => format!("start a watch (client {client})"),
+            Purpose::Call { call_index } => {
+                let call = self.call(call_index);
+                let operation = shorten(&self.abbreviate_versions(&call.request.to_string()));
+                let first_request = self.requests_by_call[&call_index][0];
+                let retry_note = if request == first_request {
                     String::new()
                 } else {
-                    format!(", repeats request {}", first.0)
+                    format!(", repeats request {}", first_request.0)
                 };
-                format!("{contents} in {} (client {}{repeats})", call.keyspace, call.client)
+                format!("{operation} in {} (client {}{retry_note})", call.keyspace, call.client)
             }
         })
     }
 
-    /// Checks that the history is linearizable.
+    /// Checks that the recorded calls are linearizable.
     ///
     /// # Errors
     /// Returns the explanation of the violation, and the calls that contradict each other.
-    pub fn check(&self) -> Result<Verified, String> {
-        // The history contains all calls of the simulated clients. A single order of these calls
-        // must explain every result.
+    pub fn check(&self) -> Result<HistoryVerdict, String> {
         if self.recorder.history.calls.is_empty() {
             return Err("no call was recorded".to_owned());
         }
-        judge(&self.recorder.history).map_err(|violation| {
-            // A copy with simulated times and request numbers has the same order of events, so it
-            // violates the same invariant. Its explanation is easier to understand.
-            let violation = judge(&self.readable_history()).err().unwrap_or(violation);
-            let mut text = self.explain(&violation.explanation);
-            for call in &violation.calls {
-                text += &format!("\n{}", self.describe_call(call));
-            }
-            text
-        })
+        check_linearizable(&self.recorder.history)
+            .map_err(|violation| self.describe_violation(violation))
     }
 
-    /// Returns a copy of the history with the times and request numbers of the trace.
-    fn readable_history(&self) -> History {
-        // The history numbers its events from 1, in place of times. A failure report is easier to
-        // understand with the times and the request numbers that the trace of the run shows.
+    /// Describes a violation of linearizability for the failure report.
+    fn describe_violation(&self, violation: Violation) -> String {
+        // Repeat the check with simulated times and request ids, so that the text matches the
+        // trace.
+        let violation = check_linearizable(&self.history_for_report()).err().unwrap_or(violation);
+        let mut text = self.reword_explanation(&violation.explanation);
+        for call in &violation.calls {
+            text += &format!("\n{}", self.describe_call(call));
+        }
+        text
+    }
+
+    /// Returns a copy of the recorded calls that uses simulated times and request ids.
+    ///
+    /// The copy has the same order of events, so it violates the same invariants.
+    fn history_for_report(&self) -> History {
         let event_times_ns = self.event_times_ns();
-        let time_of = |event: u64| {
-            let index = usize::try_from(event - 1).expect("a short history");
+        let event_time_ns = |event_number: u64| {
+            let index = usize::try_from(event_number - 1).expect("the history fits in memory");
             event_times_ns[index]
         };
 
+        // Replace event numbers by simulated times, and call ids by request ids.
         let mut history = self.recorder.history.clone();
-        for (position, call) in (0..).zip(&mut history.calls) {
-            call.called_at = time_of(call.called_at);
-            call.returned_at = call.returned_at.map(time_of);
-            // A call gets the number of the first request with which its client has sent it. If the
-            // client has never sent it, the call gets a number that no request has.
-            call.id = match self.first_request(position) {
+        for (call_index, call) in (0..).zip(&mut history.calls) {
+            call.called_at = event_time_ns(call.called_at);
+            call.returned_at = call.returned_at.map(event_time_ns);
+            call.id = match self.first_request(call_index) {
                 Some(first_request) => first_request.0,
-                None => FIRST_UNSENT_ID + call.id,
+                None => UNSENT_CALL_ID_OFFSET + call.id,
             };
         }
         for delivery in &mut history.deliveries {
-            delivery.delivered_at = time_of(delivery.delivered_at);
+            delivery.delivered_at = event_time_ns(delivery.delivered_at);
         }
         history
     }
@@ -210,101 +225,94 @@ impl Recording {
     /// Simulated time counts microseconds, so several events can occur at the same time. Each later
     /// one is then a nanosecond after the previous one.
     fn event_times_ns(&self) -> Vec<u64> {
-        let mut event_times_ns = Vec::with_capacity(self.times.len());
+        let mut event_times_ns = Vec::with_capacity(self.event_times.len());
         let mut last_ns = 0;
-        for time in &self.times {
+        for time in &self.event_times {
             last_ns = (time.at_us * 1_000).max(last_ns + 1);
             event_times_ns.push(last_ns);
         }
         event_times_ns
     }
 
-    /// Translates the explanation of a violation into the terms of the failure report.
-    ///
-    /// The check of the history explains a violation with times in nanoseconds and with numbers of
-    /// calls. The report shows seconds and requests instead.
-    fn explain(&self, explanation: &str) -> String {
-        // The results of the simulated clients contradict each other, and `explanation` says how,
-        // for example: `call 7 at node 2 started at 49781477000 and found "a" present`. The report
-        // says it like this: `request 7 at n2 started at 49.781477 s and found "a" present`.
+    /// Rewrites the checker's explanation of a violation in the notation of failure reports.
+    fn reword_explanation(&self, explanation: &str) -> String {
+        // Before: `call 7 at node 2 started at 49781477000`.
+        // After: `request 7 at n2 started at 49.781477 s`.
         let event_times_ns = self.event_times_ns();
-        let replace_time = |word: &str| self.event_time_text(word, &event_times_ns);
-        let text = replace_words(&self.without_epochs(explanation), replace_time);
-        let text = calls_as_requests(&text);
-
-        // Some clients choose their node themselves. The history contains no node for their calls,
-        // but the placeholder `ANY_NODE`, which the report leaves out.
-        let text = text.replace(&format!(" at node {ANY_NODE}"), "");
+        let format_time = |word: &str| self.format_event_time(word, &event_times_ns);
+        let text = replace_words(&self.abbreviate_versions(explanation), format_time);
+        let text = rename_calls_to_requests(&text);
+        let text = text.replace(&format!(" at node {UNKNOWN_NODE}"), "");
         shorten(&text.replace("at node ", "at n"))
     }
 
-    /// Returns the time of an event for the failure report, such as `49.781477 s`.
+    /// Converts an event time such as `49781477000` (nanoseconds) to `49.781477 s`.
     ///
-    /// `word` is the same time in nanoseconds, such as `49781477000`. Returns None if no event
-    /// occurred at this time, or if the word is no number.
-    fn event_time_text(&self, word: &str, event_times_ns: &[u64]) -> Option<String> {
-        let time_ns: u64 = word.parse().ok()?;
+    /// Returns None if the text is not the time of a recorded event.
+    fn format_event_time(&self, text: &str, event_times_ns: &[u64]) -> Option<String> {
+        let time_ns: u64 = text.parse().ok()?;
         let event_index = event_times_ns.binary_search(&time_ns).ok()?;
-        let time = self.times[event_index];
+        let time = self.event_times[event_index];
 
-        // If a watch has delivered a wrong change, the text also contains the number of the
-        // simulation step. The report then shows everything else that happened in this step.
-        let needs_step = self.is_delivery(event_index);
-        Some(if needs_step { time.to_string() } else { Seconds(time.at_us).to_string() })
+        if self.is_watch_delivery(event_index) {
+            // Include the simulation step, so that the report lists the other events of that step.
+            return Some(time.to_string());
+        }
+        Some(Seconds(time.at_us).to_string())
     }
 
-    /// Returns true if a watch delivered a change in the event with this index.
-    fn is_delivery(&self, event_index: usize) -> bool {
+    /// Returns true if the event with this index is a watch's delivery of a change.
+    fn is_watch_delivery(&self, event_index: usize) -> bool {
         // The history numbers its events from 1.
         let event_number = event_index as u64 + 1;
         let mut deliveries = self.recorder.history.deliveries.iter();
         deliveries.any(|delivery| delivery.delivered_at == event_number)
     }
 
-    /// Describes a call in two lines of a failure report.
+    /// Describes a call in two lines of a failure report: the operation, then its times.
     ///
-    /// The call must come from `readable_history`, the copy of the history with the times and
-    /// request numbers that the trace of the run shows.
+    /// The call must come from [`Self::history_for_report`].
     fn describe_call(&self, call: &Call) -> String {
-        // The call belongs to a violation that the final check of the run has found. Its times are
-        // in nanoseconds, and each belongs to exactly one event. The text shows the simulated time
-        // of that event, and the simulation step.
-        let event_times_ns = self.event_times_ns();
-        let time_text = |time_ns: u64| {
-            let event = event_times_ns.binary_search(&time_ns).expect("it belongs to an event");
-            self.times[event].to_string()
-        };
-
-        // Remote clients choose their node, so the history does not know it.
-        let at = match u8::try_from(call.node) {
-            Ok(ANY_NODE) | Err(_) => String::new(),
+        let Call { id, client, request, keyspace, outcome, label: log_position, .. } = call;
+        let at_node = match u8::try_from(call.node) {
+            Ok(UNKNOWN_NODE) | Err(_) => String::new(),
             Ok(node) => format!(" at {}", NodeName(node)),
         };
-
-        let Call { id, client, request, keyspace, outcome, .. } = call;
-        let result = self.result_text(request, outcome);
-        let contents = format!("{request} in {keyspace} -> {result}");
-        let contents = shorten(&self.without_epochs(&contents));
-        let index = match call.label {
+        let result = self.describe_result(request, outcome);
+        let operation = format!("{request} in {keyspace} -> {result}");
+        let operation = shorten(&self.abbreviate_versions(&operation));
+        let log_index = match log_position {
             None => String::new(),
-            Some(label) if request.is_command() => format!(", log index {}", label.index),
-            Some(label) => format!(", saw the log up to {}", label.index),
+            Some(position) if request.is_command() => format!(", log index {}", position.index),
+            Some(position) => format!(", saw the log up to {}", position.index),
         };
 
-        let ended = match (call.returned_at, outcome) {
-            (None, _) => "never answered".to_owned(),
-            (Some(at), CallResult::Unknown) => format!("given up at {}", time_text(at)),
-            (Some(at), _) => format!("answered at {}", time_text(at)),
-        };
-        let sent = time_text(call.called_at);
+        let times = self.describe_times(call);
+        let retries = self.describe_retries(RequestId(*id));
         format!(
-            "request {id} of client {client}{at}: {contents}{index}\n    sent at {sent}, {ended}{}",
-            self.repetitions(*id)
+            "request {id} of client {client}{at_node}: {operation}{log_index}\n    {times}{retries}"
         )
     }
 
-    /// Describes the outcome of a call, for example `v1425` for a put.
-    pub fn result_text(&self, request: &Request, outcome: &CallResult) -> String {
+    /// Describes when a call was sent and when it ended.
+    fn describe_times(&self, call: &Call) -> String {
+        let event_times_ns = self.event_times_ns();
+        let format_time = |time_ns: u64| {
+            let event_index =
+                event_times_ns.binary_search(&time_ns).expect("an event has this time");
+            self.event_times[event_index].to_string()
+        };
+        let end = match (call.returned_at, &call.outcome) {
+            (None, _) => "never answered".to_owned(),
+            (Some(time_ns), CallResult::Unknown) => format!("given up at {}", format_time(time_ns)),
+            (Some(time_ns), _) => format!("answered at {}", format_time(time_ns)),
+        };
+        format!("sent at {}, {end}", format_time(call.called_at))
+    }
+
+    /// Describes the result of a call. For a successful put, this is the new version, such as
+    /// `v1425`.
+    pub fn describe_result(&self, request: &Request, outcome: &CallResult) -> String {
         let text = match (request, outcome) {
             // The result of a put repeats the written value.
             (Request::Put(_), CallResult::Ok(ReturnValue::Entry(entry))) => {
@@ -312,78 +320,69 @@ impl Recording {
             }
             _ => outcome.to_string(),
         };
-        shorten(&self.without_epochs(&text))
+        shorten(&self.abbreviate_versions(&text))
     }
 
-    /// Lists the requests with which a client has repeated a call. `first` is the number of its
-    /// first request.
-    ///
-    /// The text is empty if the client has not repeated the call.
-    fn repetitions(&self, first: u64) -> String {
-        // A client repeats a write of unknown outcome. All repetitions belong to the same call.
-        let Some(Purpose::Call(call)) = self.purposes.get(&RequestId(first)) else {
+    /// Lists the retries of a request, or returns an empty string if the request was not retried.
+    fn describe_retries(&self, first_request: RequestId) -> String {
+        let Some(Purpose::Call { call_index }) = self.purposes.get(&first_request) else {
             return String::new();
         };
-        let repetitions = self.requests[call].iter().skip(1);
-        let numbers: Vec<_> = repetitions.map(|request| request.0.to_string()).collect();
-        if numbers.is_empty() {
+        let retries = self.requests_by_call[call_index].iter().skip(1);
+        let retry_ids: Vec<_> = retries.map(|request| request.0.to_string()).collect();
+        if retry_ids.is_empty() {
             return String::new();
         }
-        format!(", repeated as requests {}", numbers.join(", "))
+        format!(", repeated as requests {}", retry_ids.join(", "))
     }
 
-    /// Shortens versions such as `5ab3…-12` to `v12`, or to `e2.v12` after a recovery has begun a
-    /// new epoch.
-    fn without_epochs(&self, text: &str) -> String {
-        // A version such as `5ab3…-12` consists of an epoch and a revision. The epoch is a long
-        // random number, which changes only if the cluster is recovered from a backup or a node.
-        // The labels in the history name all epochs: a label is the log position of a client's
-        // call, or of a change that the store made by itself (upkeep), such as the expiry of a key.
-        let history = &self.recorder.history;
-        let call_labels = history.calls.iter().filter_map(|call| call.label);
-        let upkeep_labels = history.upkeep.iter().map(|upkeep| upkeep.label);
-        let mut epochs: Vec<u64> = Vec::new();
-        for label in call_labels.chain(upkeep_labels) {
-            if !epochs.contains(&label.epoch) {
-                epochs.push(label.epoch);
-            }
-        }
-
-        // Versions of the first epoch become `v12`, and those of the second one `e2.v12`.
+    /// Abbreviates the versions in a text: `5ab3…-12` becomes `v12`.
+    fn abbreviate_versions(&self, text: &str) -> String {
+        // A version has the form `<epoch>-<revision>`. Revision 12 becomes `v12` in the first
+        // epoch, and `e2.v12` in the second epoch.
         let mut text = text.replace("(version ", "(");
-        for (position, epoch) in epochs.iter().enumerate() {
-            let name = if position == 0 { "v".to_owned() } else { format!("e{}.v", position + 1) };
-            text = text.replace(&format!("{epoch:016x}-"), &name);
+        for (index, epoch) in self.epochs().iter().enumerate() {
+            let prefix = if index == 0 { "v".to_owned() } else { format!("e{}.v", index + 1) };
+            text = text.replace(&format!("{epoch:016x}-"), &prefix);
         }
         text
+    }
+
+    /// Returns the distinct epochs of all recorded log positions. Each recovery begins a new epoch.
+    fn epochs(&self) -> Vec<u64> {
+        let History { calls, upkeep: maintenance_steps, .. } = &self.recorder.history;
+        let call_positions = calls.iter().filter_map(|call| call.label);
+        let maintenance_positions = maintenance_steps.iter().map(|step| step.label);
+        let mut epochs = Vec::new();
+        for log_position in call_positions.chain(maintenance_positions) {
+            if !epochs.contains(&log_position.epoch) {
+                epochs.push(log_position.epoch);
+            }
+        }
+        epochs
     }
 }
 
 /// Checks that a history is linearizable, with two independent algorithms.
-fn judge(history: &History) -> Result<Verified, Violation> {
+fn check_linearizable(history: &History) -> Result<HistoryVerdict, Violation> {
     match verdict::judge(history) {
         // A single order of all client calls explains every result. The second algorithm must
         // agree. It uses only the versions in the results, and no log positions.
-        Verdict::Linearizable(_) => zones::check(history).map(|()| Verified::Linearizable),
+        Verdict::Linearizable(_) => zones::check(history).map(|()| HistoryVerdict::Linearizable),
         // The simulator records the log position of each call. A missing position is an error too.
         Verdict::Violated(violation) | Verdict::Undecided(violation) => Err(violation),
-        Verdict::Empty => Ok(Verified::Nothing),
+        Verdict::Empty => Ok(HistoryVerdict::NothingSucceeded),
     }
 }
 
-/// Smallest id for a call that its client has never sent. All request numbers are smaller.
-const FIRST_UNSENT_ID: u64 = 1 << 40;
-
-/// Replaces `call 7` by `request 7`, the term of the trace. Other uses of the word stay.
-fn calls_as_requests(text: &str) -> String {
-    // The check of the history numbers the calls of the simulated clients. The text already
-    // contains the request numbers of the trace instead, so only the word is replaced.
+/// Replaces `call` by `request` wherever a number follows: `call 7` becomes `request 7`.
+fn rename_calls_to_requests(text: &str) -> String {
     let mut parts = text.split("call ");
-    let mut replaced = parts.next().unwrap_or_default().to_owned();
+    let mut renamed = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let is_id = part.starts_with(|first: char| first.is_ascii_digit());
-        replaced += if is_id { "request " } else { "call " };
-        replaced += part;
+        let starts_with_digit = part.starts_with(|first: char| first.is_ascii_digit());
+        renamed += if starts_with_digit { "request " } else { "call " };
+        renamed += part;
     }
-    replaced
+    renamed
 }

@@ -11,72 +11,68 @@ use crate::coverage::Mark;
 use crate::world::Context;
 
 impl Clients {
-    /// Handles the answer to an operation.
-    pub(super) fn handle_answer(
+    /// Handles a node's successful response to an operation.
+    pub(super) fn handle_success(
         &mut self,
         operation: OpenOperation,
         node: u8,
-        answer: &raft::Success,
+        success: &raft::Success,
         context: &mut Context<'_>,
     ) {
-        // A node has answered the request of a simulated client. For a read, it returns only the
-        // log index at which its state is current. The client then reads the data from this state.
-        match answer {
+        match success {
             raft::Success::Read { index } => self.finish_read(&operation, node, *index, context),
-            raft::Success::Applied { reply, .. } => self.handle_reply(operation, reply, context),
+            raft::Success::Applied { reply, .. } => {
+                self.handle_write_result(operation, reply, context)
+            }
             raft::Success::Changed { .. } | raft::Success::TransferStarted => {
-                unreachable!("clients change no membership")
+                unreachable!("clients request no membership changes or leadership transfers")
             }
         }
     }
 
-    /// Reads the data for an operation from the state machine of a node, and ends the operation.
-    ///
-    /// The node has confirmed that its state is current. `index` is its last log index.
+    /// Executes a read on a node that has confirmed that its state is current as of `log_index`.
     fn finish_read(
         &mut self,
         read: &OpenOperation,
         node: u8,
-        index: u64,
+        log_index: u64,
         context: &mut Context<'_>,
     ) {
-        // The node has confirmed that its state machine is current, so the client can read from it.
-        let machine = context.machine(node).expect("it has just answered");
+        // The response contains no data, so read directly from the node's state machine.
+        let machine = context.machine(node).expect("a node that responds is running");
         let keyspace = &self.keys.keyspaces[read.keyspace];
-        let call = self.recording.call_at_mut(read.call);
-        let outcome = answers::read(machine, keyspace, &call.request);
+        let request = &self.recording.call(read.call_index).request;
+        let result = answers::read(machine, keyspace, request);
 
-        // The label is the log position of the state that the read saw. With it, the final check of
-        // the history knows which writes the result must contain.
-        call.label = Some(answers::label(machine, index));
+        // The linearizability check needs the log position that the read saw.
+        let log_position = answers::label(machine, log_index);
+        self.recording.set_log_position(read.call_index, log_position);
         if !context.nodes.leads(node) {
             context.coverage.mark(Mark::FollowerRead);
         }
-        self.finish_operation(read, outcome, context);
+        self.finish_operation(read, result, context);
     }
 
-    /// Handles the reply of the state machine to a write.
-    fn handle_reply(
+    /// Handles the result that the state machine has returned for a write.
+    fn handle_write_result(
         &mut self,
         write: OpenOperation,
-        reply: &CommandResult,
+        command_result: &CommandResult,
         context: &mut Context<'_>,
     ) {
-        // A write belongs to a client session. If that session has expired, the state machine does
-        // not execute the write, and its reply contains no outcome.
-        let request = &self.recording.call_at(write.call).request;
-        let Some(outcome) = answers::written(request, reply) else {
+        // Convert the result for the history. None means that the client's session has expired.
+        let request = &self.recording.call(write.call_index).request;
+        let Some(call_result) = answers::written(request, command_result) else {
             return self.handle_expired_session(write, context);
         };
 
-        // The client has repeated a write of unknown outcome. The state machine either executed it
-        // now, or returned the reply of its earlier execution.
+        // If this was a retry, count whether an earlier attempt or the retry executed the write.
         if write.has_unknown_outcome {
-            let was_applied = write.was_applied_before;
-            let mark = if was_applied { Mark::ResolvedApplied } else { Mark::ResolvedNow };
+            let mark =
+                if write.was_applied_before { Mark::ResolvedApplied } else { Mark::ResolvedNow };
             context.coverage.mark(mark);
         }
-        self.finish_operation(&write, outcome, context);
+        self.finish_operation(&write, call_result, context);
     }
 
     /// Handles a write whose session has expired.
@@ -84,82 +80,89 @@ impl Clients {
     /// If the write was sent only once, the client sends it again in a new session. Otherwise its
     /// outcome stays unknown.
     fn handle_expired_session(&mut self, mut write: OpenOperation, context: &mut Context<'_>) {
-        // The cluster executes a write only within a client session, and forgets a session that was
-        // not used for some time. The client then opens a new one.
         context.coverage.mark(Mark::SessionExpired);
+
+        // Drop the expired session, unless the client has already replaced it.
         let session = &mut self.clients[usize::from(write.client)].session;
-        let used_session = write.stamp.map(|stamp| stamp.session);
-        if session.id() == used_session {
+        let expired_session = write.stamp.map(|stamp| stamp.session);
+        if session.id() == expired_session {
             session.expired();
         }
 
-        // An earlier copy may have been executed before the session expired.
+        // An earlier attempt may have executed the write before the session expired.
         if write.send_count > 1 || write.has_unknown_outcome {
             return self.finish_unknown(&write, context);
         }
 
-        // Without a stamp (a session and a number), the write counts as new, and gets one in the
-        // new session.
-        (write.stamp, write.send_count) = (None, 0);
+        // Resend the write as a new write, in the next session.
+        write.stamp = None;
+        write.send_count = 0;
         self.schedule_retry(write, context);
     }
 
-    /// Handles the failure of an operation.
+    /// Handles a node's error response to an operation.
     pub(super) fn handle_failure(
         &mut self,
         operation: OpenOperation,
         failure: &Failure,
         context: &mut Context<'_>,
     ) {
-        // A node has failed to execute the operation of a simulated client. If the cluster may
-        // still execute a write, the client sends it again until the outcome is known.
-        let is_write = operation.action.is_some();
-        let is_unknown = failure.outcome == Outcome::Unknown || operation.has_unknown_outcome;
-        if is_write && is_unknown {
-            return self.handle_unknown_outcome(operation, context);
-        }
+        if operation.is_write() {
+            let may_have_effect =
+                failure.outcome == Outcome::Unknown || operation.has_unknown_outcome;
+            if may_have_effect {
+                return self.handle_unknown_outcome(operation, context);
+            }
 
-        // Clients also send half of the writes that had no effect a second time, but not after all
-        // faults are repaired.
-        let is_first_attempt = operation.send_count < 2;
-        let is_in_half = operation.call.is_multiple_of(2);
-        if is_write && is_first_attempt && is_in_half && !self.is_healed {
-            return self.schedule_retry(operation, context);
+            // The write had no effect. To test retries, resend every second such write once.
+            let is_first_attempt = operation.send_count < 2;
+            let is_chosen_for_retry = operation.call_index.is_multiple_of(2);
+            if is_first_attempt && is_chosen_for_retry && !self.is_healed {
+                return self.schedule_retry(operation, context);
+            }
         }
         self.finish_failed(&operation, failure.to_error().kind(), context);
     }
 
-    /// Handles the response to the opening of a session, and sends the waiting writes.
+    /// Stores a client's new session, and sends the writes that have waited for it.
     pub(super) fn handle_opened_session(
         &mut self,
-        index: u8,
+        client_index: u8,
         node: u8,
-        answer: &raft::Success,
+        success: &raft::Success,
         context: &mut Context<'_>,
     ) {
-        // A simulated client sends its writes within a session, and has requested one before its
-        // first write.
-        let raft::Success::Applied { reply: CommandResult::SessionOpened(id), .. } = answer else {
-            unreachable!("{answer:?} is no answer to the opening of a session")
+        let raft::Success::Applied { reply: CommandResult::SessionOpened(session_id), .. } =
+            success
+        else {
+            unreachable!("unexpected response to OpenSession: {success:?}")
         };
         count_operation(context.coverage, Method::OpenSession, Variant::Plain, Ending::Done);
-        let client = &mut self.clients[usize::from(index)];
-        client.session.opened(*id);
-        client.opening = None;
 
-        // Some writes have waited for the session.
+        let client = &mut self.clients[usize::from(client_index)];
+        client.session.opened(*session_id);
+        client.is_opening_session = false;
         for write in std::mem::take(&mut client.waiting_writes) {
             self.send_operation(write, node, context);
         }
     }
 
-    /// Ends all writes that have waited for a session, because it could not be opened.
-    pub(super) fn fail_opening(&mut self, index: u8, kind: ErrorKind, context: &mut Context<'_>) {
-        // Without a session, the simulated client cannot send these writes.
-        let ending = Ending::Failed(kind);
-        count_operation(context.coverage, Method::OpenSession, Variant::Plain, ending);
-        let client = &mut self.clients[usize::from(index)];
-        client.opening = None;
+    /// Handles a failed `OpenSession` request: fails all writes that have waited for the session.
+    pub(super) fn handle_session_failure(
+        &mut self,
+        client_index: u8,
+        kind: ErrorKind,
+        context: &mut Context<'_>,
+    ) {
+        count_operation(
+            context.coverage,
+            Method::OpenSession,
+            Variant::Plain,
+            Ending::Failed(kind),
+        );
+
+        let client = &mut self.clients[usize::from(client_index)];
+        client.is_opening_session = false;
         for write in std::mem::take(&mut client.waiting_writes) {
             self.finish_failed(&write, kind, context);
         }

@@ -1,4 +1,4 @@
-//! Table of all operations with their variants and outcomes.
+//! Coverage table of the client calls: each method, with each of its variants and endings.
 //!
 //! The simulator counts each combination, called a *cell*. A cell that stays empty over many runs
 //! is a blind spot of the clients. [`Cell::excluded`] gives the reason for each cell that cannot
@@ -24,7 +24,7 @@ pub enum Method {
     List,
     /// Writes a value without a condition.
     Set,
-    /// Writes a value with a condition.
+    /// Writes a value only if a condition holds, such as that the key is absent.
     Put,
     /// Deletes a key.
     Delete,
@@ -38,10 +38,11 @@ pub enum Method {
     Resolve,
 }
 
-/// Option with which a client calls a method, such as a condition or a time to live.
+/// Variant of a client call: plain, with a time to live, with a condition, or with a start
+/// position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Variant {
-    /// The call has no option, such as a condition or a time to live.
+    /// The call has only its required arguments.
     Plain,
     /// The written entry expires after a time to live.
     Ttl,
@@ -49,17 +50,15 @@ pub enum Variant {
     IfAbsent,
     /// The write has a condition: its key must still have the version that the client saw last.
     LastVersion,
-    /// The write has a condition that fails: its key must have an older version than the one that
-    /// the client saw last.
+    /// The write expects an outdated version of its key, and therefore fails.
     OldVersion,
-    /// The write has a condition that fails: its key must have a version from another epoch. A
-    /// restored cluster begins a new epoch, so that it never reuses a version.
+    /// The write expects a version from another cluster (another epoch), and therefore fails.
     ForeignVersion,
     /// The call has a start position: the cursor of a listing, or the revision of a watch.
     After,
 }
 
-/// End of a call: success, an error, or an unknown outcome. It does not contain the returned data.
+/// How a call ended: with success, with an error, or with an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ending {
     /// The call succeeded.
@@ -70,15 +69,16 @@ pub enum Ending {
     Unknown,
 }
 
-/// One combination of method, option and outcome, for example a `put` with a condition that fails
-/// with `CONFLICT`.
+/// Cell of the coverage table: one combination of a call's method, variant and ending.
+///
+/// An example is a `put` that expects an old version and fails with `CONFLICT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
     /// Method that the client calls.
     pub method: Method,
-    /// Option with which the client calls the method, such as a condition or a time to live.
+    /// Variant of the call, for example with a condition or with a time to live.
     pub variant: Variant,
-    /// Outcome of the call.
+    /// How the call ended.
     pub ending: Ending,
 }
 
@@ -104,13 +104,12 @@ const VARIANTS: [Variant; 7] = [
     Variant::ForeignVersion,
     Variant::After,
 ];
-const ENDINGS: usize = 2 + ErrorKind::ALL.len();
+const ENDING_COUNT: usize = 2 + ErrorKind::ALL.len();
 
-/// Number of combinations of a method, an option and an outcome, including impossible ones.
-pub(crate) const CELLS: usize = METHODS.len() * VARIANTS.len() * ENDINGS;
+/// Number of cells in the coverage table, including impossible ones.
+pub(crate) const CELLS: usize = METHODS.len() * VARIANTS.len() * ENDING_COUNT;
 
-/// Counts an operation with its outcome. After many runs, the simulator reports the combinations
-/// that have never occurred.
+/// Counts a client call for the coverage report.
 pub(super) fn count_operation(
     coverage: &mut Coverage,
     method: Method,
@@ -121,23 +120,19 @@ pub(super) fn count_operation(
 }
 
 impl Ending {
-    /// Returns how a call with this outcome has ended, without the returned data.
-    pub(super) fn of(outcome: &CallResult) -> Self {
-        match outcome {
+    /// Classifies the result of a call as a success, an error or an unknown outcome.
+    pub(super) fn from_result(result: &CallResult) -> Self {
+        match result {
             CallResult::Ok(_) => Self::Done,
-            CallResult::Failed(refusal) => Self::Failed(refusal.kind),
+            CallResult::Failed(rejection) => Self::Failed(rejection.kind),
             CallResult::Unknown => Self::Unknown,
         }
     }
 }
 
 impl Cell {
-    /// Returns the rows of the coverage report: each method with each option that it supports and
-    /// each outcome. An option is, for example, a condition or a time to live.
+    /// Returns all cells of the coverage table, except for variants that a method does not support.
     pub fn all() -> impl Iterator<Item = Self> {
-        // The simulator counts how often its clients called each method with each option, and how
-        // these calls ended. A combination that never occurs in many runs is not tested. These are
-        // all combinations; most methods support only some of the options (variants).
         let mut cells = Vec::new();
         for method in METHODS {
             for variant in VARIANTS.into_iter().filter(|variant| method.supports(*variant)) {
@@ -149,31 +144,27 @@ impl Cell {
         cells.into_iter()
     }
 
-    /// Returns the position of the counter for this combination of method, option and outcome, in a
-    /// list of [`CELLS`] counters.
+    /// Returns the index of this cell in a flat array of [`CELLS`] counters.
     pub(crate) fn counter_index(self) -> usize {
-        // The simulator counts how often its clients called each method with each option, and how
-        // these calls ended. The counters stand in a list that is sorted by method, option and
-        // outcome.
-        let ending = match self.ending {
+        let ending_index = match self.ending {
             Ending::Done => 0,
             Ending::Unknown => 1,
-            // One counter for each kind of error follows.
             Ending::Failed(kind) => {
-                let position = ErrorKind::ALL.iter().position(|other| *other == kind);
-                2 + position.expect("all kinds are listed")
+                let kind_index = ErrorKind::ALL.iter().position(|other| *other == kind);
+                2 + kind_index.expect("ErrorKind::ALL lists every kind")
             }
         };
-        let (method, option) = (self.method as usize, self.variant as usize);
-        (method * VARIANTS.len() + option) * ENDINGS + ending
+
+        // Flatten the three dimensions [method][variant][ending].
+        let method_index = self.method as usize;
+        let variant_index = self.variant as usize;
+        (method_index * VARIANTS.len() + variant_index) * ENDING_COUNT + ending_index
     }
 
-    /// Returns the reason why this combination of method, option and outcome cannot occur in a run,
-    /// or None if it can.
+    /// Returns the reason why no simulated call can end like this cell, or None if a call can.
     #[must_use]
     pub fn excluded(self) -> Option<&'static str> {
-        // The simulator counts how often its clients called each method with each option, and how
-        // these calls ended. Its report shows these reasons for the combinations that cannot occur.
+        // Return the reason why this ending is impossible, or None if it is possible.
         match self.ending {
             Ending::Done => match self.variant {
                 Variant::ForeignVersion => Some("no entry has a version of another epoch"),
@@ -193,16 +184,11 @@ impl Cell {
         }
     }
 
-    /// Returns the reason why this method and option cannot fail with an error of this kind, or
-    /// None if they can.
+    /// Returns the reason why this cell's call cannot fail with `kind`, or None if it can.
     fn why_failure_is_impossible(self, kind: ErrorKind) -> Option<&'static str> {
         use ErrorKind as Kind;
 
-        // The simulated clients should receive every possible error at least once. For all others,
-        // the report on the tested situations shows one of these reasons.
-        //
-        // The method `Resolve` repeats a write until the client learns its unknown outcome. If the
-        // write itself has failed, the error counts for the method of that write, such as `put`.
+        // `Resolve` resends a write until the client learns the outcome of the write.
         let is_resolving = self.method == Method::Resolve;
         match kind {
             // These errors describe the state of a key. Only some calls depend on it.
@@ -216,20 +202,18 @@ impl Cell {
                 Some("the call does not depend on the state of the key")
             }
 
-            // Any call fails if its node is down or too slow. To resolve a write, however, the
-            // client then tries again, so the call has not ended.
+            // Any call fails if its node is down or too slow, except that `Resolve` keeps retrying.
             Kind::Unavailable | Kind::Timeout if is_resolving => {
                 Some("the client retries until the outcome is known")
             }
             Kind::Unavailable | Kind::Timeout => None,
 
-            // A watch can resume only while the node still has all changes since its last revision.
+            // Resuming a watch fails only if the node has discarded the missed changes.
             Kind::Invalid if (self.method, self.variant) == (Method::Watch, Variant::After) => {
                 Some("needs 8,192 newer revisions or another epoch")
             }
 
-            // The simulated clients use the Raft nodes directly. Arguments and permissions are
-            // checked in the layers above.
+            // The simulated clients call the Raft nodes directly, bypassing the upper layers.
             Kind::Invalid => Some("arguments are checked above the engine"),
             Kind::PermissionDenied => Some("permissions are checked above the engine"),
             Kind::RateLimited => Some("needs thousands of concurrent operations"),
@@ -257,36 +241,30 @@ impl Method {
         matches!(self, Self::Get | Self::Entry | Self::Has | Self::List | Self::Watch)
     }
 
-    /// Returns true if clients can call this method with an option, such as a condition or a time
-    /// to live. [`Variant::Plain`] stands for a call without options.
-    const fn supports(self, option: Variant) -> bool {
-        // Options are, for example, a time to live or a condition. A write with a condition
-        // succeeds only if its key is absent, or if the key has a certain version.
-        let has_no_option = matches!(option, Variant::Plain);
-        let has_ttl = matches!(option, Variant::Ttl);
-        let has_start_position = matches!(option, Variant::After);
-        let requires_absent_key = matches!(option, Variant::IfAbsent);
+    /// Returns true if clients can call this method in the given variant.
+    const fn supports(self, variant: Variant) -> bool {
+        let is_plain = matches!(variant, Variant::Plain);
+        let has_ttl = matches!(variant, Variant::Ttl);
+        let has_start_position = matches!(variant, Variant::After);
+        let requires_absent_key = matches!(variant, Variant::IfAbsent);
         let requires_version =
-            matches!(option, Variant::LastVersion | Variant::OldVersion | Variant::ForeignVersion);
+            matches!(variant, Variant::LastVersion | Variant::OldVersion | Variant::ForeignVersion);
 
         match self {
-            Self::Get | Self::Entry | Self::Has | Self::OpenSession | Self::Resolve => {
-                has_no_option
-            }
-            Self::List | Self::Watch => has_no_option || has_start_position,
+            Self::Get | Self::Entry | Self::Has | Self::OpenSession | Self::Resolve => is_plain,
+            Self::List | Self::Watch => is_plain || has_start_position,
             // Clients write without a condition through `set`, and with a condition through `put`.
-            Self::Set => has_no_option || has_ttl,
+            Self::Set => is_plain || has_ttl,
             Self::Put => requires_absent_key || requires_version,
-            Self::Delete => has_no_option || requires_version,
-            Self::Transact => has_no_option || requires_absent_key || requires_version,
+            Self::Delete => is_plain || requires_version,
+            Self::Transact => is_plain || requires_absent_key || requires_version,
         }
     }
 }
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The report on the tested situations contains such a line for each way in which a client
-        // call can end, for example `put if absent: ALREADY_EXISTS`.
+        // For example: `put if absent: ALREADY_EXISTS`.
         let method = match self.method {
             Method::Get => "get",
             Method::Entry => "entry",
@@ -322,10 +300,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_have_distinct_numbers() {
-        let numbers: std::collections::BTreeSet<_> = Cell::all().map(Cell::counter_index).collect();
-        assert_eq!(numbers.len(), Cell::all().count());
-        assert!(numbers.iter().all(|number| *number < CELLS));
-        assert!(Cell::all().filter(|cell| cell.excluded().is_none()).count() > 80);
+    fn cells_have_distinct_counter_indexes() {
+        let indexes: std::collections::BTreeSet<_> = Cell::all().map(Cell::counter_index).collect();
+        assert_eq!(indexes.len(), Cell::all().count());
+        assert!(indexes.iter().all(|index| *index < CELLS));
+    }
+
+    #[test]
+    fn more_than_80_cells_are_possible() {
+        let possible_cells = Cell::all().filter(|cell| cell.excluded().is_none());
+        assert!(possible_cells.count() > 80);
     }
 }

@@ -1,9 +1,9 @@
 //! Simulated clients that watch keys, across node crashes and installed snapshots.
 //!
-//! A watch starts with a read, so that it does not start from an outdated state. It then delivers
-//! the changes that its node applies. If the stream ends, the watch resumes at any node after the
-//! last revision that it delivered, from the history that each state machine keeps. If that part of
-//! the history is gone, a new watch starts.
+//! A watch connects to a node with a read, so that it does not start from an outdated state. It
+//! then delivers the changes that the node applies. After a disconnect, the watch resumes at any
+//! node, from the recent changes that each state machine keeps. If the node has discarded changes
+//! that the watch missed, the watch restarts under a new id.
 
 use plimsoll::check::history::Delivery;
 use plimsoll::entry::{Change, Version};
@@ -17,139 +17,130 @@ use super::table::{Ending, Method, Variant, count_operation};
 use crate::coverage::{Coverage, Mark};
 use crate::world::Context;
 
-/// One watch of a client.
+/// Subscription of a client to the changes of all keys with a prefix.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    /// Unique id in the history. A watch that cannot resume gets a new id.
+    /// Id under which the delivered changes are recorded. Changes when the watch restarts after a
+    /// gap.
     pub id: u64,
     pub client: u8,
-    /// Node that delivers the changes.
+    /// Node to which the watch is connected, or was connected last.
     pub node: u8,
-    keyspace: Keyspace,
+    pub keyspace: Keyspace,
     /// Prefix with which all watched keys begin.
-    prefix: Vec<u8>,
-    /// Last revision that the watch delivered, after which it resumes.
+    pub prefix: Vec<u8>,
+    /// Version of the last change that the watch delivered. The watch resumes after this version.
     last_delivered: Option<Version>,
-    state: State,
+    connection: Connection,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// The watch has lost its node and must start again.
-    Ended,
-    /// The watch waits for the response to the read with which it starts.
-    Starting(RequestId),
+enum Connection {
+    Disconnected,
+    /// The watch has sent this read request, and waits for the node to confirm that it is current.
+    Connecting(RequestId),
     /// The watch has delivered all changes up to this revision.
-    Following { revision: u64 },
+    Connected {
+        revision: u64,
+    },
 }
 
 impl Watch {
-    /// Creates a watch that has not started.
+    /// Creates a disconnected watch.
     pub const fn new(id: u64, client: u8, keyspace: Keyspace, prefix: Vec<u8>) -> Self {
-        Self { id, client, node: 0, keyspace, prefix, last_delivered: None, state: State::Ended }
-    }
-
-    /// Returns the data that a remote client needs to perform this watch.
-    #[cfg(madsim)]
-    pub fn to_remote(&self) -> super::outside::RemoteWatch {
-        super::outside::RemoteWatch {
-            id: self.id,
-            client: self.client,
-            keyspace: self.keyspace.clone(),
-            prefix: self.prefix.clone(),
-            last: None,
+        Self {
+            id,
+            client,
+            node: 0,
+            keyspace,
+            prefix,
+            last_delivered: None,
+            connection: Connection::Disconnected,
         }
     }
 
-    /// Returns true if the watch must start again.
-    pub fn is_ended(&self) -> bool {
-        self.state == State::Ended
+    pub fn is_disconnected(&self) -> bool {
+        self.connection == Connection::Disconnected
     }
 
-    /// Ends the watch at its current node.
-    pub fn end(&mut self) {
-        self.state = State::Ended;
+    pub fn disconnect(&mut self) {
+        self.connection = Connection::Disconnected;
     }
 
-    /// Returns true if the request starts this watch.
-    pub fn waits_for(&self, request: RequestId) -> bool {
-        self.state == State::Starting(request)
+    /// Returns true if the watch is waiting for the response to this request.
+    pub fn is_waiting_for(&self, request: RequestId) -> bool {
+        self.connection == Connection::Connecting(request)
     }
 
-    /// Starts or resumes the watch at a node.
-    ///
-    /// Returns the id of the read with which it starts.
-    pub fn start(&mut self, node: u8, timeout_ms: u64, context: &mut Context<'_>) -> RequestId {
+    /// Begins to connect the watch to a node, and returns the id of the request that it sends.
+    pub fn connect(&mut self, node: u8, timeout_ms: u64, context: &mut Context<'_>) -> RequestId {
+        // A successful read proves that the node's state is current.
         let request = context.ask(node, Request::Read, timeout_ms);
-        (self.node, self.state) = (node, State::Starting(request));
+        self.node = node;
+        self.connection = Connection::Connecting(request);
         request
     }
 
-    /// Handles the response to the read with which the watch starts.
-    ///
-    /// If the watch cannot resume, it becomes a new watch with the id `next_id`.
-    pub fn handle_start(
+    /// Handles the node's response to [`Watch::connect`], and delivers the missed changes.
+    pub fn handle_connect_response(
         &mut self,
         response: &Response,
         recording: &mut Recording,
-        next_id: &mut u64,
+        next_watch_id: &mut u64,
         context: &mut Context<'_>,
     ) {
-        // A watch of a simulated client begins with a read. The response proves that the state of
-        // the node is current.
         if let Err(failure) = &response.result {
-            self.count(Ending::Failed(failure.to_error().kind()), context.coverage);
-            self.end();
+            self.count_attempt(Ending::Failed(failure.to_error().kind()), context.coverage);
+            self.disconnect();
             return;
         }
-        self.count(Ending::Done, context.coverage);
+        self.count_attempt(Ending::Done, context.coverage);
+        let machine = context.machine(self.node).expect("a node that responds is running").clone();
+        self.connection = Connection::Connected { revision: machine.revision() };
 
-        // A watch that resumes must first deliver the changes that it has missed.
-        let machine = context.machine(self.node).expect("it has just answered").clone();
-        if let Some(last) = self.last_delivered {
-            if let Some(missed) = changes_after(&machine, last) {
-                context.coverage.mark(Mark::WatchResumed);
-                for change in missed {
-                    self.deliver(&change, machine.epoch(), recording);
-                }
-            } else {
-                // The node no longer has these changes. A new watch starts after the gap.
-                context.coverage.mark(Mark::WatchCompacted);
-                self.count(Ending::Failed(ErrorKind::Invalid), context.coverage);
-                (self.last_delivered, self.id) = (None, *next_id);
-                *next_id += 1;
+        // If the watch was connected before, deliver the changes that it has missed since then.
+        let Some(last_delivered) = self.last_delivered else { return };
+        if let Some(missed_changes) = changes_after(&machine, last_delivered) {
+            context.coverage.mark(Mark::WatchResumed);
+            for change in missed_changes {
+                self.deliver(&change, machine.epoch(), recording);
             }
+        } else {
+            // The node has discarded the missed changes, so resuming fails. Continue as a new
+            // watch.
+            context.coverage.mark(Mark::WatchCompacted);
+            self.count_attempt(Ending::Failed(ErrorKind::Invalid), context.coverage);
+            self.last_delivered = None;
+            self.id = *next_watch_id;
+            *next_watch_id += 1;
         }
-        self.state = State::Following { revision: machine.revision() };
     }
 
-    /// Ends a watch that could not start, because its node is down and has refused the request. The
-    /// client starts the watch again later.
+    /// Handles a connection attempt that failed because the node is down.
     pub fn handle_refusal(&mut self, coverage: &mut Coverage) {
-        self.count(Ending::Failed(ErrorKind::Unavailable), coverage);
-        self.end();
+        self.count_attempt(Ending::Failed(ErrorKind::Unavailable), coverage);
+        self.disconnect();
     }
 
-    /// Delivers a change that the node has applied. A watch that is starting again ignores it.
+    /// Delivers a change that the node has applied, if the watch is connected.
     pub fn handle_change(
         &mut self,
         change: &RevisionChange,
         epoch: u64,
         recording: &mut Recording,
     ) {
-        // A node has applied a write, which the watches of its clients must report. A watch has
-        // started from a state that already contains older changes.
-        if let State::Following { revision } = &mut self.state
-            && change.revision > *revision
-        {
-            *revision = change.revision;
-            self.deliver(change, epoch, recording);
+        let Connection::Connected { revision: seen_revision } = self.connection else { return };
+
+        // Skip changes that the node had already applied when the watch connected.
+        if change.revision <= seen_revision {
+            return;
         }
+        self.connection = Connection::Connected { revision: change.revision };
+        self.deliver(change, epoch, recording);
     }
 
-    /// Records the events of a change that concern the watched keys.
+    /// Delivers a change to the client, restricted to the watched keys, and records the delivery.
     fn deliver(&mut self, change: &RevisionChange, epoch: u64, recording: &mut Recording) {
-        // A watch reports the changes of all keys that begin with its prefix.
         let is_watched = |event: &&KeyEvent| {
             event.key.keyspace() == self.keyspace.as_str()
                 && event.key.key().as_bytes().starts_with(&self.prefix)
@@ -160,28 +151,26 @@ impl Watch {
             return;
         }
 
-        // The final check of the run compares what each watch has delivered with all writes. It
-        // finds missing and repeated changes through `after`, the revision of the previous
-        // delivery.
-        let revision = Version::Numbered { epoch, revision: change.revision };
+        let version = Version::Numbered { epoch, revision: change.revision };
         recording.record_delivery(Delivery {
             watch: self.id,
             client: u32::from(self.client),
             node: u32::from(self.node),
             keyspace: self.keyspace.clone(),
             prefix: self.prefix.clone(),
+            // Link to the previous delivery, so that the checker can detect gaps and duplicates.
             after: self.last_delivered,
             // The recording sets the time.
             delivered_at: 0,
-            change: Change { revision, events },
+            change: Change { revision: version, events },
         });
-        self.last_delivered = Some(revision);
+        self.last_delivered = Some(version);
     }
 
-    /// Counts a start of the watch with its outcome.
-    fn count(&self, ending: Ending, coverage: &mut Coverage) {
-        let is_resumed = self.last_delivered.is_some();
-        let variant = if is_resumed { Variant::After } else { Variant::Plain };
+    /// Counts a connection attempt in the coverage statistics.
+    fn count_attempt(&self, ending: Ending, coverage: &mut Coverage) {
+        let is_resuming = self.last_delivered.is_some();
+        let variant = if is_resuming { Variant::After } else { Variant::Plain };
         count_operation(coverage, Method::Watch, variant, ending);
     }
 }
