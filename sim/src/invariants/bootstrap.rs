@@ -1,9 +1,12 @@
 //! Invariants of the bootstrap, which is the first start of a cluster.
 //!
-//! A *founder* is a node that starts a new cluster together with others. Each founder first saves a *pledge*:
-//! the id of the new cluster and the list of its founders. Only then does it send the pledge to the others.
-//! The cluster starts once all listed founders have saved the same pledge. A founder keeps its pledge after a
-//! crash, so two clusters never have a common founder.
+//! A *founder* is a node that starts a new cluster together with others. Each founder first saves a
+//! [`BootstrapAgreement`]: the id of the new cluster and the list of its founders. Only then does
+//! it send the agreement to the others, in a [`Hello`]. The cluster starts once all listed founders
+//! have saved the same agreement. A founder keeps its agreement after a crash, so two clusters
+//! never have a common founder.
+//!
+//! Failure reports, and the fields of [`Identity`] and [`Hello`], call the agreement a *pledge*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,149 +34,142 @@ pub(crate) const FOUNDED_AFTER_HEALING: Promise = Promise {
                for its cluster to start",
 };
 
-/// New clusters, and the nodes that have agreed to start them.
+/// Checks that nodes which bootstrap a cluster together agree on its id and initial members.
 #[derive(Debug, Default)]
-pub(crate) struct Bootstraps {
-    /// The pledge that each node has saved: the id of a new cluster, and the nodes that start it together.
-    pledges: BTreeMap<RaftId, BootstrapAgreement>,
-    /// Nodes that have started each cluster together.
-    clusters: BTreeMap<ClusterId, BTreeSet<RaftId>>,
+pub(crate) struct BootstrapChecker {
+    /// Bootstrap agreement (cluster id and initial members) that each node has saved to disk.
+    agreements: BTreeMap<RaftId, BootstrapAgreement>,
+    /// Initial members of each cluster that has started.
+    started_clusters: BTreeMap<ClusterId, BTreeSet<RaftId>>,
 }
 
-impl Bootstraps {
-    /// Records what a node has saved about itself, and checks that it still agrees to start the same cluster.
-    ///
-    /// This agreement is its *pledge*: the id of the new cluster, and the nodes that start it together.
+impl BootstrapChecker {
+    /// Records the identity on a node's disk, and checks that its bootstrap agreement never
+    /// changes.
     pub fn record_identity(&mut self, identity: &Identity) -> Result<(), Violation> {
-        // Before several nodes start a new cluster, each of them saves a *pledge*: its final
-        // agreement to start this cluster with a fixed list of nodes. A node that changed its
-        // pledge could start two clusters.
-        let saved_before = self.pledges.get(&identity.id);
-        let pledge = identity.pledge.as_ref();
-        if saved_before.is_some() && saved_before != pledge {
+        let previous_agreement = self.agreements.get(&identity.id);
+        let current_agreement = identity.pledge.as_ref();
+
+        // A node that changed its agreement could bootstrap two clusters.
+        if previous_agreement.is_some() && previous_agreement != current_agreement {
             return Err(PLEDGED_ONCE.broken(format!(
                 "{} had saved the pledge to {}, and now has {}",
                 MemberName(identity.id.0),
-                pledge_text(saved_before),
-                pledge_text(pledge)
+                describe_agreement(previous_agreement),
+                describe_agreement(current_agreement)
             )));
         }
-        if let Some(pledge) = pledge {
-            self.pledges.insert(identity.id, pledge.clone());
+        if let Some(agreement) = current_agreement {
+            self.agreements.insert(identity.id, agreement.clone());
         }
         Ok(())
     }
 
-    /// Checks that a node has saved its pledge before it sends it to others.
-    ///
-    /// With a *pledge*, a node agrees to start a new cluster together with certain others. It sends the
-    /// pledge in a hello, the message with which nodes without a cluster find each other.
+    /// Checks that a node has saved its bootstrap agreement to disk before it sends the agreement.
     pub fn check_hello(&self, hello: &Hello) -> Result<(), Violation> {
-        // Nodes without a cluster send each other *hellos*, to start a new cluster together. A
-        // hello may contain the node's *pledge*: its final agreement to start a cluster with
-        // certain nodes. The others rely on it, so the node must have saved it first.
-        let saved = self.pledges.get(&hello.member.id);
-        let is_pledge_saved = hello.pledge.is_none() || hello.pledge.as_ref() == saved;
-        if !is_pledge_saved {
-            return Err(PLEDGE_DURABLE_BEFORE_SENT.broken(format!(
-                "{} sends the pledge to {}, but has saved {}",
-                MemberName(hello.member.id.0),
-                pledge_text(hello.pledge.as_ref()),
-                pledge_text(saved)
-            )));
+        let sent_agreement = hello.pledge.as_ref();
+        let saved_agreement = self.agreements.get(&hello.member.id);
+        if sent_agreement.is_none() || sent_agreement == saved_agreement {
+            return Ok(());
         }
-        Ok(())
+        Err(PLEDGE_DURABLE_BEFORE_SENT.broken(format!(
+            "{} sends the pledge to {}, but has saved {}",
+            MemberName(hello.member.id.0),
+            describe_agreement(sent_agreement),
+            describe_agreement(saved_agreement)
+        )))
     }
 
-    /// Returns true if a node joins an existing cluster instead of starting a new one.
-    ///
-    /// Such a node has not agreed to start a cluster (made a *pledge*), and its cluster has already
-    /// started.
+    /// Returns true if the cluster has already started, and the node took no part in a bootstrap.
     pub fn joins_existing_cluster(&self, id: RaftId, cluster: ClusterId) -> bool {
-        !self.pledges.contains_key(&id) && self.clusters.contains_key(&cluster)
+        !self.agreements.contains_key(&id) && self.started_clusters.contains_key(&cluster)
     }
 
-    /// Returns true if a founder has made a pledge to a cluster that can never start.
+    /// Returns true if a node has agreed to bootstrap a cluster that can never start.
     ///
-    /// `is_in_use` returns true if a node still uses an id.
-    pub fn is_pledge_void(&self, id: RaftId, is_in_use: impl Fn(RaftId) -> bool) -> bool {
-        // With a *pledge*, a node agrees to start a new cluster together with certain others, its founders.
-        // The pledge is not void if this cluster has started.
-        let Some(pledge) = self.pledges.get(&id) else { return false };
-        if self.clusters.contains_key(&pledge.cluster) {
+    /// `node_exists` returns false for the id of a node that has lost its disk.
+    pub fn is_bootstrap_stuck(&self, id: RaftId, node_exists: impl Fn(RaftId) -> bool) -> bool {
+        let Some(agreement) = self.agreements.get(&id) else { return false };
+        if self.started_clusters.contains_key(&agreement.cluster) {
             return false;
         }
 
-        // The cluster starts only after all its founders have made the same pledge. This can no longer happen
-        // if one of them has made a different pledge, which it keeps forever, or has lost its disk and its
-        // id.
-        pledge.founders.iter().any(|founder| {
-            let other_pledge = self.pledges.get(&founder.id);
-            !is_in_use(founder.id) || other_pledge.is_some_and(|other| other != pledge)
+        // The cluster needs the same agreement from all its founders, and agreements are final.
+        agreement.founders.iter().any(|founder| {
+            let founder_agreement = self.agreements.get(&founder.id);
+            let has_other_agreement = founder_agreement.is_some_and(|other| other != agreement);
+            !node_exists(founder.id) || has_other_agreement
         })
     }
 
-    /// Returns true if any node has agreed (made a *pledge*) to start a cluster with this one.
+    #[deprecated(note = "renamed to `is_bootstrap_stuck`")] // TEMPORARY
+    pub fn is_pledge_void(&self, id: RaftId, node_exists: impl Fn(RaftId) -> bool) -> bool {
+        self.is_bootstrap_stuck(id, node_exists)
+    }
+
+    /// Returns true if any saved bootstrap agreement lists the node as an initial member.
+    pub fn is_in_any_agreement(&self, id: RaftId) -> bool {
+        let mut founders = self.agreements.values().flat_map(|agreement| &agreement.founders);
+        founders.any(|founder| founder.id == id)
+    }
+
+    #[deprecated(note = "renamed to `is_in_any_agreement`")] // TEMPORARY
     pub fn is_in_any_pledge(&self, id: RaftId) -> bool {
-        let lists_node =
-            |pledge: &BootstrapAgreement| pledge.founders.iter().any(|founder| founder.id == id);
-        self.pledges.values().any(lists_node)
+        self.is_in_any_agreement(id)
     }
 
     /// Returns true if any cluster has started.
     pub fn has_cluster(&self) -> bool {
-        !self.clusters.is_empty()
+        !self.started_clusters.is_empty()
     }
 
-    /// Checks a node that has started a new cluster together with others.
+    /// Checks a node that has just bootstrapped a cluster, and records the cluster.
     pub fn check_new_cluster(
         &mut self,
         founder: RaftId,
         cluster: ClusterId,
     ) -> Result<(), Violation> {
-        // Several nodes, the *founders*, have started a new cluster together. Before that, this one
-        // must have saved its *pledge*: the final agreement to start exactly this cluster.
-        let saved = self.pledges.get(&founder);
-        let Some(pledge) = saved.filter(|pledge| pledge.cluster == cluster) else {
+        // The node must have saved an agreement (a "pledge") to bootstrap this cluster.
+        let saved_agreement = self.agreements.get(&founder);
+        let Some(agreement) = saved_agreement.filter(|saved| saved.cluster == cluster) else {
             return Err(FOUNDED_ONCE.broken(format!(
                 "{} starts cluster {cluster}, but its pledge is to {}",
                 MemberName(founder.0),
-                pledge_text(saved)
+                describe_agreement(saved_agreement)
             )));
         };
 
-        // All other founders must have made the same pledge.
-        let founders: BTreeSet<RaftId> = pledge.founders.iter().map(|member| member.id).collect();
-        if let Some(other) = founders.iter().find(|id| self.pledges.get(id) != Some(pledge)) {
+        // All other founders must have saved the same agreement.
+        let founders: BTreeSet<RaftId> =
+            agreement.founders.iter().map(|member| member.id).collect();
+        if let Some(other) = founders.iter().find(|id| self.agreements.get(id) != Some(agreement)) {
             return Err(FOUNDED_ONCE.broken(format!(
                 "{} starts {}, but {} has not made this pledge",
                 MemberName(founder.0),
-                pledge_text(Some(pledge)),
+                describe_agreement(Some(agreement)),
                 MemberName(other.0)
             )));
         }
 
-        // None of them may have started another cluster.
-        let has_common_founder = |(other, others): (&ClusterId, &BTreeSet<RaftId>)| {
-            *other != cluster && !others.is_disjoint(&founders)
-        };
-        if self.clusters.iter().any(has_common_founder) {
-            return Err(FOUNDED_ONCE.broken(format!(
-                "{} start cluster {cluster}, but one of them has already started another cluster",
-                member_names(founders.iter().map(|id| id.0))
-            )));
+        // No founder may have started another cluster.
+        for (other_cluster, other_founders) in &self.started_clusters {
+            if *other_cluster != cluster && !other_founders.is_disjoint(&founders) {
+                return Err(FOUNDED_ONCE.broken(format!(
+                    "{} start cluster {cluster}, but one of them has already started another cluster",
+                    member_names(founders.iter().map(|id| id.0))
+                )));
+            }
         }
-        self.clusters.insert(cluster, founders);
+        self.started_clusters.insert(cluster, founders);
         Ok(())
     }
 }
 
-/// Describes the cluster that a node has agreed to start: its id, the nodes that start it together, and the
-/// time at which its clock begins.
-fn pledge_text(pledge: Option<&BootstrapAgreement>) -> String {
-    let Some(pledge) = pledge else { return "no cluster".to_owned() };
-    let founders = member_names(pledge.founders.iter().map(|member| member.id.0));
-    format!("cluster {} of {founders} (pledge of {:?})", pledge.cluster, pledge.at)
+/// Describes a bootstrap agreement for a failure report.
+fn describe_agreement(agreement: Option<&BootstrapAgreement>) -> String {
+    let Some(agreement) = agreement else { return "no cluster".to_owned() };
+    let founders = member_names(agreement.founders.iter().map(|member| member.id.0));
+    format!("cluster {} of {founders} (pledge of {:?})", agreement.cluster, agreement.at)
 }
 
 #[cfg(test)]
@@ -182,78 +178,79 @@ mod tests {
     use plimsoll::clock::UnixMillis;
     use plimsoll::raft::Member;
 
-    /// Returns the identity of node `id`, which has agreed to start `cluster` together with all
-    /// `founders`.
-    fn identity(id: u64, cluster: u64, founders: &[u64]) -> Identity {
-        // The agreement is called *pledge*. The node saves it as a part of its identity.
-        let member =
-            |id: &u64| Member { id: RaftId(*id), name: String::new(), address: String::new() };
-        let founders = founders.iter().map(member).collect();
-        let pledge = BootstrapAgreement {
-            cluster: ClusterId(cluster),
-            epoch: 1,
-            at: UnixMillis(0),
-            founders,
-        };
-        Identity { pledge: Some(pledge), ..Identity::new(RaftId(id)) }
-    }
+    const NODE_1: RaftId = RaftId(1);
+    const NODE_2: RaftId = RaftId(2);
+    const NODE_3: RaftId = RaftId(3);
+    const CLUSTER_A: ClusterId = ClusterId(7);
+    const CLUSTER_B: ClusterId = ClusterId(8);
+    const CLUSTER_C: ClusterId = ClusterId(9);
 
-    fn bootstraps_after(saved: &[Identity]) -> Bootstraps {
-        let mut bootstraps = Bootstraps::default();
-        for identity in saved {
-            bootstraps.record_identity(identity).unwrap();
-        }
-        bootstraps
+    /// Records that `node` has agreed to bootstrap `cluster` with the initial members `founders`.
+    fn save_agreement(
+        checker: &mut BootstrapChecker,
+        node: RaftId,
+        cluster: ClusterId,
+        founders: &[RaftId],
+    ) {
+        let member = |id: &RaftId| Member { id: *id, name: String::new(), address: String::new() };
+        let founders = founders.iter().map(member).collect();
+        let agreement = BootstrapAgreement { cluster, epoch: 1, at: UnixMillis(0), founders };
+        let identity = Identity { pledge: Some(agreement), ..Identity::new(node) };
+        checker.record_identity(&identity).unwrap();
     }
 
     #[test]
-    fn cluster_without_the_pledges_of_all_founders_is_a_violation() {
-        // Nodes 1 and 2 want to start cluster 7 together. Each of them must first save its pledge,
-        // the final agreement to do so, in its identity. Only node 1 has done this.
-        let (cluster, founders) = (ClusterId(7), [1, 2]);
-        let mut bootstraps = bootstraps_after(&[identity(1, cluster.0, &founders)]);
-        assert!(bootstraps.check_new_cluster(RaftId(1), cluster).is_err());
+    fn cluster_starts_only_after_all_founders_agree() {
+        let mut checker = BootstrapChecker::default();
+        let founders = [NODE_1, NODE_2];
 
-        // Once node 2 has saved the same pledge, both may start the cluster.
-        bootstraps.record_identity(&identity(2, cluster.0, &founders)).unwrap();
-        assert_eq!(bootstraps.check_new_cluster(RaftId(1), cluster), Ok(()));
-        assert_eq!(bootstraps.check_new_cluster(RaftId(2), cluster), Ok(()));
+        // Only node 1 has agreed, so the cluster may not start.
+        save_agreement(&mut checker, NODE_1, CLUSTER_A, &founders);
+        assert!(checker.check_new_cluster(NODE_1, CLUSTER_A).is_err());
 
-        // Node 2 may not start another cluster. Node 3 has made no pledge, so it may not start a
-        // cluster at all, but it can join the existing one.
-        assert!(bootstraps.check_new_cluster(RaftId(2), ClusterId(8)).is_err());
-        assert!(bootstraps.check_new_cluster(RaftId(3), cluster).is_err());
-        assert!(bootstraps.joins_existing_cluster(RaftId(3), cluster));
+        // Once node 2 has agreed too, both nodes may start this cluster, but no other.
+        save_agreement(&mut checker, NODE_2, CLUSTER_A, &founders);
+        assert_eq!(checker.check_new_cluster(NODE_1, CLUSTER_A), Ok(()));
+        assert_eq!(checker.check_new_cluster(NODE_2, CLUSTER_A), Ok(()));
+        assert!(checker.check_new_cluster(NODE_2, CLUSTER_B).is_err());
+
+        // Node 3 is not a founder, so it can only join.
+        assert!(checker.check_new_cluster(NODE_3, CLUSTER_A).is_err());
+        assert!(checker.joins_existing_cluster(NODE_3, CLUSTER_A));
     }
 
     #[test]
     fn clusters_with_a_common_founder_are_a_violation() {
-        // Nodes 1 and 2 have each agreed (made a *pledge*) to start a cluster of their own, and
-        // have started it.
-        let mut bootstraps = bootstraps_after(&[identity(1, 7, &[1]), identity(2, 8, &[2])]);
-        assert_eq!(bootstraps.check_new_cluster(RaftId(1), ClusterId(7)), Ok(()));
-        assert_eq!(bootstraps.check_new_cluster(RaftId(2), ClusterId(8)), Ok(()));
+        // Each node may start its own single-node cluster.
+        let mut checker = BootstrapChecker::default();
+        save_agreement(&mut checker, NODE_1, CLUSTER_A, &[NODE_1]);
+        save_agreement(&mut checker, NODE_2, CLUSTER_B, &[NODE_2]);
+        assert_eq!(checker.check_new_cluster(NODE_1, CLUSTER_A), Ok(()));
+        assert_eq!(checker.check_new_cluster(NODE_2, CLUSTER_B), Ok(()));
 
-        // If node 2 had also started cluster 9, its data would belong to two clusters.
-        bootstraps.clusters.insert(ClusterId(9), [RaftId(2)].into());
-        assert!(bootstraps.check_new_cluster(RaftId(2), ClusterId(8)).is_err());
+        // If node 2 has also started cluster C, its start of cluster B becomes a violation.
+        checker.started_clusters.insert(CLUSTER_C, [NODE_2].into());
+        assert!(checker.check_new_cluster(NODE_2, CLUSTER_B).is_err());
     }
 
     #[test]
-    fn pledge_is_void_when_its_founders_pledged_to_different_clusters() {
-        // Node 1 has agreed (made a *pledge*) to start cluster 7 with node 2. But node 2 has agreed to start
-        // cluster 8 with node 3, so cluster 7 can never start: the pledge of node 1 is void.
-        let mut bootstraps = bootstraps_after(&[identity(1, 7, &[1, 2]), identity(2, 8, &[2, 3])]);
-        let is_in_use = |_: RaftId| true;
-        assert!(bootstraps.is_pledge_void(RaftId(1), is_in_use));
+    fn bootstrap_is_stuck_when_a_founder_disagrees_or_is_gone() {
+        let mut checker = BootstrapChecker::default();
+        let all_exist = |_: RaftId| true;
+        let all_exist_except = |gone: RaftId| move |id: RaftId| id != gone;
 
-        // Node 3 can still agree to start cluster 8, unless it has lost its id.
-        assert!(!bootstraps.is_pledge_void(RaftId(2), is_in_use));
-        assert!(bootstraps.is_pledge_void(RaftId(2), |id| id != RaftId(3)));
+        // Node 1 needs node 2 for cluster A, but node 2 has agreed to cluster B.
+        save_agreement(&mut checker, NODE_1, CLUSTER_A, &[NODE_1, NODE_2]);
+        save_agreement(&mut checker, NODE_2, CLUSTER_B, &[NODE_2, NODE_3]);
+        assert!(checker.is_bootstrap_stuck(NODE_1, all_exist));
 
-        // After cluster 8 has started, the pledge of node 3 stays valid, even if node 2 loses its id.
-        bootstraps.record_identity(&identity(3, 8, &[2, 3])).unwrap();
-        bootstraps.check_new_cluster(RaftId(2), ClusterId(8)).unwrap();
-        assert!(!bootstraps.is_pledge_void(RaftId(3), |id| id != RaftId(2)));
+        // Node 2 needs node 3, which can still agree as long as it exists.
+        assert!(!checker.is_bootstrap_stuck(NODE_2, all_exist));
+        assert!(checker.is_bootstrap_stuck(NODE_2, all_exist_except(NODE_3)));
+
+        // Once cluster B has started, the loss of a founder no longer matters.
+        save_agreement(&mut checker, NODE_3, CLUSTER_B, &[NODE_2, NODE_3]);
+        checker.check_new_cluster(NODE_2, CLUSTER_B).unwrap();
+        assert!(!checker.is_bootstrap_stuck(NODE_3, all_exist_except(NODE_2)));
     }
 }

@@ -1,5 +1,5 @@
-//! Invariants of durable state: a node loses nothing that it has synced, and confirms nothing before it is
-//! synced.
+//! Invariants of durable state: a node loses nothing that it has synced, and confirms nothing
+//! before it is synced.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,30 +39,34 @@ pub(crate) struct DurableState {
     pub snapshot: u64,
 }
 
-/// Log entries that a node has received since its start.
-///
-/// The map contains, for each term, the index of the last entry that the leader of this term has sent.
+/// Tracks how far the leader of each term has sent its log to a node, since the node started.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReceivedEntries(BTreeMap<u64, u64>);
+pub(crate) struct ReceivedEntries {
+    last_index_by_term: BTreeMap<u64, u64>,
+}
 
 impl ReceivedEntries {
-    /// Records the entries of a message that the node receives, if it is an append message.
-    pub fn record(&mut self, envelope: &Envelope) {
-        // The leader sends log entries in append messages.
+    /// Records the last log index of an incoming append message. Ignores other messages.
+    pub fn record_append(&mut self, envelope: &Envelope) {
         let Body::Raft(message) = &envelope.body else { return };
         if envelope.body.kind() != "append" {
             return;
         }
 
-        // The index of an append message is that of the entry before the new ones.
+        // `message.index` is the index of the entry before the appended entries.
         let received_index = message.index + message.entries.len() as u64;
-        let last_index = self.0.entry(message.term).or_default();
+        let last_index = self.last_index_by_term.entry(message.term).or_default();
         *last_index = received_index.max(*last_index);
+    }
+
+    #[deprecated(note = "renamed to `record_append`")] // TEMPORARY
+    pub fn record(&mut self, envelope: &Envelope) {
+        self.record_append(envelope);
     }
 
     /// Returns the last index that the node has received from the leader of a term, or 0.
     fn last_index(&self, term: u64) -> u64 {
-        self.0.get(&term).copied().unwrap_or(0)
+        self.last_index_by_term.get(&term).copied().unwrap_or(0)
     }
 }
 
@@ -79,25 +83,27 @@ impl fmt::Display for DurableState {
 }
 
 impl DurableState {
-    /// Returns the state that storage has recovered at the start of a node.
-    pub fn recovered(recovered: &Recovered) -> Self {
-        // Without entries after the snapshot, the log ends at the snapshot. The hard state contains
-        // the term and the vote of the node.
-        let snapshot = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index);
+    /// Extracts the durable Raft state from the data that a restarting node has read from its disk.
+    pub fn from_recovered(recovered: &Recovered) -> Self {
+        let snapshot_index = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index);
         Self {
             term: recovered.hard_state.term,
             vote: recovered.hard_state.vote,
-            last_index: recovered.entries.last().map_or(snapshot, |entry| entry.index),
-            snapshot,
+            last_index: recovered.entries.last().map_or(snapshot_index, |entry| entry.index),
+            snapshot: snapshot_index,
         }
+    }
+
+    #[deprecated(note = "renamed to `from_recovered`")] // TEMPORARY
+    pub fn recovered(recovered: &Recovered) -> Self {
+        Self::from_recovered(recovered)
     }
 
     /// Records a batch that the node has synced.
     pub fn record_batch(&mut self, batch: &Batch) {
-        // The simulator keeps track of what each node has synced, because the node must still have
-        // it after a crash. The hard state contains the term and the vote of the node.
         if let Some(hard_state) = batch.hard_state {
-            (self.term, self.vote) = (hard_state.term, hard_state.vote);
+            self.term = hard_state.term;
+            self.vote = hard_state.vote;
         }
 
         // A snapshot from the leader replaces the whole log. New entries replace all entries from
@@ -121,60 +127,55 @@ impl DurableState {
         Self { last_index, ..self }
     }
 
-    /// Checks that the storage of a node has recovered everything that was durable before a crash.
+    /// Checks that a node has recovered all state that it had synced before a crash.
     ///
-    /// A write that the node had not synced may survive the crash, and may replace the end of the
-    /// log. `last_unchanged` is the index of the last entry before that, or None if the write
-    /// replaces no entries.
+    /// An unsynced write may survive the crash and overwrite the end of the log. In that case,
+    /// `overwritten_after` is the index of the last entry that the write leaves intact.
     pub fn check_recovered(
         &self,
         node: u8,
         recovered: &Recovered,
-        last_unchanged: Option<u64>,
+        overwritten_after: Option<u64>,
     ) -> Result<(), Violation> {
-        // `self` is what the node had synced before it crashed, and `now` is what its disk contains
-        // after the crash. A vote counts only in its term, so the node may forget it in a later
-        // one.
-        let now = Self::recovered(recovered);
-        let is_term_kept = now.term >= self.term;
-        let is_vote_kept = self.vote == 0 || now.vote == self.vote || now.term > self.term;
-        let is_snapshot_kept = now.snapshot >= self.snapshot;
+        let synced = self;
+        let after_crash = Self::from_recovered(recovered);
 
-        // At the crash, the node may have been replacing the end of its log with entries of a new
-        // leader. The log may then be shorter, but must still contain all entries before those.
-        let last_required = self.without_entries_after(last_unchanged).last_index;
-        let is_log_kept = now.last_index >= last_required.max(self.snapshot);
-        if is_term_kept && is_vote_kept && is_snapshot_kept && is_log_kept {
+        let term_survived = after_crash.term >= synced.term;
+        let snapshot_survived = after_crash.snapshot >= synced.snapshot;
+
+        // A vote counts only in its term, so the node may forget the vote in a later term.
+        let vote_survived =
+            synced.vote == 0 || after_crash.vote == synced.vote || after_crash.term > synced.term;
+
+        // Entries that the node was overwriting during the crash may be missing.
+        let required_index = synced.without_entries_after(overwritten_after).last_index;
+        let log_survived = after_crash.last_index >= required_index.max(synced.snapshot);
+
+        if term_survived && vote_survived && snapshot_survived && log_survived {
             return Ok(());
         }
         Err(NOTHING_FORGOTTEN.broken(format!(
-            "{} had synced {self}; after the crash its disk has {now}",
+            "{} had synced {synced}; after the crash its disk has {after_crash}",
             NodeName(node)
         )))
     }
 
-    /// Checks that a message from the node confirms only durable state.
-    ///
-    /// Otherwise, the node could forget in a crash what others rely on, such as its vote.
+    /// Checks that a node has synced the term, vote or log entries that its outgoing message
+    /// confirms.
     pub fn check_message(
         &self,
         envelope: &Envelope,
         received: &ReceivedEntries,
     ) -> Result<(), Violation> {
-        // A node sends a message. Other nodes rely on what the message confirms: a vote, the log up
-        // to an index, or at least a term. `self` is what the node has synced. It could forget
-        // anything else in a crash, and so must not confirm it yet.
         let Body::Raft(message) = &envelope.body else { return Ok(()) };
         let kind = envelope.body.kind();
         let is_past_term = message.term < self.term;
 
-        // Correct messages end the function here. Otherwise, `confirmed` names what the message
-        // confirms too early.
-        let confirmed = match kind {
-            // Before an election, a node asks whether the others would vote for it. This changes no state.
+        // Find any state that the message confirms although the node has not synced it.
+        let unsynced_state = match kind {
+            // A pre-vote changes no state.
             "pre-vote" | "pre-vote-response" => return Ok(()),
-            // The node votes for a candidate. In a past term, it can vote for no other one, even if it
-            // forgets this vote.
+            // A granted vote must be durable, unless the node has moved on to a later term.
             "vote-response" if !message.reject => {
                 let is_durable = self.term == message.term && RaftId(self.vote) == envelope.to;
                 if is_past_term || is_durable {
@@ -182,9 +183,8 @@ impl DurableState {
                 }
                 format!("its vote in term {}", message.term)
             }
-            // A late response to the leader of a past term. The confirmed entry may be missing on the disk,
-            // because a later leader has replaced it. This does no harm: the majority that elected the later
-            // leader did not have the entry, so the earlier leader cannot commit it.
+            // A later leader may have replaced the confirmed entry. That is harmless: the majority
+            // that elected the later leader lacked the entry, so the old leader cannot commit it.
             "append-response"
                 if is_past_term && message.index <= received.last_index(message.term) =>
             {
@@ -201,29 +201,29 @@ impl DurableState {
 
         let (from, to) = (MemberName(envelope.from.0), MemberName(envelope.to.0));
         Err(DURABLE_BEFORE_SENT.broken(format!(
-            "{from} confirms {confirmed} to {to} in a message {kind}, but has synced only {self}"
+            "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only {self}"
         )))
     }
 }
 
-/// Returns a violation: storage did not open after a crash that damaged no synced data.
+/// Creates the violation for storage that fails to open although its synced data is intact.
 pub(crate) fn does_not_open(why: &str) -> Violation {
     STORAGE_OPENS.broken(why)
 }
 
-/// Returns a violation: the disk of a node does not open after a crash that damaged no synced data.
+/// Creates the violation for a node's disk that fails to open although its synced data is intact.
 pub(crate) fn disk_does_not_open(node: u8, why: &StorageError) -> Violation {
     does_not_open(&format!("the disk of {} cannot be opened: {why}", NodeName(node)))
 }
 
-/// Returns a violation: a recovery has returned to an earlier term.
+/// Creates the violation for a cluster whose term went back when it was recovered from one node.
 pub(crate) fn term_was_forgotten(durable: u64, recovered: u64) -> Violation {
     NOTHING_FORGOTTEN.broken(format!(
         "the survivor had synced term {durable}, but the recovered cluster starts in term {recovered}"
     ))
 }
 
-/// Returns a violation: a node has started although the given part of its log is damaged.
+/// Creates the violation for a node that starts although a part of its log is damaged.
 pub(crate) fn damage_was_opened(node: u8, damaged: &str) -> Violation {
     DAMAGE_IS_REFUSED.broken(format!(
         "{} crashes and opens its log again, although a fault has damaged {damaged}",

@@ -1,7 +1,7 @@
 //! Invariant of elections: a node campaigns only for a valid reason.
 //!
-//! A node may campaign if it has heard from no leader for an election timeout, if the leader has transferred
-//! leadership to it, or if it is the only voter.
+//! A node may campaign if it has heard from no leader for an election timeout, if the leader has
+//! transferred leadership to it, or if it is the only voter.
 
 use plimsoll::raft::{Body, Envelope, Node, Role};
 
@@ -14,7 +14,7 @@ pub(crate) const ELECTIONS_HAVE_A_CAUSE: Promise = Promise {
                leadership transfer, or as the only voter",
 };
 
-/// Observations of a node that decide whether it may campaign.
+/// Monitors one node, to check that it starts an election only for a valid reason.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CampaignMonitor {
     /// Ticks since the node started or last heard from a leader.
@@ -33,10 +33,9 @@ impl CampaignMonitor {
 
     /// Records a message that the node receives, if it comes from a current leader.
     pub fn record_message(&mut self, envelope: &Envelope, node: &Node) {
-        // The simulator checks that a node starts an election only for a good reason. It therefore
-        // observes which messages of a leader the node receives. A leader of a past term does not
-        // count.
         let Body::Raft(message) = &envelope.body else { return };
+
+        // Ignore messages from past terms.
         if message.term < node.term() {
             return;
         }
@@ -49,18 +48,17 @@ impl CampaignMonitor {
         }
     }
 
-    /// Checks the reason for a campaign if the node has just started one.
+    /// Checks that a new candidate has timed out, received a leadership transfer, or is the only
+    /// voter.
     pub fn check(&mut self, node: &Node, election_ticks: u64) -> Result<(), Violation> {
-        // A node *campaigns* when it asks the others to elect it. Only the start of a campaign
-        // needs a reason.
+        // Check only the start of a campaign.
         let was_campaigning = self.is_campaigning;
         self.is_campaigning = matches!(node.role(), Role::PreCandidate | Role::Candidate);
         if was_campaigning || !self.is_campaigning {
             return Ok(());
         }
 
-        // There are three good reasons: a leadership transfer, which justifies only one campaign,
-        // an election timeout without a leader, and a cluster without other voters.
+        // Accept any of three reasons. A leadership transfer justifies only one campaign.
         let had_transfer = std::mem::take(&mut self.has_received_transfer);
         let has_timed_out = self.ticks_without_leader >= election_ticks;
         let status = node.status();

@@ -1,13 +1,14 @@
-//! Invariants of expiry: entries expire in the order of their deadlines, neither too early nor too late.
+//! Invariants of expiry: entries expire in the order of their deadlines, and on time.
 //!
-//! The state machine compares deadlines with log time. At its election, a leader takes an *anchor*: the time
-//! on which the clocks of a majority agree. Log time then advances from the anchor with the leader's
-//! monotonic clock.
+//! The state machine compares deadlines with *log time*, the timestamp of the newest command. At
+//! its election, a leader takes an *anchor*: the time on which the clocks of a majority agree. Log
+//! time then advances from the anchor with the leader's monotonic clock. A leader that finds no
+//! such majority continues from the last log time, which then lags behind.
 //!
-//! The limits for early and late expiry are in true time. They apply while fewer than half of the voters have
-//! wrong clocks. An anchor is then wrong by at most the clock bound, the normal error of a right clock and a
-//! round trip. Two anchors affect an entry: that of the leader that wrote it, and that of the leader that
-//! expires it.
+//! The limits for early and late expiry are in simulator time, which is exact. They apply while
+//! fewer than half of the voters have wrong clocks. An anchor is then wrong by at most the clock
+//! bound, the normal error of a right clock and a round trip. Two anchors affect an entry: that of
+//! the leader that wrote it, and that of the leader that expires it.
 
 use std::collections::BTreeMap;
 
@@ -33,66 +34,75 @@ pub(super) const NOT_LATE: Promise = Promise {
                time without a leader",
 };
 
-/// Entries that have a deadline, as observed from applied commands.
+/// Largest drift of a simulated clock, in percent.
+pub(crate) const DRIFT_PERCENT_MAX: u64 = 2;
+/// If no command is applied for longer than this, the checker assumes that there was no leader.
+const LEADERLESS_GAP_US: u64 = 300_000;
+/// How much too early an entry may expire even if all clocks are right, in microseconds.
+///
+/// A write gets its timestamp when it is proposed, but becomes visible only when it is applied.
+const EARLY_TOLERANCE_US: u64 = 1_500_000;
+/// How much too late an entry may expire even if all clocks are right, in microseconds.
+///
+/// The leader proposes the removal at its next tick, perhaps repeatedly, and a majority must commit
+/// it.
+const LATE_TOLERANCE_US: u64 = 3_000_000;
+/// Extra expiry delay allowed for each election in which the voters' clocks disagreed, in
+/// microseconds.
+const CLOCK_DISAGREEMENT_DELAY_US: u64 = 10_000_000;
+
+/// Checks that entries with a time to live expire in order and on time.
 #[derive(Debug, Default)]
-pub(crate) struct Expiry {
+pub(crate) struct ExpiryChecker {
     entries: BTreeMap<QualifiedKey, ExpiringEntry>,
-    /// True time of the last command, in microseconds.
+    /// Simulator time at which the last command was applied, in microseconds.
     last_command_us: u64,
-    /// Sum of all long waits between two commands, in microseconds.
-    long_waits_us: u64,
+    /// Estimated total time that the cluster has spent without a leader, in microseconds.
+    leaderless_us: u64,
 }
 
-/// Entry with a deadline, and the conditions under which it was written.
+/// Entry with a deadline, together with the time and the term of its write.
 #[derive(Clone, Copy, Debug)]
 struct ExpiringEntry {
     deadline: UnixMillis,
     /// Time to live in microseconds.
     ttl_us: u64,
-    /// True time at which the write was proposed, in microseconds.
+    /// Simulator time at which the write was proposed, in microseconds.
     proposed_us: u64,
     /// Log index of the write.
     index: u64,
-    /// True time at which the write was first applied, in microseconds.
+    /// Simulator time at which the write was first applied, in microseconds.
     written_us: u64,
     /// Term of the leader that gave the write its timestamp.
     term: u64,
     /// Total time that the cluster had spent without a leader before the write, in microseconds.
-    long_waits_us: u64,
-    /// Time by which the clock of the state machine may have been slow at the write, in
-    /// microseconds.
-    ///
-    /// Entries expire by this clock, so a slow clock delays their expiry.
+    leaderless_us: u64,
+    /// How far the write's timestamp may have lagged behind simulator time, in microseconds.
     lag_us: u64,
 }
 
-/// State of the clocks and the leader when a command is applied.
-///
-/// It determines how much too early or too late an entry may expire.
+/// Times and clock errors of an applied command, from which the expiry tolerances are computed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpiryConditions {
-    /// True time in microseconds.
+    /// Current simulator time in microseconds.
     pub now_us: u64,
-    /// True time at which the command was proposed, in microseconds.
+    /// Simulator time at which the command was proposed, in microseconds.
     pub proposed_us: u64,
-    /// Term of the leader that gave the command its timestamp. A node may apply it in a later term.
+    /// Term in which the command was proposed.
     pub term: u64,
-    /// Time by which the clock of a new leader can be wrong, in microseconds.
+    /// Largest error of the starting time (*anchor*) that a new leader takes from the voters'
+    /// clocks.
     ///
-    /// A new leader takes the time on which the clocks of a majority agree. None if so many clocks have been
-    /// wrong that this time can have any error.
+    /// In microseconds. None if so many clocks have been wrong that the error is unbounded.
     pub anchor_error_us: Option<u64>,
-    /// Number of leaders so far that were elected while the voters' clocks did not agree.
+    /// Number of leaders so far that had no reliable time, because the voters' clocks disagreed.
     pub leaders_without_clock: u64,
-    /// Time by which the clock of the state machine may be slow in the term of the command, in
-    /// microseconds.
-    ///
-    /// Entries expire by this clock, so a slow clock delays their expiry.
+    /// How far the command's timestamp may lag behind simulator time, in microseconds.
     pub lag_us: u64,
 }
 
-impl Expiry {
-    /// Checks the effect of a command on entries with a deadline. A node is the first to apply the command.
+impl ExpiryChecker {
+    /// Checks the deadlines and expiries of a command, when the first node applies it.
     ///
     /// Returns true if an entry expired under a later leader than the one that wrote it.
     pub fn check_applied(
@@ -100,25 +110,17 @@ impl Expiry {
         applied: &AppliedCommand,
         conditions: ExpiryConditions,
     ) -> Result<bool, Violation> {
-        // A command may remove entries whose time to live has ended. They expire by the clock of
-        // the state machine, called *log time*, which only commands advance. While the cluster has
-        // no leader, there are no commands, and entries expire later.
-        let waited_us = conditions.now_us - self.last_command_us;
-        self.last_command_us = conditions.now_us;
-        if waited_us > LONG_WAIT_US {
-            self.long_waits_us += waited_us;
-        }
+        self.record_command_time(conditions.now_us);
         let Some(change) = &applied.outcome.change else { return Ok(false) };
 
-        // The command `Advance` removes expired entries in the order of their deadlines. A write removes
-        // only the expired entries of its own keys.
-        let is_advance = applied.command.action == Action::Advance;
+        // Only the leader's cleanup command must expire entries in the order of their deadlines.
+        let must_expire_in_order = applied.command.action == Action::Advance;
         let mut last_deadline = UnixMillis(0);
         let mut has_expired_under_later_leader = false;
         for event in &*change.events {
             if event.kind == EventKind::Expire {
                 let expired = self.check_expired(&event.key, applied, conditions)?;
-                if is_advance && expired.deadline < last_deadline {
+                if must_expire_in_order && expired.deadline < last_deadline {
                     return Err(EXPIRY_ORDER.broken(format!(
                         "at index {}, {:?} with the deadline {:?} expires after an entry with the deadline \
                          {last_deadline:?}",
@@ -129,32 +131,42 @@ impl Expiry {
                 has_expired_under_later_leader |= expired.term < conditions.term;
             }
             if let Some(record) = &event.record {
-                let ttl = ttl_of(applied, &event.key);
+                let ttl = find_ttl(applied, &event.key);
                 check_deadline(&event.key, record.deadline, ttl, applied.log_time)?;
             }
             self.record_change(event, applied, conditions);
         }
+
+        // The caller counts this rare case for the coverage report.
         Ok(has_expired_under_later_leader)
     }
 
-    /// Returns by how much the clock of the state machine (*log time*) can be behind the true time, in
-    /// microseconds, if a new leader finds no majority of clocks that agree.
-    ///
-    /// Log time then continues from its last value, which may be old. `before_us` is the result for the
-    /// previous term.
-    pub const fn lag_us(&self, before_us: u64, now_us: u64) -> u64 {
-        before_us + DISAGREEMENT_US + (now_us - self.last_command_us)
+    /// Records that a command was applied. A long gap since the last command counts as leaderless
+    /// time.
+    const fn record_command_time(&mut self, now_us: u64) {
+        let gap_us = now_us - self.last_command_us;
+        self.last_command_us = now_us;
+        if gap_us > LEADERLESS_GAP_US {
+            self.leaderless_us += gap_us;
+        }
     }
 
-    /// Checks that an entry may expire now, and returns what is known about the entry.
+    /// Returns how far a new leader's timestamps may lag if the voters' clocks disagree, in
+    /// microseconds.
+    pub const fn lag_us(&self, previous_term_lag_us: u64, now_us: u64) -> u64 {
+        // The leader continues from the timestamp of the last command, so the time since then is
+        // lost.
+        let since_last_command_us = now_us - self.last_command_us;
+        previous_term_lag_us + CLOCK_DISAGREEMENT_DELAY_US + since_last_command_us
+    }
+
+    /// Checks that an expired entry had reached its deadline, and returns the entry.
     fn check_expired(
         &self,
         key: &QualifiedKey,
         applied: &AppliedCommand,
         conditions: ExpiryConditions,
     ) -> Result<ExpiringEntry, Violation> {
-        // A command has removed this entry because its time to live has ended. It must have had a
-        // deadline, and the clock of the state machine (*log time*) must have reached it.
         let Some(entry) = self.entries.get(key) else {
             return Err(EXPIRY_ORDER.broken(format!(
                 "at index {}, {key:?} expires, but it has no deadline",
@@ -168,12 +180,12 @@ impl Expiry {
             )));
         }
 
-        // The lifetime must also be right by the true time, which only the simulator knows.
         self.check_lifetime(key, entry, applied.index, conditions)?;
         Ok(*entry)
     }
 
-    /// Checks in true time that an entry expires neither too early nor too late.
+    /// Checks that an expired entry has lived for its time to live, within the tolerated clock
+    /// errors.
     ///
     /// `index` is the log index of the command that removes the entry.
     fn check_lifetime(
@@ -183,14 +195,11 @@ impl Expiry {
         index: u64,
         conditions: ExpiryConditions,
     ) -> Result<(), Violation> {
-        // An entry has expired by the clocks of the leaders. The simulator compares its lifetime
-        // with the true time and allows for the errors of these clocks. While too many clocks are
-        // wrong, there are no limits.
-        let Some(anchor_error_us) = conditions.anchor_error_us else { return Ok(()) };
+        // If too many clocks are wrong, the error is unbounded and nothing can be checked.
+        let Some(leader_clock_error_us) = conditions.anchor_error_us else { return Ok(()) };
 
-        // A leader sets its clock at its election, and the clock drifts from then on. Two leaders can affect
-        // an entry: the one that wrote it, and the one that removes it.
-        let elections_us = 2 * anchor_error_us;
+        // Two leaders affect an entry: one writes it, and one removes it.
+        let two_leaders_error_us = 2 * leader_clock_error_us;
         let lifetime_us = conditions.now_us - entry.written_us;
         let drift_us = entry.ttl_us.max(lifetime_us) * DRIFT_PERCENT_MAX / 100;
         let violation_text = |allowed_us: u64| {
@@ -205,25 +214,25 @@ impl Expiry {
             )
         };
 
-        // One leader measures the whole time with a single clock, so the error at its election does not
-        // matter. A later leader has its own clock, and also corrects the lag that log time had at the write.
+        // Check for early expiry. A single leader's clock error cancels out. A later leader has its
+        // own error, and also catches up on the lag of the write's timestamp.
         let has_same_leader = conditions.term == entry.term;
-        let new_leader_us = if has_same_leader { 0 } else { elections_us + entry.lag_us };
-        let early_us = drift_us + EARLY_TOLERANCE_US + new_leader_us;
+        let leader_change_error_us =
+            if has_same_leader { 0 } else { two_leaders_error_us + entry.lag_us };
+        let allowed_early_us = drift_us + EARLY_TOLERANCE_US + leader_change_error_us;
         let longest_lifetime_us = conditions.now_us - entry.proposed_us;
-        if longest_lifetime_us + early_us < entry.ttl_us {
-            return Err(NOT_EARLY.broken(violation_text(early_us)));
+        if longest_lifetime_us + allowed_early_us < entry.ttl_us {
+            return Err(NOT_EARLY.broken(violation_text(allowed_early_us)));
         }
 
-        // An entry expires late if there was no leader for a while, or if log time did not follow the clocks
-        // after an election.
-        let late_us = elections_us
+        // Check for late expiry. Time without a leader and disagreeing clocks both delay expiry.
+        let allowed_late_us = two_leaders_error_us
             + drift_us
-            + (self.long_waits_us - entry.long_waits_us)
-            + conditions.leaders_without_clock * DISAGREEMENT_US
+            + (self.leaderless_us - entry.leaderless_us)
+            + conditions.leaders_without_clock * CLOCK_DISAGREEMENT_DELAY_US
             + LATE_TOLERANCE_US;
-        if lifetime_us > entry.ttl_us + late_us {
-            return Err(NOT_LATE.broken(violation_text(late_us)));
+        if lifetime_us > entry.ttl_us + allowed_late_us {
+            return Err(NOT_LATE.broken(violation_text(allowed_late_us)));
         }
         Ok(())
     }
@@ -235,16 +244,13 @@ impl Expiry {
         applied: &AppliedCommand,
         conditions: ExpiryConditions,
     ) {
-        // The simulator observes all entries that will expire. A key without a deadline is not one
-        // of them.
         let deadline = event.record.as_ref().and_then(|record| record.deadline);
         let Some(deadline) = deadline else {
             self.entries.remove(&event.key);
             return;
         };
 
-        // When the entry expires, its lifetime is compared with the time to live. How much they may differ
-        // also depends on the clocks and the leader at the write, so these are stored with the entry.
+        // Store what `check_lifetime` needs once the entry expires.
         let entry = ExpiringEntry {
             deadline,
             ttl_us: (deadline.0 - applied.log_time.0) * 1_000,
@@ -252,7 +258,7 @@ impl Expiry {
             index: applied.index,
             written_us: conditions.now_us,
             term: conditions.term,
-            long_waits_us: self.long_waits_us,
+            leaderless_us: self.leaderless_us,
             lag_us: conditions.lag_us,
         };
         self.entries.insert(event.key.clone(), entry);
@@ -260,28 +266,9 @@ impl Expiry {
 }
 
 /// Returns the time to live that a command gives to a key, or None.
-fn ttl_of(applied: &AppliedCommand, key: &QualifiedKey) -> Option<Ttl> {
+fn find_ttl(applied: &AppliedCommand, key: &QualifiedKey) -> Option<Ttl> {
     applied.command.action.writes().iter().find_map(|write| match write {
         Write::Put { key: written, ttl, .. } if written == key => *ttl,
         _ => None,
     })
 }
-
-/// Largest drift of a simulated clock, in percent.
-pub(crate) const DRIFT_PERCENT_MAX: u64 = 2;
-/// Shortest wait between two commands that counts as time without a leader, in microseconds.
-const LONG_WAIT_US: u64 = 300_000;
-/// Time by which an entry may expire too early even if all clocks are right, in microseconds.
-///
-/// This covers the time between the proposal of a command and its application.
-const EARLY_TOLERANCE_US: u64 = 1_500_000;
-/// Time by which an entry may expire too late even if all clocks are right, in microseconds.
-///
-/// The leader proposes the removal at its next tick, perhaps repeatedly, and a majority must commit it.
-const LATE_TOLERANCE_US: u64 = 3_000_000;
-/// Additional delay with which entries may expire if a new leader could not determine the time, in
-/// microseconds.
-///
-/// A new leader takes the time on which the clocks of a majority agree. It finds none if too many
-/// clocks are wrong.
-const DISAGREEMENT_US: u64 = 10_000_000;

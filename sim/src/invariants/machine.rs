@@ -1,5 +1,5 @@
-//! Invariants of the replicated state machine: equal logs produce equal states, and revisions and log time
-//! never decrease.
+//! Invariants of the replicated state machine: equal logs produce equal states, and revisions and
+//! log time never decrease.
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::kv::Digest;
@@ -36,13 +36,12 @@ pub(super) const SESSION_OF_EPOCH: Promise = Promise {
                epoch",
 };
 
-/// State digests and the last applied command, observed across all nodes.
+/// Checks that all nodes reach the same states, and that revisions and timestamps only grow.
 #[derive(Debug, Default)]
-pub(crate) struct Machines {
-    /// Digest of the state after each index, and the first member that had applied it.
+pub(crate) struct StateMachineChecker {
+    /// For each log index: the hash of the state, and the node that reached this index first.
     digests: Vec<Option<(Digest, RaftId)>>,
-    /// Last command that any node has applied.
-    last: LastCommand,
+    last_command: LastCommand,
 }
 
 /// Last command that any node has applied, with the state after it.
@@ -51,27 +50,26 @@ struct LastCommand {
     index: u64,
     log_time: UnixMillis,
     epoch: u64,
-    revision: u64,
+    /// Revision after the command, or None if no change was observed in this epoch yet.
+    revision: Option<u64>,
 }
 
-impl Machines {
+impl StateMachineChecker {
     /// Checks that a node's state equals that of other nodes at the same index.
     pub fn check_digest(
         &mut self,
         node: &Node,
         last_check: &mut LastCheck,
     ) -> Result<(), Violation> {
-        // All nodes apply the same commands in the same order, so they must have the same state
-        // after each log index. `last_check` contains the state of this node at its previous check.
         let applied = node.applied();
         if applied == last_check.applied {
             return Ok(());
         }
         last_check.applied = applied;
 
-        // The digest is a hash of the whole state. The first node that reaches an index determines
-        // the digest for all others.
-        let (digest, id) = (node.machine().digest(), node.status().id);
+        // The first node that reaches an index sets the expected digest (state hash) for all nodes.
+        let digest = node.machine().digest();
+        let id = node.status().id;
         let first = element_at(&mut self.digests, applied).get_or_insert((digest, id));
         let (first_digest, first_id) = *first;
         if digest == first_digest {
@@ -87,73 +85,90 @@ impl Machines {
 
     /// Returns true if no node has applied this command before.
     pub const fn is_new(&self, applied: &AppliedCommand) -> bool {
-        applied.index > self.last.index
+        applied.index > self.last_command.index
     }
 
-    /// Checks a command that a node is the first to apply.
+    /// Checks the timestamp, revision, session and versions of a command, when the first node
+    /// applies it.
     ///
-    /// `epoch` is the current epoch of the state machine. A recovered cluster begins a new one.
+    /// `epoch` identifies the cluster's incarnation: each recovery from one node begins a new
+    /// epoch.
     pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
-        // The simulator checks the effects of each command once, when the first node applies it.
-        // Log time, the clock of the state machine, must not go back.
-        let last = self.last;
-        let index = applied.index;
-        if applied.log_time < last.log_time {
-            return Err(LOG_TIME_GROWS.broken(format!(
-                "the command at index {index} has log time {:?}, and the one before had {:?}",
-                applied.log_time, last.log_time
-            )));
-        }
-
-        // A command that changes an entry gets the next revision. A recovered cluster begins a new epoch and
-        // continues from a revision that is not known here (0), so the first change is not checked.
-        let last_revision = if epoch == last.epoch { last.revision } else { 0 };
-        let mut revision = last_revision;
-        if let Some(change) = &applied.outcome.change {
-            revision = change.revision;
-            if last_revision != 0 && revision != last_revision + 1 {
-                return Err(REVISION_GROWS.broken(format!(
-                    "the command at index {index} made revision {revision}, and the last revision was \
-                     {last_revision}"
-                )));
-            }
-        }
-        self.last = LastCommand { index, log_time: applied.log_time, epoch, revision };
-
-        // A client session is valid only in the epoch in which it was opened. In another epoch, the state
-        // machine must refuse its commands without executing them.
-        if let Some(stamp) = applied.command.session
-            && stamp.session.epoch != epoch
-            && !applied.outcome.reply.is_refused_unexecuted()
-        {
-            return Err(SESSION_OF_EPOCH.broken(format!(
-                "the command at index {index} of session {:?} was executed in epoch {epoch:x}",
-                stamp.session
-            )));
-        }
+        self.check_log_time_grows(applied)?;
+        let revision = self.check_revision_grows(applied, epoch)?;
+        self.last_command =
+            LastCommand { index: applied.index, log_time: applied.log_time, epoch, revision };
+        check_session_epoch(applied, epoch)?;
         check_versions(applied, epoch)
     }
 
-    /// Forgets the states of a cluster that has lost most of its disks. The cluster was recovered
-    /// from one node, and begins a new epoch after the log index `index`.
-    pub fn restart(&mut self, index: u64, log_time: UnixMillis) {
-        self.last = LastCommand { index, log_time, epoch: 0, revision: 0 };
+    /// Checks that a command's timestamp (its log time) is not earlier than that of the last
+    /// command.
+    fn check_log_time_grows(&self, applied: &AppliedCommand) -> Result<(), Violation> {
+        if applied.log_time >= self.last_command.log_time {
+            return Ok(());
+        }
+        Err(LOG_TIME_GROWS.broken(format!(
+            "the command at index {} has log time {:?}, and the one before had {:?}",
+            applied.index, applied.log_time, self.last_command.log_time
+        )))
+    }
+
+    /// Checks that a change gets the next revision. Returns the revision after the command, if
+    /// known.
+    fn check_revision_grows(
+        &self,
+        applied: &AppliedCommand,
+        epoch: u64,
+    ) -> Result<Option<u64>, Violation> {
+        // A recovered cluster begins a new epoch, whose first revision is unknown to the checker.
+        let is_same_epoch = epoch == self.last_command.epoch;
+        let last_revision = if is_same_epoch { self.last_command.revision } else { None };
+        let Some(change) = &applied.outcome.change else { return Ok(last_revision) };
+
+        if let Some(last_revision) = last_revision
+            && change.revision != last_revision + 1
+        {
+            return Err(REVISION_GROWS.broken(format!(
+                "the command at index {} made revision {}, and the last revision was {last_revision}",
+                applied.index, change.revision
+            )));
+        }
+        Ok(Some(change.revision))
+    }
+
+    /// Resets the checker after the cluster was recovered from one node, at this index and log
+    /// time.
+    pub fn reset_after_recovery(&mut self, index: u64, log_time: UnixMillis) {
+        self.last_command = LastCommand { index, log_time, ..LastCommand::default() };
         self.digests.clear();
     }
 
-    /// Returns the time that the clock of the state machine shows after the last command that any node has
-    /// applied.
-    ///
-    /// Only commands advance this clock, which is called log time.
+    #[deprecated(note = "renamed to `reset_after_recovery`")] // TEMPORARY
+    pub fn restart(&mut self, index: u64, log_time: UnixMillis) {
+        self.reset_after_recovery(index, log_time);
+    }
+
+    /// Returns the timestamp of the newest command that any node has applied.
     pub const fn log_time(&self) -> UnixMillis {
-        self.last.log_time
+        self.last_command.log_time
     }
 }
 
-/// Checks that each entry written by a command has the command's epoch and revision as its version.
+/// Checks that the state machine rejects a command whose session was opened in another epoch.
+fn check_session_epoch(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
+    let Some(stamp) = applied.command.session else { return Ok(()) };
+    if stamp.session.epoch == epoch || applied.outcome.reply.is_session_rejection() {
+        return Ok(());
+    }
+    Err(SESSION_OF_EPOCH.broken(format!(
+        "the command at index {} of session {:?} was executed in epoch {epoch:x}",
+        applied.index, stamp.session
+    )))
+}
+
+/// Checks that all entries written by a command have that command's version (epoch and revision).
 fn check_versions(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
-    // A version identifies one write of an entry. It consists of the epoch of the cluster and the
-    // revision, a counter of changes.
     let Some(change) = &applied.outcome.change else { return Ok(()) };
     let expected = plimsoll::entry::Version::Numbered { epoch, revision: change.revision };
     for record in change.events.iter().filter_map(|event| event.record.as_ref()) {
@@ -167,12 +182,10 @@ fn check_versions(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation>
     Ok(())
 }
 
-/// Checks that the digest that a node maintains equals the digest of its whole state.
-///
-/// A node updates its digest with every change. The simulator computes it anew only at the end of a run.
+/// Checks a node's incrementally updated state hash against a hash computed from scratch.
 pub(crate) fn check_recomputed(node: &Node) -> Result<(), Violation> {
-    // The digest is a hash of all entries and client sessions.
-    let (maintained, recomputed) = (node.machine().digest(), node.machine().recomputed_digest());
+    let maintained = node.machine().digest();
+    let recomputed = node.machine().recomputed_digest();
     if maintained == recomputed {
         return Ok(());
     }

@@ -1,8 +1,8 @@
-//! Invariants of membership changes: members agree on each configuration, and quorums of consecutive
-//! configurations overlap.
+//! Invariants of membership changes: members agree on each configuration, and quorums of
+//! consecutive configurations overlap.
 //!
-//! While voters are replaced, a *joint* configuration needs a majority of the old voters and a majority of
-//! the new ones.
+//! While voters are replaced, a *joint* configuration needs a majority of the old voters and a
+//! majority of the new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,9 +26,9 @@ pub(super) const EQUAL_CONFIGURATIONS: Promise = Promise {
 /// Voters of a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Voters {
-    /// New voters of a joint configuration; otherwise all voters.
+    /// Current voters. While voters are being replaced, these are the new voters.
     incoming: BTreeSet<RaftId>,
-    /// Old voters of a joint configuration; otherwise empty.
+    /// Old voters while voters are being replaced; empty at all other times.
     outgoing: BTreeSet<RaftId>,
 }
 
@@ -43,61 +43,42 @@ impl fmt::Display for Voters {
     }
 }
 
-/// Configurations observed on all nodes.
+/// Checks that all nodes agree on the voters, and that each change of the voters is safe.
 #[derive(Debug, Default)]
-pub(crate) struct Membership {
+pub(crate) struct MembershipChecker {
     /// Newest configuration, and the log index at which it was first observed.
     newest: Option<(u64, Voters)>,
-    /// Configuration that took effect at each log index.
+    /// Voters after the membership change at each log index.
     ///
-    /// None if a node applied several changes in one step, so that only the last one could be observed.
+    /// None if the voters could not be observed, because the node applied a later change in the
+    /// same step.
     by_index: BTreeMap<u64, Option<Voters>>,
 }
 
-impl Membership {
-    /// Checks the configuration of a node that has just applied changes or installed a snapshot.
+impl MembershipChecker {
+    /// Checks the voters of a node that has just applied membership changes or installed a
+    /// snapshot.
     ///
-    /// `changes` contains the log indexes of the changes. Returns true if a joint configuration has just
-    /// taken effect.
-    pub fn check(&mut self, node: &Node, changes: &[u64]) -> Result<bool, Violation> {
-        // A node has applied membership changes from the log. While voters are replaced, a *joint*
-        // configuration with the new voters (`incoming`) and the old ones (`outgoing`) is in force.
-        // The result is true if such a configuration has just begun.
+    /// Returns true if the cluster has just entered a joint configuration (old and new voters).
+    pub fn check(&mut self, node: &Node, change_indexes: &[u64]) -> Result<bool, Violation> {
         let status = node.status();
         let voters = Voters { incoming: status.voters, outgoing: status.outgoing };
         let index = node.applied();
-
-        // The node may have applied several changes of the voters at once. Its current voters are
-        // the result of the last one. The voters after each of the earlier ones are unknown (None).
-        if let Some((last_change, earlier_changes)) = changes.split_last() {
-            for earlier_change in earlier_changes {
-                self.by_index.entry(*earlier_change).or_insert(None);
-            }
-            self.by_index.entry(*last_change).or_insert_with(|| Some(voters.clone()));
-        }
-
-        // All nodes that have applied the log up to the same index must have the same voters.
-        if let Some((since, Some(known))) = self.by_index.range(..=index).next_back()
-            && *known != voters
-        {
-            return Err(EQUAL_CONFIGURATIONS.broken(format!(
-                "at index {index}, {} has {voters}, but another node has {known} since index {since}",
-                MemberName(status.id.0)
-            )));
-        }
+        self.record_changes(change_indexes, &voters);
+        self.check_same_voters(status.id, index, &voters)?;
 
         // A node that has just joined does not know the voters yet.
         if voters.incoming.is_empty() {
             return Ok(false);
         }
 
-        // The remaining check applies only if no other node has reported this configuration before.
         if let Some((newest_index, newest)) = &self.newest {
+            // Check each configuration only for the first node that reaches it.
             let is_new = index > *newest_index && voters != *newest;
             if !is_new {
                 return Ok(false);
             }
-            // Two configurations without a common member in their quorums could elect two leaders.
+            // Two configurations with disjoint quorums could elect two leaders.
             if !quorums_overlap(newest, &voters) {
                 return Err(QUORUM_OVERLAP.broken(format!(
                     "{newest} at index {newest_index} became {voters} at index {index}"
@@ -105,29 +86,67 @@ impl Membership {
             }
         }
         self.newest = Some((index, voters));
-        Ok(self.is_joint())
+        let has_become_joint = self.is_joint();
+        Ok(has_become_joint)
     }
 
-    /// Forgets the observed members of a cluster that has lost most of its disks. The cluster was
-    /// recovered from one node, and now has other members.
-    pub fn clear(&mut self) {
+    /// Records membership changes that a node has applied in one step, and the resulting voters.
+    fn record_changes(&mut self, change_indexes: &[u64], resulting_voters: &Voters) {
+        let Some((last_index, earlier_indexes)) = change_indexes.split_last() else { return };
+
+        // Only the voters after the last change could be observed.
+        for index in earlier_indexes {
+            self.by_index.entry(*index).or_insert(None);
+        }
+        self.by_index.entry(*last_index).or_insert_with(|| Some(resulting_voters.clone()));
+    }
+
+    /// Checks that a node has the same voters as the other nodes had at this log index.
+    fn check_same_voters(&self, id: RaftId, index: u64, voters: &Voters) -> Result<(), Violation> {
+        let last_change = self.by_index.range(..=index).next_back();
+        let Some((since, Some(expected))) = last_change else { return Ok(()) };
+        if expected == voters {
+            return Ok(());
+        }
+        Err(EQUAL_CONFIGURATIONS.broken(format!(
+            "at index {index}, {} has {voters}, but another node has {expected} since index {since}",
+            MemberName(id.0)
+        )))
+    }
+
+    /// Forgets all configurations, after the cluster was recovered from one node with new members.
+    pub fn reset_after_recovery(&mut self) {
         self.newest = None;
         self.by_index.clear();
     }
 
-    /// Returns true if the members that `is_included` selects are a quorum of the newest configuration.
+    #[deprecated(note = "renamed to `reset_after_recovery`")] // TEMPORARY
+    pub fn clear(&mut self) {
+        self.reset_after_recovery();
+    }
+
+    /// Returns true if a group of members is a quorum of the newest configuration.
+    ///
+    /// `is_included` returns true for the members of the group.
     pub fn is_quorum(&self, is_included: impl Fn(RaftId) -> bool) -> bool {
         self.newest.as_ref().is_some_and(|(_, voters)| has_quorum(voters, is_included))
     }
 
-    /// Returns true if the newest configuration is joint: it still needs a majority of the old voters too.
+    /// Returns true if the newest configuration is joint: it still needs a majority of the old
+    /// voters too.
     pub fn is_joint(&self) -> bool {
         self.newest.as_ref().is_some_and(|(_, voters)| !voters.outgoing.is_empty())
     }
 
-    /// Returns the log index at which the newest configuration was first observed, or 0.
-    pub fn since(&self) -> u64 {
+    /// Returns the log index at which the newest configuration was first observed, or 0 before the
+    /// first one.
+    pub fn newest_index(&self) -> u64 {
         self.newest.as_ref().map_or(0, |(index, _)| *index)
+    }
+
+    #[deprecated(note = "renamed to `newest_index`")] // TEMPORARY
+    pub fn since(&self) -> u64 {
+        self.newest_index()
     }
 
     /// Returns the voters of the newest configuration; old and new voters if it is joint.
@@ -137,15 +156,14 @@ impl Membership {
     }
 }
 
-/// Returns true if every quorum of one configuration shares a member with every quorum of the other.
+/// Returns true if every quorum of one configuration shares a member with every quorum of the
+/// other.
 fn quorums_overlap(one: &Voters, other: &Voters) -> bool {
-    // A quorum is a set of voters that can decide together. Two quorums that share no member could
-    // decide differently.
     let voter_sets = [&one.incoming, &one.outgoing, &other.incoming, &other.outgoing];
     let members: BTreeSet<RaftId> = voter_sets.into_iter().flatten().copied().collect();
 
-    // One of these two quorums would lie in some group of members, and the other one in the rest.
-    // Try all groups; each bit of the number stands for one member.
+    // Try every split of the members into two groups, looking for two disjoint quorums.
+    // Each bit of `group` stands for one member.
     for group in 0..1_u64 << members.len() {
         let is_in_group = |id: RaftId| {
             let position = members.iter().position(|member| *member == id);
@@ -158,7 +176,7 @@ fn quorums_overlap(one: &Voters, other: &Voters) -> bool {
     true
 }
 
-/// Returns true if the members that `is_included` selects are a quorum of the configuration.
+/// Returns true if a group of members, given by `is_included`, is a quorum of the voters.
 ///
 /// A joint configuration needs a majority of its new voters and a majority of its old ones.
 fn has_quorum(voters: &Voters, is_included: impl Fn(RaftId) -> bool) -> bool {
@@ -187,8 +205,8 @@ mod tests {
         assert!(quorums_overlap(&old, &joint));
         assert!(quorums_overlap(&joint, &new));
 
-        // One voter may be added without a joint configuration. With two more, the quorum 3, 4, 5 has no
-        // member in common with the old quorum 1, 2.
+        // One voter may be added without a joint configuration. With two more, the quorum 3, 4, 5
+        // has no member in common with the old quorum 1, 2.
         assert!(quorums_overlap(&old, &voters(&[1, 2, 3, 4], &[])));
         assert!(!quorums_overlap(&old, &voters(&[1, 2, 3, 4, 5], &[])));
     }

@@ -1,17 +1,18 @@
 //! Invariants that the simulator checks after every step.
 //!
-//! Each invariant is a [`Promise`]: a name and one sentence. [`PROMISES`] lists all of them; most have one
-//! small check in a module of this folder:
+//! Each invariant is a [`Promise`]: a name and one sentence. [`PROMISES`] lists all of them; most
+//! have one small check in a module of this folder:
 //!
-//! - `raft`, `elections`, `membership`, `founding`: terms, logs, voters, and the first start of a cluster.
+//! - `raft`, `elections`, `membership`: terms, logs and voters.
+//! - `bootstrap`: the first start of a cluster.
 //! - `durability`: state that must survive a crash.
 //! - `machine`, `expiry`: the replicated state machine and the expiry of its entries.
 //! - `crdt`: CRDT replicas.
 //!
-//! After each step, the simulator reports to the `Checker` what the step changed: a node wrote an entry,
-//! applied a command or sent a message. The checker examines only these changes, so checking costs less than
-//! the step itself. The checks use the engine's types but not its decisions: they judge a node by what they
-//! have observed from outside.
+//! After each step, the simulator reports to the `Checker` what the step changed: a node wrote an
+//! entry, applied a command or sent a message. The checker examines only these changes, so checking
+//! costs less than the step itself. The checks use the engine's types but not its decisions: they
+//! judge a node by what they have observed from outside.
 //!
 //! Programs that use the simulator as a library can add invariants; see [`Invariant`].
 
@@ -34,7 +35,7 @@ use plimsoll::raft::Node;
 
 use crate::world::World;
 
-pub(crate) use bootstrap::{Bootstraps, FOUNDED_AFTER_HEALING};
+pub(crate) use bootstrap::{BootstrapChecker, FOUNDED_AFTER_HEALING};
 pub(crate) use crdt::{
     CLOCKS_REFUSE, ClockReadings, Conditions, JOINS_FIRST, NO_ALARM, ONE_CLOCK,
     READS_WHAT_WAS_WRITTEN, ReplicaChanges, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, WriteLog,
@@ -46,48 +47,48 @@ pub(crate) use durability::{
 pub(crate) use elections::CampaignMonitor;
 #[cfg(madsim)]
 pub(crate) use elections::ELECTIONS_HAVE_A_CAUSE;
-pub(crate) use expiry::{Expiry, ExpiryConditions};
-pub(crate) use machine::{EQUAL_DIGESTS, Machines, check_recomputed};
-pub(crate) use membership::Membership;
-pub(crate) use raft::{EntryFingerprint, RaftLogs};
+pub(crate) use expiry::{ExpiryChecker, ExpiryConditions};
+pub(crate) use machine::{EQUAL_DIGESTS, StateMachineChecker, check_recomputed};
+pub(crate) use membership::MembershipChecker;
+pub(crate) use raft::{EntryFingerprint, RaftChecker};
 
-/// A guarantee of the engine that the simulator checks.
+/// Name and description of an invariant that the simulator checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
     /// Short name for reports.
     pub name: &'static str,
-    /// Sentence that states the guarantee.
+    /// Sentence that states the invariant, such as "each term has at most one leader".
     pub sentence: &'static str,
 }
 
 impl Promise {
-    /// Returns a violation of this promise, with the source location of the check that found it.
+    /// Creates a violation of this invariant, and adds the caller's file and line to the details.
     #[track_caller]
     pub(crate) fn broken(&self, details: impl Into<String>) -> Violation {
-        let check = Location::caller();
-        self.broken_in(&format!("{}:{}", check.file(), check.line()), details)
+        let caller = Location::caller();
+        self.broken_in(&format!("{}:{}", caller.file(), caller.line()), details)
     }
 
-    /// Returns a violation of this promise. `location` names the check that found it.
+    /// Creates a violation of this invariant, and adds the `location` of the check to the details.
     pub(crate) fn broken_in(&self, location: &str, details: impl Into<String>) -> Violation {
         let details = format!("{}\nchecked in {location}", details.into());
         Violation { name: self.name, sentence: self.sentence, details }
     }
 }
 
-/// An observation that contradicts a guarantee of the engine.
+/// Violation of an invariant, as found by a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Short name of the guarantee that the engine has broken.
+    /// Short name of the violated invariant.
     pub name: &'static str,
-    /// The guarantee that the engine has broken, as a sentence.
+    /// Sentence that states the violated invariant.
     pub sentence: &'static str,
     /// Description of the observed behavior.
     pub details: String,
 }
 
 impl Violation {
-    /// Returns the violation with another line of details, unless the line is empty.
+    /// Appends a line to the details of the violation. An empty line is ignored.
     pub(crate) fn with_details(mut self, line: &str) -> Self {
         if !line.is_empty() {
             self.details += &format!("\n{line}");
@@ -104,25 +105,24 @@ impl fmt::Display for Violation {
 
 /// A custom invariant that the simulator checks after every step.
 pub trait Invariant {
-    /// Returns the name and the sentence of the invariant.
+    /// Returns the name and description of the invariant, for failure reports.
     fn promise(&self) -> Promise;
 
-    /// Checks the invariant.
+    /// Checks the invariant against the current state of the simulated cluster.
     ///
     /// # Errors
-    /// Returns a description of the violation. If it names a `step`, a `request` or a log `index`, the failure
-    /// report shows the events of these.
+    /// Returns a description of the violation. If the description contains words such as `step 12`,
+    /// `request 7` or `index 40`, the failure report also lists the related events.
     fn check(&mut self, world: &World) -> Result<(), String>;
 
-    /// Returns the location of the check in the source code, for failure reports. By default, this is the
-    /// name of the type.
+    /// Returns the location of the check in the source code, for failure reports. By default, this
+    /// is the name of the type.
     fn location(&self) -> &'static str {
         std::any::type_name::<Self>()
     }
 }
 
-/// Guarantees of the engine that the simulator checks in every run. Programs can add others as an
-/// [`Invariant`].
+/// All built-in invariants. Programs can add their own by implementing [`Invariant`].
 pub const PROMISES: &[Promise] = &[
     raft::ONE_LEADER,
     raft::LOG_MATCHING,
@@ -228,32 +228,31 @@ pub(crate) fn check_deadline(
     key: &QualifiedKey,
     deadline: Option<UnixMillis>,
     ttl: Option<Ttl>,
-    time: UnixMillis,
+    written_at: UnixMillis,
 ) -> Result<(), Violation> {
-    // A value with a time to live expires at its deadline.
-    let expected = ttl.map(|ttl| time.after(ttl.as_ms()));
+    let expected = ttl.map(|ttl| written_at.after(ttl.as_ms()));
     if deadline == expected {
         return Ok(());
     }
 
-    // Describe the violation for the failure report.
     let ttl = ttl.map_or("without a time to live".to_owned(), |ttl| {
         format!("with a time to live of {} ms", ttl.as_ms())
     });
     let deadline = deadline.map_or("it has no deadline".to_owned(), |deadline| {
         format!("its deadline is {deadline:?}")
     });
-    Err(EXACT_DEADLINE.broken(format!("{key:?} was written at {time:?} {ttl}, but {deadline}")))
+    Err(EXACT_DEADLINE
+        .broken(format!("{key:?} was written at {written_at:?} {ttl}, but {deadline}")))
 }
 
-/// Invariants of a simulated Raft cluster, with the observations that their checks need.
+/// Checks the invariants of a simulated Raft cluster, with one checker for each topic.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
-    pub raft: RaftLogs,
-    pub machines: Machines,
-    pub expiry: Expiry,
-    pub membership: Membership,
-    pub bootstraps: Bootstraps,
+    pub raft: RaftChecker,
+    pub machines: StateMachineChecker,
+    pub expiry: ExpiryChecker,
+    pub membership: MembershipChecker,
+    pub bootstraps: BootstrapChecker,
 }
 
 /// State of a node when the simulator last checked it. The next check examines only what has
@@ -270,17 +269,17 @@ pub(crate) struct LastCheck {
 }
 
 impl Checker {
-    /// Checks the changes in a node since its last check. Returns true if the node has just become leader.
+    /// Checks the changes in a node since its last check. Returns true if the node has just become
+    /// leader.
     pub fn check_node(
         &mut self,
         node: &Node,
         last_check: &mut LastCheck,
     ) -> Result<bool, Violation> {
-        // The simulator calls this after each event that a node has handled. The checks compare the
-        // node with its state at the last check and with all other nodes.
-        self.raft.check_term(node, last_check)?;
+        self.raft.check_term_and_commit_grow(node, last_check)?;
         self.raft.check_commit(node, last_check)?;
         self.machines.check_digest(node, last_check)?;
-        self.raft.check_leader(node, last_check)
+        let is_new_leader = self.raft.check_new_leader(node, last_check)?;
+        Ok(is_new_leader)
     }
 }

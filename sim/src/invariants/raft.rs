@@ -1,9 +1,14 @@
-//! Invariants of Raft: one leader per term, matching logs, complete leaders, and one committed entry per
-//! index.
+//! Invariants of Raft: one leader per term, matching logs, complete leaders, and one committed
+//! entry per index.
 //!
-//! They come from figure 3 of Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm".
-//! The checks observe the nodes from outside: the entries that they write, their terms, roles and commit
-//! indexes.
+//! They come from figure 3 of Ongaro and Ousterhout, "In Search of an Understandable Consensus
+//! Algorithm". The checks observe the nodes from outside: the entries that they write, their terms,
+//! roles and commit indexes.
+//!
+//! An entry counts for log matching only once it is durable on a node. Before that, a leader that
+//! is the only voter may lose the entry and its term in a crash, and later write another entry with
+//! the same index and term. Entries that a snapshot has replaced are not compared here; `machine`
+//! compares the resulting states.
 
 use std::collections::BTreeMap;
 
@@ -32,33 +37,30 @@ pub(super) const TERM_GROWS: Promise = Promise {
     sentence: "the term and the commit index of a running node never decrease",
 };
 
-/// Leaders, entries and commits observed on all nodes.
-///
-/// An entry counts for log matching once it is durable on a node. Before that, a leader that is the only
-/// voter may lose the entry and its term in a crash, and later write another entry with the same index and
-/// term.
+/// Checks Raft's safety properties against the leaders, log entries and commits of all nodes.
 #[derive(Debug, Default)]
-pub(crate) struct RaftLogs {
+pub(crate) struct RaftChecker {
     /// Leader of each term.
     leaders: BTreeMap<u64, RaftId>,
-    /// Number of terms with a leader before the last call of [`RaftLogs::restart`].
-    leaders_before: usize,
-    /// Earliest possible time at which a client proposed each entry, in microseconds, by the index
-    /// and the term of the entry.
-    proposed_us: BTreeMap<(u64, u64), u64>,
-    /// First durable entry observed at each index.
-    entries: Vec<Option<EntryFingerprint>>,
-    /// Further durable entries, by index and term.
-    ///
-    /// After a change of the leader, two nodes can have entries of different terms at the same index.
-    /// `entries` contains only the first of them.
-    entries_of_other_terms: BTreeMap<(u64, u64), EntryFingerprint>,
+    /// Number of leaders that were elected before the cluster's last recovery from one node.
+    leader_count_before_recovery: usize,
+    /// Lower bound for the time at which each log entry was proposed, in microseconds.
+    proposed_us: BTreeMap<EntryId, u64>,
+    /// For each log index, the first entry that became durable on any node.
+    first_entries: Vec<Option<EntryFingerprint>>,
+    /// Durable entries whose log index was first taken by an entry of another term.
+    conflicting_entries: BTreeMap<EntryId, EntryFingerprint>,
     /// Term of the committed entry at each index, or 0 if no node has committed the index yet.
     committed_terms: Vec<u64>,
-    /// Last log entry that any node committed during each term, as its index and its own term.
-    ///
-    /// The own term can be an earlier one. All leaders of later terms must have the entry.
-    last_commits: BTreeMap<u64, (u64, u64)>,
+    /// For each term, the last log entry that any node committed while it was in that term.
+    last_commit_by_term: BTreeMap<u64, EntryId>,
+}
+
+/// Index and term of a log entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct EntryId {
+    index: u64,
+    term: u64,
 }
 
 /// Index, term and hash of a log entry, for comparisons between nodes.
@@ -66,62 +68,60 @@ pub(crate) struct RaftLogs {
 pub(crate) struct EntryFingerprint {
     index: u64,
     term: u64,
-    /// Hash of the entry's kind, context and data.
-    content: u64,
+    /// Hash of everything in the entry except for its index and term.
+    content_hash: u64,
     /// Term of the previous entry in the log.
     previous_term: u64,
 }
 
-impl RaftLogs {
-    /// Records the log entries that a node is about to write, and returns their fingerprints.
+impl RaftChecker {
+    /// Records the log entries that a node is about to write, and returns their hashes and
+    /// positions.
     ///
-    /// `proposed_us` is the earliest possible time at which a client proposed them, in
-    /// microseconds.
+    /// `proposed_us` is a lower bound for the time at which the entries were proposed.
     pub fn record_entries(
         &mut self,
         node: &Node,
         batch: &Batch,
         proposed_us: u64,
     ) -> Vec<EntryFingerprint> {
-        // The simulator later compares the logs of all nodes. A fingerprint is enough for that: a
-        // hash of the entry, and the term of the entry before it.
         let mut fingerprints = Vec::with_capacity(batch.entries.len());
         let Some(first) = batch.entries.first() else { return fingerprints };
 
-        // The entries follow the node's log, or the snapshot that replaces the log in the same batch.
+        // The entries follow the node's log, or the snapshot that replaces the log in the same
+        // batch.
         let mut previous_term = match batch.reset {
             Some((_, snapshot_term)) => snapshot_term,
             None => node.log().term_at(first.index - 1).unwrap_or(0),
         };
         for entry in &batch.entries {
             let seed = xxh3_64_with_seed(&entry.context, u64::from(entry.kind));
-            let content = xxh3_64_with_seed(&entry.data, seed);
-            let (index, term) = (entry.index, entry.term);
-            fingerprints.push(EntryFingerprint { index, term, content, previous_term });
+            let content_hash = xxh3_64_with_seed(&entry.data, seed);
+            let index = entry.index;
+            let term = entry.term;
+            fingerprints.push(EntryFingerprint { index, term, content_hash, previous_term });
             previous_term = term;
 
-            // The leader writes an entry before its followers do, so the first time counts. The
-            // checks of expiry need it.
-            self.proposed_us.entry((index, term)).or_insert(proposed_us);
+            // Keep the time of the first write, which is the leader's. Followers write later.
+            self.proposed_us.entry(EntryId { index, term }).or_insert(proposed_us);
         }
         fingerprints
     }
 
-    /// Checks log matching for entries that have become durable on a node.
+    /// Checks Raft's log matching property: entries with the same index and term are equal on all
+    /// nodes.
     ///
-    /// All nodes must have the same entry for an index and a term. As each fingerprint contains the term of
-    /// the previous entry, this also proves that all earlier entries are equal.
-    pub fn check_entries(&mut self, durable: &[EntryFingerprint]) -> Result<(), Violation> {
-        // A node has saved new log entries. Each of them must equal the entry with the same index
-        // and term that another node has saved before.
-        for entry in durable {
-            let known = self.find_or_record(*entry);
-            if known == *entry {
+    /// Each entry is compared together with the term of its predecessor. By induction, the logs are
+    /// then equal up to that entry.
+    pub fn check_entries(&mut self, synced_entries: &[EntryFingerprint]) -> Result<(), Violation> {
+        for entry in synced_entries {
+            let recorded = self.find_or_record(*entry);
+            if recorded == *entry {
                 continue;
             }
 
-            // A fingerprint consists of the content of the entry and the term of the previous one.
-            let difference = if known.content == entry.content {
+            // The entries differ either in their contents or in their predecessors' terms.
+            let difference = if recorded.content_hash == entry.content_hash {
                 "follow different entries"
             } else {
                 "have different contents"
@@ -134,43 +134,53 @@ impl RaftLogs {
         Ok(())
     }
 
-    /// Returns the first durable entry that any node had with the index and the term of this one.
-    ///
-    /// If no node had such an entry before, the method records this one and returns it.
+    /// Returns the recorded entry with the same index and term, or else records and returns
+    /// `entry`.
     fn find_or_record(&mut self, entry: EntryFingerprint) -> EntryFingerprint {
-        let first_at_index = element_at(&mut self.entries, entry.index).get_or_insert(entry);
-        if first_at_index.term == entry.term {
+        let EntryFingerprint { index, term, .. } = entry;
+        let first_at_index = element_at(&mut self.first_entries, index).get_or_insert(entry);
+        if first_at_index.term == term {
             return *first_at_index;
         }
-        *self.entries_of_other_terms.entry((entry.index, entry.term)).or_insert(entry)
+        *self.conflicting_entries.entry(EntryId { index, term }).or_insert(entry)
     }
 
-    /// Returns the earliest possible time at which a client proposed the entry, in microseconds.
-    /// None if no node has written the entry.
-    pub fn proposed_us(&self, index: u64, term: u64) -> Option<u64> {
-        self.proposed_us.get(&(index, term)).copied()
-    }
-
-    /// Forgets the leaders, commits and last entries of a cluster that has lost most of its disks.
+    /// Returns a lower bound for the time at which a log entry was proposed, in microseconds.
     ///
-    /// The cluster was recovered from one node, whose log continues after `index`.
-    pub fn restart(&mut self, index: u64) {
-        // Most nodes have lost their disks, and the cluster was recovered from one survivor. Only
-        // its log up to `index` still counts.
-        let kept_len = usize::try_from(index).expect("a log in memory") + 1;
-        self.leaders_before += self.leaders.len();
+    /// Returns None if no node has written the entry.
+    pub fn proposed_us(&self, index: u64, term: u64) -> Option<u64> {
+        self.proposed_us.get(&EntryId { index, term }).copied()
+    }
+
+    /// Resets the checker after the cluster was recovered from one node, whose log ends at
+    /// `last_index`.
+    pub fn reset_after_recovery(&mut self, last_index: u64) {
+        // Keep what is known about the surviving node's log.
+        let surviving_len = usize::try_from(last_index).expect("the log fits in memory") + 1;
+        self.first_entries.truncate(surviving_len);
+        self.committed_terms.truncate(surviving_len);
+
+        // Forget everything else about the old cluster, except for the number of its leaders.
+        self.leader_count_before_recovery += self.leaders.len();
         self.leaders.clear();
-        self.entries.truncate(kept_len);
-        self.committed_terms.truncate(kept_len);
-        self.entries_of_other_terms.clear();
+        self.conflicting_entries.clear();
         self.proposed_us.clear();
-        self.last_commits.clear();
+        self.last_commit_by_term.clear();
+    }
+
+    #[deprecated(note = "renamed to `reset_after_recovery`")] // TEMPORARY
+    pub fn restart(&mut self, last_index: u64) {
+        self.reset_after_recovery(last_index);
     }
 
     /// Checks that the term and the commit index of a running node have not decreased.
-    pub fn check_term(&self, node: &Node, last_check: &mut LastCheck) -> Result<(), Violation> {
-        // `last_check` contains the state of this node at its previous check.
-        let (term, commit) = (node.term(), node.commit());
+    pub fn check_term_and_commit_grow(
+        &self,
+        node: &Node,
+        last_check: &mut LastCheck,
+    ) -> Result<(), Violation> {
+        let term = node.term();
+        let commit = node.commit();
         if term < last_check.term || commit < last_check.commit {
             return Err(TERM_GROWS.broken(format!(
                 "{} went from term {} and commit index {} back to term {term} and commit index {commit}",
@@ -179,6 +189,8 @@ impl RaftLogs {
                 last_check.commit
             )));
         }
+
+        // `check_commit` updates the commit index, after it has checked the new entries.
         last_check.term = term;
         Ok(())
     }
@@ -189,17 +201,14 @@ impl RaftLogs {
         node: &Node,
         last_check: &mut LastCheck,
     ) -> Result<(), Violation> {
-        // All nodes must commit the same log entries. `last_check` contains the state of this node
-        // at its previous check, so only later entries are new.
-        let commit = node.commit();
-        if commit == last_check.commit {
+        let commit_index = node.commit();
+        if commit_index == last_check.commit {
             return Ok(());
         }
 
-        // Another check proves that entries with the same index and term are equal, so a comparison
-        // of the terms is enough.
-        for index in last_check.commit + 1..=commit {
-            // Entries that an installed snapshot replaced are not in the log. The state digest covers them.
+        // By log matching, entries with the same index and term are equal. Compare only the terms.
+        for index in last_check.commit + 1..=commit_index {
+            // Skip entries that a snapshot has replaced.
             let Some(term) = node.term_at(index) else { continue };
             let committed_term = element_at(&mut self.committed_terms, index);
             if *committed_term != 0 && *committed_term != term {
@@ -211,76 +220,91 @@ impl RaftLogs {
             }
             *committed_term = term;
         }
-        last_check.commit = commit;
-
-        // The leaders of later terms must have the last entry that was committed in this term.
-        let (last_committed, _) = self.last_committed();
-        if commit > last_committed
-            && let Some(term) = node.term_at(commit)
-        {
-            self.last_commits.insert(node.term(), (commit, term));
-        }
+        last_check.commit = commit_index;
+        self.record_commit(node);
         Ok(())
     }
 
-    /// Checks a new leader: no other node leads its term, and its log has all entries committed in earlier
-    /// terms.
-    ///
-    /// Returns true if the node has just become leader.
-    pub fn check_leader(
+    /// Records the node's last committed entry, if no other node has committed that far.
+    fn record_commit(&mut self, node: &Node) {
+        let index = node.commit();
+        let (greatest_committed_index, _) = self.last_committed();
+        if index > greatest_committed_index
+            && let Some(entry_term) = node.term_at(index)
+        {
+            // The entry may be from an earlier term than the term in which the node commits it.
+            self.last_commit_by_term.insert(node.term(), EntryId { index, term: entry_term });
+        }
+    }
+
+    /// Checks a node if it has just become leader, and returns true in that case.
+    pub fn check_new_leader(
         &mut self,
         node: &Node,
         last_check: &mut LastCheck,
     ) -> Result<bool, Violation> {
-        // `last_check` contains the state of this node at its previous check. The result is true if
-        // the node has become the leader since then.
-        let term = node.term();
-        let is_new_leader = node.role() == Role::Leader && last_check.led_term != term;
-        if !is_new_leader {
-            return Ok(false);
+        let is_new_leader = node.role() == Role::Leader && last_check.led_term != node.term();
+        if is_new_leader {
+            last_check.led_term = node.term();
+            self.check_only_leader(node)?;
+            self.check_leader_completeness(node)?;
         }
-        last_check.led_term = term;
+        Ok(is_new_leader)
+    }
 
-        // Each term has at most one leader.
-        let id = node.status().id;
+    /// Records a new leader, and checks that no other node has led the same term.
+    fn check_only_leader(&mut self, leader: &Node) -> Result<(), Violation> {
+        let term = leader.term();
+        let id = leader.status().id;
         let first_leader = *self.leaders.entry(term).or_insert(id);
-        if first_leader != id {
-            let (leader, id) = (MemberName(first_leader.0), MemberName(id.0));
-            return Err(ONE_LEADER
-                .broken(format!("{leader} and {id} both became the leader of term {term}")));
+        if first_leader == id {
+            return Ok(());
         }
+        Err(ONE_LEADER.broken(format!(
+            "{} and {} both became the leader of term {term}",
+            MemberName(first_leader.0),
+            MemberName(id.0)
+        )))
+    }
 
-        // A leader must have all entries that were committed in earlier terms. It is enough to look
-        // for the last of them, because another check compares the entries before it. If a snapshot
-        // has replaced that entry, a comparison of the states covers it.
-        if let Some((_, (index, entry_term))) = self.last_commits.range(..term).next_back()
-            && node.term_at(*index) != Some(*entry_term)
-            && node.log().first_index() <= *index
-        {
-            return Err(LEADER_COMPLETENESS.broken(format!(
-                "{} became the leader of term {term}, but lacks the committed entry with index {index} and \
-                 term {entry_term}; its log ends at {}",
-                MemberName(id.0),
-                node.log().last_index()
-            )));
+    /// Checks that a new leader has all entries that were committed in earlier terms.
+    fn check_leader_completeness(&self, leader: &Node) -> Result<(), Violation> {
+        // By log matching, a leader that has the last committed entry also has all earlier entries.
+        let mut earlier_commits = self.last_commit_by_term.range(..leader.term());
+        let Some((_, committed)) = earlier_commits.next_back() else { return Ok(()) };
+
+        let is_in_log = leader.term_at(committed.index) == Some(committed.term);
+        let is_in_snapshot = committed.index < leader.log().first_index();
+        if is_in_log || is_in_snapshot {
+            return Ok(());
         }
-        Ok(true)
+        Err(LEADER_COMPLETENESS.broken(format!(
+            "{} became the leader of term {}, but lacks the committed entry with index {} and term {}; \
+             its log ends at {}",
+            MemberName(leader.status().id.0),
+            leader.term(),
+            committed.index,
+            committed.term,
+            leader.log().last_index()
+        )))
     }
 
     /// Returns the number of terms that had a leader.
     pub fn leaders_len(&self) -> usize {
-        self.leaders_before + self.leaders.len()
+        self.leader_count_before_recovery + self.leaders.len()
     }
 
-    /// Returns the greatest committed index and the term of its entry, or zeros if nothing is committed.
+    /// Returns the greatest committed index and the term of its entry, or zeros if nothing is
+    /// committed.
     pub fn last_committed(&self) -> (u64, u64) {
-        self.last_commits.values().next_back().copied().unwrap_or_default()
+        let last = self.last_commit_by_term.values().next_back().copied().unwrap_or_default();
+        (last.index, last.term)
     }
 }
 
 /// Returns the element at `index`. Extends the vector with default values if it is too short.
 pub(super) fn element_at<T: Clone + Default>(elements: &mut Vec<T>, index: u64) -> &mut T {
-    let index = usize::try_from(index).expect("a log in memory");
+    let index = usize::try_from(index).expect("the log fits in memory");
     if elements.len() <= index {
         elements.resize((index + 1).next_power_of_two().max(1_024), T::default());
     }

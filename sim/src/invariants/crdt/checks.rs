@@ -1,4 +1,4 @@
-//! Checks of a replica's coverage and entries, after each of its steps.
+//! Checks of a replica's received writes and entries, after each of its steps.
 
 use std::collections::BTreeSet;
 
@@ -15,27 +15,25 @@ use crate::invariants::Violation;
 use crate::names::NodeName;
 
 impl WriteLog {
-    /// Checks that a replica has accepted no write whose timestamp is too far ahead of its clock.
+    /// Checks that no newly received write has a timestamp too far ahead of the replica's clock.
     ///
-    /// `latest_clock` is the latest time that this clock has shown since the writes arrived.
-    pub(super) fn check_future(
+    /// Such a write would win against all later writes of its key. `latest_clock` is the highest
+    /// reading of the clock since `newly_received` arrived.
+    pub(super) fn check_no_future_write(
         &self,
         node: u8,
-        newly_covered: &[WriteId],
+        newly_received: &[WriteId],
         latest_clock: UnixMillis,
     ) -> Result<(), Violation> {
-        // The replica on this node has just received some writes. The write with the greatest
-        // timestamp wins, so one from a clock that is far ahead would block all later writes of its
-        // key. The replica must reject such a write.
         let latest_allowed = latest_clock.after(self.clock_bound_ms);
-        let is_too_late = |id: &&WriteId| self.writes[*id].stamp.time.wall > latest_allowed;
-        let Some(id) = newly_covered.iter().find(is_too_late) else { return Ok(()) };
+        let is_from_future = |id: &&WriteId| self.writes[*id].stamp.time.wall > latest_allowed;
+        let Some(id) = newly_received.iter().find(is_from_future) else { return Ok(()) };
         Err(NOTHING_FROM_THE_FUTURE.broken(format!(
             "{} has accepted this write, whose timestamp is {:?}: {}. Its own clock has shown at most \
              {latest_clock:?} since the write arrived, and the clock bound is {} ms",
             NodeName(node),
             self.writes[id].stamp.time.wall,
-            self.write_text(*id),
+            self.describe_write_id(*id),
             self.clock_bound_ms
         )))
     }
@@ -47,11 +45,10 @@ impl WriteLog {
         replica: &Replica,
         conditions: &Conditions<'_>,
     ) -> Result<(), Violation> {
-        // The simulator has recorded all writes, and knows which of them this replica has received.
-        // For each key, the replica must contain the newest one. Only the tombstone of a deleted
-        // key may be missing, because replicas drop tombstones after a while.
+        // The replica must contain the newest received write of each key, except for tombstones,
+        // which it may have dropped.
         let observed = &self.observed[usize::from(node)];
-        for (key, (stamp, id)) in &observed.newest_covered {
+        for (key, (stamp, id)) in &observed.newest_received {
             let entry = observed.entries.get(key).copied();
             let is_dropped_tombstone = entry.is_none()
                 && self.is_tombstone(&self.writes[id], conditions.latest_on_any_node);
@@ -59,9 +56,9 @@ impl WriteLog {
                 return Err(COVERED_WRITE_IS_KEPT.broken(format!(
                     "{} covers this write: {}. But it contains {}{}",
                     NodeName(node),
-                    self.write_text(*id),
-                    self.stamp_text(key, entry),
-                    self.key_history(key)
+                    self.describe_write_id(*id),
+                    self.describe_stamp(key, entry),
+                    self.describe_key_history(key)
                 )));
             }
         }
@@ -75,12 +72,12 @@ impl WriteLog {
                     && write.stamp == entry.stamp()
                     && write.deadline == entry.deadline()
             });
-            if !is_as_written || !observed.newest_covered.contains_key(&key) {
+            if !is_as_written || !observed.newest_received.contains_key(&key) {
                 return Err(COVERED_WRITE_IS_KEPT.broken(format!(
                     "{} contains {entry:?}, but the write was {}{}",
                     NodeName(node),
-                    self.write_text(entry.write_id()),
-                    self.key_history(&key)
+                    self.describe_write_id(entry.write_id()),
+                    self.describe_key_history(&key)
                 )));
             }
         }
@@ -89,127 +86,119 @@ impl WriteLog {
 
     /// Checks that a replica has dropped the tombstone of a delete only after all others have
     /// received the delete.
-    pub(super) fn check_dropped(
+    pub(super) fn check_dropped_tombstones(
         &self,
         node: u8,
         dropped: &[(QualifiedKey, Stamp)],
         conditions: &Conditions<'_>,
     ) -> Result<(), Violation> {
-        // This rule applies only to current members. A removed one may use an old list of members.
-        if !conditions.listed_nodes.contains(&node) {
+        // A removed node may use an old member list, so it is exempt.
+        if !conditions.is_member(node) {
             return Ok(());
         }
 
-        // This replica has dropped the tombstones of some deleted keys. Another replica that has
-        // never received the delete could now bring the old value back.
+        // A member that has not received the delete could bring the old value back.
         for other in conditions.listed_nodes {
             let replica = &self.observed[usize::from(*other)];
-            let is_unknown =
-                |(key, stamp): &&(QualifiedKey, Stamp)| !replica.knows_write_or_newer(key, *stamp);
+            let is_missing = |(key, stamp): &&(QualifiedKey, Stamp)| {
+                !replica.has_received_write_or_newer(key, *stamp)
+            };
             if replica.has_joined
-                && let Some((key, stamp)) = dropped.iter().find(is_unknown)
+                && let Some((key, stamp)) = dropped.iter().find(is_missing)
             {
                 return Err(DELETES_ARE_KNOWN.broken(format!(
                     "{} has dropped a tombstone that {} does not know: {}. The newest write of the key \
                      there: {}{}",
                     NodeName(node),
                     NodeName(*other),
-                    self.stamp_text(key, Some(*stamp)),
-                    self.stamp_text(key, replica.newest_covered_stamp(key)),
-                    self.key_history(key)
+                    self.describe_stamp(key, Some(*stamp)),
+                    self.describe_stamp(key, replica.newest_received_stamp(key)),
+                    self.describe_key_history(key)
                 )));
             }
         }
         Ok(())
     }
 
-    /// Checks that a replica has received everything that all others knew before it begins to serve
-    /// clients.
-    pub(super) fn check_joiner(
+    /// Checks that a replica that has just joined has every write that had reached all members.
+    pub(super) fn check_newly_joined(
         &self,
         node: u8,
         conditions: &Conditions<'_>,
     ) -> Result<(), Violation> {
-        // This rule applies only to current members. A removed one may use an old list of members.
-        if !conditions.listed_nodes.contains(&node) {
+        // A removed node may use an old member list, so it is exempt.
+        if !conditions.is_member(node) {
             return Ok(());
         }
 
-        // A new or restarted replica *joins* once it has fetched the data of the other members, and
-        // then serves clients. By then, it must know each write that all others knew, or a newer
-        // write of the key. Some of these writes are deletes, which the others will soon forget.
-        // The replica could then never learn of them, and would return the old values.
+        // A missed delete would be permanent, because the other members will drop its tombstone.
         let observed = &self.observed[usize::from(node)];
         let mut required = self.required_to_join.iter();
-        let missing = required.find(|(key, stamp)| !observed.knows_write_or_newer(key, **stamp));
+        let missing =
+            required.find(|(key, stamp)| !observed.has_received_write_or_newer(key, **stamp));
         let Some((key, stamp)) = missing else { return Ok(()) };
         Err(DELETES_ARE_KNOWN.broken(format!(
             "{} has joined without a write that all others knew: {}. The newest write of the key there: \
              {}{}",
             NodeName(node),
-            self.stamp_text(key, Some(*stamp)),
-            self.stamp_text(key, observed.newest_covered_stamp(key)),
-            self.key_history(key)
+            self.describe_stamp(key, Some(*stamp)),
+            self.describe_stamp(key, observed.newest_received_stamp(key)),
+            self.describe_key_history(key)
         )))
     }
 
-    /// Checks that all other members have received the writes that a replica assumes they have.
+    /// Checks a replica's belief about which writes have reached all members.
     pub fn check_known_to_all(
         &self,
         node: u8,
         replica: &Replica,
-        listed_nodes: &BTreeSet<u8>,
+        member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
-        // This rule applies only to current members. A removed one may use an old list of members.
-        if !listed_nodes.contains(&node) {
+        // A removed node may use an old member list, so it is exempt.
+        if !member_nodes.contains(&node) {
             return Ok(());
         }
 
-        // A replica drops the tombstone of a deleted key once it assumes that all others know of
-        // the delete. If one of them does not, the deleted value could come back.
-        let assumed = replica.known_to_all();
-        for other in listed_nodes.iter().filter(|other| **other != node) {
+        // The replica drops tombstones based on this belief, so an error could revive deleted
+        // values.
+        let assumed_on_all = replica.known_to_all();
+        for other in member_nodes.iter().filter(|other| **other != node) {
             let observed = &self.observed[usize::from(*other)];
-            if observed.has_joined && !assumed.is_within(&observed.coverage) {
+            if observed.has_joined && !assumed_on_all.is_within(&observed.received_writes) {
                 return Err(ASSUMED_COVERAGE_IS_RIGHT.broken(format!(
                     "{} assumes that {} knows these writes, but it does not: {}",
                     NodeName(node),
                     NodeName(*other),
-                    self.writes_text(&assumed.difference(&observed.coverage))
+                    self.describe_writes(&assumed_on_all.difference(&observed.received_writes))
                 )));
             }
         }
         Ok(())
     }
 
-    /// Checks that a replica returns no old value of a key after all members have known a newer
-    /// write.
+    /// Checks that a replica returns no value that is older than a write that has reached all
+    /// members.
     pub(super) fn check_no_older_value(
         &self,
         node: u8,
         replica: &Replica,
         conditions: &Conditions<'_>,
     ) -> Result<(), Violation> {
-        // A node that was removed from the cluster receives no writes any more, so it may still
-        // return old values.
-        let is_member = conditions.listed_nodes.contains(&node);
-        if !is_member {
+        // A removed node receives no more writes, so it may return old values.
+        if !conditions.is_member(node) {
             return Ok(());
         }
 
-        // For each key, `oldest_allowed` contains the newest write that all replicas have received
-        // at some time. Since then, none of them may return a value with an earlier timestamp
-        // (*stamp*).
-        for (key, (oldest_allowed, newer_write)) in &self.oldest_allowed {
+        for (key, (min_stamp, min_write_id)) in &self.oldest_allowed {
             let entry = replica.map().get(key, conditions.wall);
             let stamp = entry.map(|entry| entry.stamp());
-            if stamp.is_some_and(|stamp| stamp < *oldest_allowed) {
+            if stamp.is_some_and(|stamp| stamp < *min_stamp) {
                 return Err(NOTHING_COMES_BACK.broken(format!(
                     "{} returns an old value: {}. All replicas had already known a newer write: {}{}",
                     NodeName(node),
-                    self.stamp_text(key, stamp),
-                    self.write_text(*newer_write),
-                    self.key_history(key)
+                    self.describe_stamp(key, stamp),
+                    self.describe_write_id(*min_write_id),
+                    self.describe_key_history(key)
                 )));
             }
         }
@@ -220,26 +209,26 @@ impl WriteLog {
     /// writes.
     ///
     /// Only values that expire may differ, because each replica removes them by its own clock.
-    pub(super) fn check_equal(
+    pub(super) fn check_equal_values(
         &self,
         node: u8,
         conditions: &Conditions<'_>,
     ) -> Result<(), Violation> {
-        // The values of a replica depend only on the writes that it has received. Two replicas with
-        // the same writes must therefore have the same values.
-        let one = &self.observed[usize::from(node)];
+        // Two replicas that have received the same writes must have the same values.
+        let this = &self.observed[usize::from(node)];
         for other_node in conditions.listed_nodes.iter().filter(|other| **other != node) {
             let other = &self.observed[usize::from(*other_node)];
-            let has_same_coverage = other.has_joined && other.coverage == one.coverage;
-            if !has_same_coverage || other.permanent_values == one.permanent_values {
+            let has_same_writes = other.has_joined && other.received_writes == this.received_writes;
+            if !has_same_writes || other.non_expiring_values == this.non_expiring_values {
                 continue;
             }
 
             // Show the history of one key whose values differ.
-            let mut values = one.permanent_values.iter();
-            let only_in_one = values.find(|value| !other.permanent_values.contains(value));
-            let difference = only_in_one.or(other.permanent_values.first());
-            let history = difference.map_or(String::new(), |(key, _)| self.key_history(key));
+            let mut values = this.non_expiring_values.iter();
+            let only_in_this = values.find(|value| !other.non_expiring_values.contains(value));
+            let difference = only_in_this.or(other.non_expiring_values.first());
+            let history =
+                difference.map_or(String::new(), |(key, _)| self.describe_key_history(key));
             return Err(EQUAL_COVERAGE.broken(format!(
                 "{} and {} know the same writes, but contain different values{history}",
                 NodeName(node),
@@ -252,13 +241,12 @@ impl WriteLog {
     /// Checks that the replica on a node still has these writes, which it has acknowledged to
     /// clients.
     pub(super) fn check_acknowledged(&self, node: u8, ids: &[WriteId]) -> Result<(), Violation> {
-        // The coverage is the set of all writes that the replica has received.
-        let coverage = &self.observed[usize::from(node)].coverage;
-        let Some(id) = ids.iter().find(|id| !coverage.covers(**id)) else { return Ok(()) };
+        let replica = &self.observed[usize::from(node)];
+        let Some(id) = ids.iter().find(|id| !replica.has_received(**id)) else { return Ok(()) };
         Err(ACKNOWLEDGED_IS_KEPT.broken(format!(
             "{} has acknowledged a write and does not contain it: {}",
             NodeName(node),
-            self.write_text(*id)
+            self.describe_write_id(*id)
         )))
     }
 }

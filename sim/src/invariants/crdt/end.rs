@@ -1,7 +1,7 @@
 //! Checks at the end of a run: the replicas have converged and lost no surviving write.
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Replica, WriteId};
+use plimsoll::crdt::{Replica, Stamp, WriteId};
 
 use super::promises::{COLLECTED_AFTER_HEALING, REPLICAS_CONVERGE, SERVES_AFTER_HEALING};
 use super::{WriteLog, WriteState};
@@ -9,10 +9,11 @@ use crate::invariants::Violation;
 use crate::names::{NodeName, member_names};
 
 impl WriteLog {
-    /// Returns the latest timestamp or deadline of all writes.
+    /// Returns the latest time that occurs in any write, as its timestamp or as its deadline.
+    ///
+    /// At the end of a run, the simulator sets all clocks to this time. Otherwise, replicas would
+    /// reject writes whose timestamps a wrong clock has set far into the future.
     pub fn latest_instant(&self) -> UnixMillis {
-        // At the end of a run, the simulator sets all clocks to this time. Otherwise, replicas
-        // would reject writes whose timestamps a wrong clock has set far into the future.
         let mut latest = UnixMillis(0);
         for write in self.writes.values() {
             latest = latest.max(write.stamp.time.wall).max(write.deadline.unwrap_or_default());
@@ -20,78 +21,76 @@ impl WriteLog {
         latest
     }
 
-    /// Checks at the end of a run that all replicas contain the same entries, and that none of them
-    /// lacks a write that some member has stored and never lost.
+    /// Checks at the end of a run that all replicas have converged, and have lost no stored write.
     pub fn check_end(&self, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
-        // At the end of a run, all faults were repaired long ago, so all replicas must contain the
-        // same entries. Equality is transitive, so a comparison with the first replica is enough.
+        // Compare each replica with the first one.
         let Some((first_node, first)) = replicas.first() else { return Ok(()) };
         for (node, replica) in replicas {
-            let status = replica.status();
-            let name = NodeName(*node);
-            if !status.has_joined {
-                return Err(
-                    SERVES_AFTER_HEALING.broken(format!("the replica of {name} has not joined"))
-                );
+            if !replica.status().has_joined {
+                let details = format!("the replica of {} has not joined", NodeName(*node));
+                return Err(SERVES_AFTER_HEALING.broken(details));
             }
-            let has_same_coverage = replica.coverage() == first.coverage();
-            if !has_same_coverage || replica.map().dump() != first.map().dump() {
+            let has_same_writes = replica.coverage() == first.coverage();
+            if !has_same_writes || replica.map().dump() != first.map().dump() {
                 let difference = self.describe_difference((*node, replica), (*first_node, first));
                 return Err(REPLICAS_CONVERGE.broken(difference));
             }
-
-            // A replica keeps a tombstone for each deleted key until all others know of the delete.
-            // Without faults, this takes only a short time.
-            if status.tombstones > 0 || !status.blocking.is_empty() || !status.is_whole {
-                return Err(COLLECTED_AFTER_HEALING.broken(format!(
-                    "{name} has {} tombstones and cannot drop tombstones because of these members: {}. \
-                     It has{} fetched missing data from every other member",
-                    status.tombstones,
-                    member_names(status.blocking.iter().map(|member| member.0)),
-                    if status.is_whole { "" } else { " not" }
-                )));
-            }
+            check_tombstones_dropped(*node, replica)?;
         }
-        self.check_winners(first, replicas)
+        self.check_newest_writes_won(first, replicas)
     }
 
-    /// Checks that each key has the value of the surviving write with the greatest stamp.
-    ///
-    /// All replicas have the same entries by now; `first` is one of them.
-    fn check_winners(&self, first: &Replica, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
-        // The write with the greatest timestamp (*stamp*) must have won. Find two writes of each
-        // key: the newest one that the replicas have received (`covered`), and the newest one that
-        // the node of its client has stored and never lost (`surviving`).
-        for (key, writes) in &self.by_key {
-            let covered = writes.iter().rev().find(|(_, id)| first.coverage().covers(**id));
-            let surviving = writes.iter().rev().find(|(_, id)| self.has_survived(id, replicas));
+    /// Checks that each key of a converged replica has its newest write, and no stored write was
+    /// lost.
+    fn check_newest_writes_won(
+        &self,
+        converged: &Replica,
+        members: &[(u8, &Replica)],
+    ) -> Result<(), Violation> {
+        let received_writes = converged.coverage();
+        for (key, writes) in &self.writes_by_key {
+            let newest_first = || writes.values().rev();
+            let newest_received = newest_first().find(|id| received_writes.covers(**id));
+            let newest_surviving = newest_first().find(|id| self.must_survive(id, members));
+            let received_stamp = newest_received.map(|id| self.writes[id].stamp);
+            let surviving_stamp = newest_surviving.map(|id| self.writes[id].stamp);
 
-            // All deadlines have passed, so only a value without a deadline still has an entry.
-            let expected = covered.filter(|(_, id)| {
-                let write = &self.writes[id];
-                write.value.is_some() && write.deadline.is_none()
+            // The entry must be the newest received write, unless that is a delete or has expired.
+            let expected_stamp = newest_received.and_then(|id| self.final_entry_stamp(*id));
+            let entry_stamp = converged.map().entry(key).map(|entry| entry.stamp());
+
+            // The replicas must have received each write that must survive, or a newer write.
+            let has_lost_write = surviving_stamp.is_some_and(|surviving| {
+                received_stamp.is_none_or(|received| received < surviving)
             });
-            let expected = expected.map(|(stamp, _)| *stamp);
-            let entry = first.map().entry(key).map(|entry| entry.stamp());
-            let is_surviving_lost = covered < surviving;
-            if entry != expected || is_surviving_lost {
+            if entry_stamp != expected_stamp || has_lost_write {
                 return Err(REPLICAS_CONVERGE.broken(format!(
                     "all replicas contain {}. The newest write that they know: {}. The newest write that \
                      survived: {}{}",
-                    self.stamp_text(key, entry),
-                    self.stamp_text(key, covered.map(|(stamp, _)| *stamp)),
-                    self.stamp_text(key, surviving.map(|(stamp, _)| *stamp)),
-                    self.key_history(key)
+                    self.describe_stamp(key, entry_stamp),
+                    self.describe_stamp(key, received_stamp),
+                    self.describe_stamp(key, surviving_stamp),
+                    self.describe_key_history(key)
                 )));
             }
         }
         Ok(())
     }
 
-    /// Returns true if the node that accepted the write has not lost it, and is still a member.
-    fn has_survived(&self, id: &WriteId, replicas: &[(u8, &Replica)]) -> bool {
+    /// Returns the timestamp of the entry that a write leaves at the end of a run, or None if it
+    /// leaves no entry.
+    fn final_entry_stamp(&self, id: WriteId) -> Option<Stamp> {
+        // By the end of a run, all deadlines have passed and all tombstones are dropped.
+        let write = &self.writes[&id];
+        let leaves_entry = write.value.is_some() && write.deadline.is_none();
+        leaves_entry.then_some(write.stamp)
+    }
+
+    /// Returns true if a write is still stored on the node that accepted it, and that node is a
+    /// member.
+    fn must_survive(&self, id: &WriteId, members: &[(u8, &Replica)]) -> bool {
         let write = &self.writes[id];
-        write.state == WriteState::Stored && replicas.iter().any(|(node, _)| *node == write.node)
+        write.state == WriteState::Stored && members.iter().any(|(node, _)| *node == write.node)
     }
 
     /// Describes how two replicas differ.
@@ -100,27 +99,48 @@ impl WriteLog {
         (node, replica): (u8, &Replica),
         (other_node, other): (u8, &Replica),
     ) -> String {
-        // The coverage of a replica is the set of all writes that it has received.
-        let (name, other_name) = (NodeName(node), NodeName(other_node));
-        let only_other = other.coverage().difference(replica.coverage());
-        let only_this = replica.coverage().difference(other.coverage());
+        let name = NodeName(node);
+        let other_name = NodeName(other_node);
+        let this_writes = replica.coverage();
+        let other_writes = other.coverage();
+        let only_other = other_writes.difference(this_writes);
+        let only_this = this_writes.difference(other_writes);
         if !only_other.is_empty() || !only_this.is_empty() {
             return format!(
                 "{name} and {other_name} know different writes. Only {other_name} knows: {}. Only {name} \
                  knows: {}",
-                self.writes_text(&only_other),
-                self.writes_text(&only_this)
+                self.describe_writes(&only_other),
+                self.describe_writes(&only_this)
             );
         }
 
         // The replicas know the same writes, so they differ in the entry of some key.
-        let key = self.by_key.keys().find(|key| {
+        let key = self.writes_by_key.keys().find(|key| {
             let stamp = |replica: &Replica| replica.map().entry(key).map(|entry| entry.stamp());
             stamp(replica) != stamp(other)
         });
-        let history = key.map_or(String::new(), |key| self.key_history(key));
+        let history_lines = key.map_or(String::new(), |key| self.describe_key_history(key));
         format!(
-            "{name} and {other_name} know the same writes, but contain different entries{history}"
+            "{name} and {other_name} know the same writes, but contain different entries{history_lines}"
         )
     }
+}
+
+/// Checks that a replica has dropped all tombstones, and that nothing would keep it from dropping
+/// more.
+fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation> {
+    let status = replica.status();
+    let blocking_members = &status.blocking;
+    let has_fetched_from_all_members = status.is_whole;
+    if status.tombstones == 0 && blocking_members.is_empty() && has_fetched_from_all_members {
+        return Ok(());
+    }
+    Err(COLLECTED_AFTER_HEALING.broken(format!(
+        "{} has {} tombstones and cannot drop tombstones because of these members: {}. \
+         It has{} fetched missing data from every other member",
+        NodeName(node),
+        status.tombstones,
+        member_names(blocking_members.iter().map(|member| member.0)),
+        if has_fetched_from_all_members { "" } else { " not" }
+    )))
 }

@@ -3,31 +3,33 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::crdt::{Author, Replica, Stamp, WriteId, WriteIdSet};
+use plimsoll::crdt::{Author, Entry, Replica, Stamp, WriteId, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
-/// Last observed state of a replica. While its node is down, the state from which the replica will
-/// continue.
+/// State of a replica when the simulator last observed it. The state is retained while the node is
+/// down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ObservedReplica {
-    /// Member and incarnation of the replica. A replica that has lost data gets a new incarnation.
+    /// Identity under which the replica writes, or None before the first observation.
+    ///
+    /// A replica that has lost data gets a new identity.
     pub author: Option<Author>,
     /// Version of the member list that the replica uses. It grows with each change of the members.
     pub epoch: u64,
     /// True if the replica has fetched the data of other members, and serves clients.
     pub has_joined: bool,
     /// All writes that the replica has received, including those that newer ones have replaced.
-    pub coverage: WriteIdSet,
-    /// Root hash of the replica's hash trie, which changes with every change of an entry.
-    pub trie_root: u128,
+    pub received_writes: WriteIdSet,
+    /// Hash of all the replica's entries.
+    pub entries_hash: u128,
     /// Newest write of each key that the replica has received.
-    pub newest_covered: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
+    pub newest_received: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
     /// Greatest stamp of all writes that the replica has received.
     pub greatest_stamp: Option<Stamp>,
     /// Stamp of the replica's entry for each key.
     pub entries: BTreeMap<QualifiedKey, Stamp>,
     /// Entries that have a value and no deadline.
-    pub permanent_values: Vec<(QualifiedKey, Stamp)>,
+    pub non_expiring_values: Vec<(QualifiedKey, Stamp)>,
     /// Writes that the replica has acknowledged to clients.
     pub acknowledged: Vec<WriteId>,
 }
@@ -35,20 +37,58 @@ pub(super) struct ObservedReplica {
 impl ObservedReplica {
     /// Returns true if the replica has changed since it was last observed.
     pub fn differs_from(&self, replica: &Replica) -> bool {
-        // The root hash covers all entries, so there is no need to compare them.
         self.author != Some(replica.author())
-            || self.has_joined != replica.shows().is_ok()
-            || self.trie_root != replica.map().trie().root()
-            || self.coverage != *replica.coverage()
+            || self.has_joined != serves_clients(replica)
+            || self.entries_hash != replica.map().trie().root()
+            || self.received_writes != *replica.coverage()
+    }
+
+    /// Forgets the state of a replica that has lost data and continues under a new identity.
+    pub fn reset_for_new_author(&mut self, author: Author) {
+        *self = Self {
+            author: Some(author),
+            epoch: self.epoch,
+            // The replica must still have the writes that it has acknowledged.
+            acknowledged: std::mem::take(&mut self.acknowledged),
+            ..Self::default()
+        };
+    }
+
+    /// Records the current entries of the replica.
+    pub fn record_entries(&mut self, replica: &Replica) {
+        let map = replica.map();
+        let key_and_stamp = |entry: &Entry| (entry.key(), entry.stamp());
+        let never_expires = |entry: &&Entry| !entry.is_delete() && entry.deadline().is_none();
+
+        self.entries_hash = map.trie().root();
+        self.entries = map.iter().map(key_and_stamp).collect();
+        self.non_expiring_values = map.iter().filter(never_expires).map(key_and_stamp).collect();
+    }
+
+    /// Returns the entries among `previous_entries` whose key the replica no longer contains.
+    pub fn dropped_since(
+        &self,
+        previous_entries: BTreeMap<QualifiedKey, Stamp>,
+    ) -> Vec<(QualifiedKey, Stamp)> {
+        previous_entries.into_iter().filter(|(key, _)| !self.entries.contains_key(key)).collect()
+    }
+
+    pub fn has_received(&self, id: WriteId) -> bool {
+        self.received_writes.covers(id)
     }
 
     /// Returns true if the replica has received the write of a key with this stamp, or a newer one.
-    pub fn knows_write_or_newer(&self, key: &QualifiedKey, stamp: Stamp) -> bool {
-        self.newest_covered_stamp(key).is_some_and(|newest| newest >= stamp)
+    pub fn has_received_write_or_newer(&self, key: &QualifiedKey, stamp: Stamp) -> bool {
+        self.newest_received_stamp(key).is_some_and(|newest| newest >= stamp)
     }
 
     /// Returns the stamp of the newest write of a key that the replica has received.
-    pub fn newest_covered_stamp(&self, key: &QualifiedKey) -> Option<Stamp> {
-        self.newest_covered.get(key).map(|(stamp, _)| *stamp)
+    pub fn newest_received_stamp(&self, key: &QualifiedKey) -> Option<Stamp> {
+        self.newest_received.get(key).map(|(stamp, _)| *stamp)
     }
+}
+
+/// Returns true if a replica has joined the cluster and accepts reads.
+pub(super) fn serves_clients(replica: &Replica) -> bool {
+    replica.shows().is_ok()
 }
