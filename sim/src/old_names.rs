@@ -9,6 +9,7 @@ use crate::convergence::swarm::Swarm;
 use crate::coverage::Mark;
 use crate::faults::Fault;
 use crate::rng::Rng;
+use crate::world::HostClock;
 
 impl Choices {
     /// Former name of [`Choices::rng_for`].
@@ -33,6 +34,28 @@ impl Choices {
     #[deprecated(note = "renamed to `faults`")]
     pub const fn made(&self) -> &BTreeMap<Subject, Fault> {
         self.faults()
+    }
+}
+
+impl HostClock {
+    /// Former name of [`HostClock::accurate`].
+    #[must_use]
+    #[deprecated(note = "renamed to `accurate`")]
+    pub const fn right() -> Self {
+        Self::accurate()
+    }
+
+    /// Former name of [`HostClock::timer_expiry_us`].
+    #[must_use]
+    #[deprecated(note = "renamed to `timer_expiry_us`")]
+    pub fn after(&self, true_us: u64, monotonic_us: u64) -> u64 {
+        self.timer_expiry_us(true_us, monotonic_us)
+    }
+
+    /// Former name of [`HostClock::set_drift`].
+    #[deprecated(note = "renamed to `set_drift`")]
+    pub fn drift(&mut self, true_us: u64, ppm: i64) {
+        self.set_drift(true_us, ppm);
     }
 }
 

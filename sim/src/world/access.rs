@@ -18,7 +18,7 @@ impl World {
         self.run.schedule()
     }
 
-    /// Returns the number of skipped faults: those that did not apply when they were due.
+    /// Returns the number of faults that were skipped, for example because their node was down.
     #[must_use]
     pub fn skipped(&self) -> usize {
         self.run.choices.skipped()
@@ -49,13 +49,13 @@ impl World {
         &self.hosts
     }
 
-    /// Returns the faults and situations that have occurred.
+    /// Returns the counts of the faults and rare cases that the run has exercised.
     #[must_use]
     pub const fn coverage(&self) -> &Coverage {
         &self.run.coverage
     }
 
-    /// Returns the record of the events, for failure reports.
+    /// Returns the list of recent events, for failure reports.
     #[must_use]
     pub const fn trace(&self) -> &Trace {
         &self.run.trace

@@ -1,144 +1,141 @@
 //! Bootstraps a simulated cluster from nodes with empty disks, while faults occur.
 //!
-//! This module does the work of the production driver until a node is a member. A *founder* is a
-//! node that belongs to no cluster yet. Founders exchange *hellos*, messages that contain their
-//! cluster and their pledge. A *pledge* is the durable agreement to start a cluster with a fixed
-//! list of members. A member answers a hello with its cluster, and the founder then joins it.
+//! This module does the work of the production driver until a node is a member. Nodes without a
+//! cluster find each other with [`Hello`] messages. Each node then saves an *agreement*, the final
+//! promise to start a cluster with a fixed list of members. The cluster starts once all nodes on
+//! the list have made the same agreement. A member answers a hello with the id of its cluster, and
+//! the sender joins that cluster instead.
 //!
 //! The simulator knows what each disk contains, and compares this with everything that a node sends
 //! or does.
 //!
-//! Each founder expects a fixed number of nodes. In some runs, one more node starts. The founders
-//! may then pledge to different lists. As the manual asks, a simulated operator removes the surplus
-//! node and empties the data directories of nodes whose pledges conflict.
+//! Each node expects a fixed number of members. In some runs, one extra node starts. The nodes may
+//! then agree to different lists and wait forever. As the manual asks, a simulated operator removes
+//! the extra node and empties the disks of nodes whose agreements conflict.
 
 use plimsoll::raft::{Bootstrap, ClusterId, Hello, Identity, Now};
 use plimsoll::storage::{MemDisk, Storage};
 
-use super::disk::{DOWN_MIN_MS, end_process, set_fault};
-use super::founder::{Founder, FounderState};
+use super::bootstrap_node::{BootstrapNode, BootstrapState};
+use super::disk_faults::{end_process, is_power_failure};
 use super::network::Packet;
-use super::{Event, Host, SHORTEST_DELAY_US, World};
+use super::{HostIndex, ProcessEvent, SHORTEST_DELAY_US, World};
 use crate::choices::Subject;
 use crate::coverage::Mark;
-use crate::faults::{Fault, FaultKind};
 use crate::invariants::{FOUNDED_AFTER_HEALING, Violation, disk_does_not_open};
 use crate::names::NodeName;
 use crate::rng::mix;
 use crate::trace::EventKind;
 
+/// Time after which a bootstrapping node considers a silent peer gone, in milliseconds.
+const PEER_TIMEOUT_MS: u64 = 1_000;
+/// Time that the operator needs to notice that one node too many has started, in microseconds.
+const EXTRA_NODE_NOTICED_AFTER_US: u64 = 10_000_000;
+/// Maximum delay before the first start of a bootstrapping node, in microseconds.
+const START_DELAY_MAX_US: u64 = 2_000_000;
+/// Multiplies the rates of disk faults during the bootstrap, in which a node writes only twice.
+const BOOTSTRAP_DISK_FAULT_FACTOR: u32 = 40;
+
 impl World {
-    /// Schedules the start of the nodes that will bootstrap the cluster together. They start at
-    /// different times, on empty disks.
-    pub(super) fn schedule_founders(&mut self) {
-        // In this run, the cluster does not exist yet. Some nodes with empty disks, the founders,
-        // have to start it together.
-        let count = self.founder_count();
-        for host in &mut self.hosts[..count] {
+    /// Returns the number of nodes that try to bootstrap the cluster in this run.
+    pub(super) fn bootstrap_node_count(&self) -> usize {
+        // The setting is 0 for no bootstrap, 1 for a normal one, and 2 for one node too many.
+        let extra_nodes = match self.run.plan.founding {
+            0 => return 0,
+            setting => usize::try_from(setting - 1).expect("a world has few hosts"),
+        };
+        (self.initial_member_count() + extra_nodes).min(self.hosts.len())
+    }
+
+    /// Schedules the starts of the nodes that will bootstrap the cluster, at random times.
+    pub(super) fn schedule_bootstrap_nodes(&mut self) {
+        for index in self.hosts.indexes().take(self.bootstrap_node_count()) {
+            let host = &mut self.hosts[index];
             host.should_be_member = true;
-            host.is_founder = true;
-            let mut rng = self.run.rng_for(Subject::Start { node: host.index, n: 0 });
-            let at_us = rng.below(STARTS_WITHIN_US);
-            self.queue.push(at_us, Event::Start { host: host.index, generation: 0 });
+            host.should_bootstrap = true;
+            let mut rng = self.run.rng_for(Subject::Start { node: index, n: host.start_count });
+            self.schedule_start(index, rng.below(START_DELAY_MAX_US));
         }
     }
 
-    /// Returns the number of nodes that start in order to bootstrap the cluster: the expected
-    /// number, and one more in some runs.
-    fn founder_count(&self) -> usize {
-        let surplus = self.run.plan.founding.saturating_sub(1);
-        let count = usize::try_from(self.run.plan.nodes + surplus).expect("a world has few nodes");
-        count.min(self.hosts.len())
-    }
-
-    /// Returns true while at least one of the nodes that bootstrap the cluster is no member yet.
+    /// Returns true while any node still waits for the cluster to start.
     pub(super) fn is_bootstrapping(&self) -> bool {
         self.hosts.iter().any(|host| host.should_be_member && host.is_waiting_for_cluster())
     }
 
-    /// Starts a node that belongs to no cluster.
-    pub(super) fn start_founder(
+    /// Starts a node that belongs to no cluster yet.
+    pub(super) fn start_bootstrap_node(
         &mut self,
-        index: u8,
+        index: HostIndex,
         storage: Storage<MemDisk>,
         identity: Identity,
     ) -> Result<(), Violation> {
-        // This node belongs to no cluster yet. It is a *founder*: it looks for other founders, to
-        // start a new cluster together with them. Before that, each of them saves a *pledge*, the
-        // final agreement to start a cluster with certain members. After a restart, the disk may
-        // already contain this pledge.
+        // A restarted node may already have agreed to start a certain cluster.
         self.checker.bootstraps.record_identity(&identity)?;
-        let has_pledged = identity.pledge.is_some();
-        if has_pledged {
+        let has_agreed = identity.pledge.is_some();
+        if has_agreed {
             self.run.coverage.mark(Mark::PledgedStart);
         }
 
-        // Start the process of the founder, and the timer that drives it.
-        let host = &mut self.hosts[usize::from(index)];
-        host.starts += 1;
-        host.generation += 1;
+        let host = &mut self.hosts[index];
+        host.start_count += 1;
+        host.cancel_scheduled_events();
         host.storage = Some(storage);
-        let generation = host.generation;
-        let first_tick_us = host.clock.after(self.run.now_us, self.run.plan.tick_ms * 1_000);
-        self.queue.push(first_tick_us, Event::Tick { host: index, generation });
-        let founding = self.create_founding(index, identity);
-        self.hosts[usize::from(index)].founder = Some(Founder::new(founding));
+        self.schedule_tick(index);
+        let bootstrap = self.new_bootstrap(index, identity);
+        self.hosts[index].bootstrap_node = Some(BootstrapNode::new(bootstrap));
 
-        let event = EventKind::Start { start: u64::from(generation), last: 0 };
-        self.run.record_and_hash(Some(index), event, u64::from(has_pledged));
-        self.process_founder_outputs(index)
+        let start_number = u64::from(self.hosts[index].current_process().generation);
+        let last_log_index = 0;
+        let event = EventKind::Start { start: start_number, last: last_log_index };
+        self.run.record_and_hash(Some(index), event, u64::from(has_agreed));
+        self.process_bootstrap_outputs(index)
     }
 
-    /// Creates the bootstrap algorithm of the engine for a node that has just started.
-    fn create_founding(&self, index: u8, identity: Identity) -> Bootstrap {
-        // One of the nodes will propose the new cluster, with a random id and a random epoch.
-        let host = &self.hosts[usize::from(index)];
-        let mut rng = self.run.rng_for(Subject::Start { node: index, n: host.starts });
-        let new_cluster = (ClusterId(rng.next()), rng.next());
+    /// Creates the state of the bootstrap protocol for a node that has just started.
+    fn new_bootstrap(&self, index: HostIndex, identity: Identity) -> Bootstrap {
+        // Choose the id and the epoch that this node would propose for the new cluster.
+        let host = &self.hosts[index];
+        let mut rng = self.run.rng_for(Subject::Start { node: index, n: host.start_count });
+        let cluster = ClusterId(rng.next());
+        let epoch = rng.next();
 
-        // Each node knows the addresses of all others. The cluster starts with a fixed number of
-        // nodes, and in some runs there is one more.
-        let expected = usize::try_from(self.run.plan.nodes).expect("a world has few nodes");
-        let mut founding =
-            Bootstrap::new(host.member(), identity, expected, new_cluster, HELLO_VALID_MS);
-        for peer in &self.hosts[..self.founder_count()] {
-            founding.handle_peer(peer.member());
+        let member_count = self.initial_member_count();
+        let proposal = (cluster, epoch);
+        let mut bootstrap =
+            Bootstrap::new(host.member(), identity, member_count, proposal, PEER_TIMEOUT_MS);
+
+        // Each node knows the addresses of all bootstrapping nodes.
+        for peer in self.hosts.iter().take(self.bootstrap_node_count()) {
+            bootstrap.handle_peer(peer.member());
         }
-        founding
+        bootstrap
     }
 
-    /// Passes a message or a timer tick to a node that belongs to no cluster yet, and carries out
-    /// the outputs of the node.
-    pub(super) fn call_founder(
+    /// Passes a message or a timer tick to a bootstrapping node, and processes the node's outputs.
+    pub(super) fn call_bootstrap_node(
         &mut self,
-        index: u8,
-        input: impl FnOnce(&mut Bootstrap, Now),
+        index: HostIndex,
+        handle_input: impl FnOnce(&mut Bootstrap, Now),
     ) -> Result<(), Violation> {
-        // A founder belongs to no cluster yet. It looks for others with which to start one.
-        let host = &mut self.hosts[usize::from(index)];
+        let host = &mut self.hosts[index];
         let now = host.now(self.run.now_us);
-        let Some(founder) = host.founder.as_mut() else { return Ok(()) };
-        input(&mut founder.founding, now);
-        self.process_founder_outputs(index)
+        let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
+        handle_input(&mut node.bootstrap, now);
+        self.process_bootstrap_outputs(index)
     }
 
-    /// Sends the messages of a node that belongs to no cluster yet, and schedules the save of its
-    /// new state.
-    fn process_founder_outputs(&mut self, index: u8) -> Result<(), Violation> {
-        // A founder looks for others with which to start a cluster. It sends them *hellos*, which
-        // contain what the founder has agreed to so far.
-        let host = &mut self.hosts[usize::from(index)];
+    /// Schedules the disk write of a bootstrapping node, and sends the node's messages.
+    fn process_bootstrap_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
         let now = host.now(self.run.now_us);
-        let Some(founder) = host.founder.as_mut() else { return Ok(()) };
-        let unsaved_state = founder.next_unsaved_state(host.id, now);
-        let mut hellos = Vec::new();
-        while let Some(hello) = founder.founding.poll_transmit() {
-            hellos.push(hello);
-        }
+        let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
+        let state_to_save = node.poll_state_to_save(host.id, now);
+        let hellos: Vec<_> = std::iter::from_fn(|| node.bootstrap.poll_transmit()).collect();
 
-        if unsaved_state.is_some() {
-            founder.unsaved_state = unsaved_state;
-            self.schedule_founder_save(index);
+        if let Some(state) = state_to_save {
+            node.pending_save = Some(state);
+            self.schedule_bootstrap_save(index);
         }
         for (receiver, hello) in hellos {
             self.checker.bootstraps.check_hello(&hello)?;
@@ -147,270 +144,215 @@ impl World {
         Ok(())
     }
 
-    /// Schedules the disk operation that saves the state of a node without a cluster.
-    fn schedule_founder_save(&mut self, index: u8) {
-        let subject = self.run.next_disk_operation(index);
-        let host = &self.hosts[usize::from(index)];
-        let duration_us = self.run.disk_duration_us(subject) + host.disk_delay_us;
-        let save = Event::SaveFounderState { host: index, generation: host.generation };
-        self.queue.push(self.run.now_us + duration_us, save);
+    fn schedule_bootstrap_save(&mut self, index: HostIndex) {
+        let operation = self.run.next_disk_operation(index);
+        let slow_disk_delay_us = self.hosts[index].disk_faults.delay_us;
+        let duration_us = self.run.disk_duration_us(operation) + slow_disk_delay_us;
+        self.schedule_for_process(index, duration_us, ProcessEvent::SaveBootstrapState);
     }
 
-    /// Saves the state of a node that belongs to no cluster yet: its agreement to start one with
-    /// others, or the id of the cluster that it is about to join.
-    ///
-    /// Once the id of a cluster is saved, the node runs as a member of that cluster.
-    pub(super) fn save_founder_state(&mut self, index: u8) -> Result<(), Violation> {
-        // A founder is a node that belongs to no cluster yet, and wants to start one with others.
-        // It must save each step before it continues. The first step is its *pledge*: the final
-        // agreement to start a new cluster with a fixed list of members.
-        let host = &self.hosts[usize::from(index)];
-        if host.is_paused() {
-            let generation = host.generation;
-            self.postpone(index, Event::SaveFounderState { host: index, generation });
-            return Ok(());
-        }
+    /// Writes the pending state of a bootstrapping node to its disk. A random fault may crash the
+    /// node instead.
+    pub(super) fn save_bootstrap_state(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let fault = self.run.draw_next_disk_fault(index, BOOTSTRAP_DISK_FAULT_FACTOR);
+        let host = &mut self.hosts[index];
+        let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
+        let Some(state) = node.pending_save.take() else { return Ok(()) };
 
-        // A random fault may interrupt the disk operation.
-        let subject = self.run.next_disk_operation(index);
-        let fault = self.run.draw_disk_fault(index, subject, FOUNDER_FAULT_FACTOR);
-        let host = &mut self.hosts[usize::from(index)];
-        let Some(founder) = host.founder.as_mut() else { return Ok(()) };
-        let Some(state) = founder.unsaved_state.take() else { return Ok(()) };
-        let storage = host.storage.as_mut().expect("a node that runs has a storage");
-        if let Some(fault) = fault {
-            set_fault(storage.disk_mut(), fault);
+        host.arm_disk_fault(fault);
+        if state.save(host.storage_mut()).is_ok() {
+            return self.handle_saved_bootstrap_state(index, state);
         }
-        if state.save(storage).is_err() {
-            return self.handle_founder_storage_error(index, fault);
+        if !is_power_failure(fault) {
+            self.run.coverage.mark(Mark::StorageStopped);
         }
+        self.crash_after_disk_failure(index, fault)
+    }
 
-        // After its pledge, the founder waits until the others have made the same one. Once it
-        // belongs to a cluster, it becomes a member.
-        let cluster_number = |identity: &Identity| identity.cluster.map_or(0, |cluster| cluster.0);
+    fn handle_saved_bootstrap_state(
+        &mut self,
+        index: HostIndex,
+        state: BootstrapState,
+    ) -> Result<(), Violation> {
+        let cluster_id = |identity: &Identity| identity.cluster.map_or(0, |cluster| cluster.0);
         match state {
-            FounderState::Pledged(identity) => {
+            // The node has pledged (agreed) to start a cluster, and now waits for its peers.
+            BootstrapState::Agreed(identity) => {
                 self.checker.bootstraps.record_identity(&identity)?;
-                let pledged_cluster = identity.pledge.map_or(0, |pledge| pledge.cluster.0);
-                let event = EventKind::Word("has saved its pledge");
-                self.run.record_and_hash(Some(index), event, pledged_cluster);
-                self.call_founder(index, Bootstrap::handle_saved)
+                let agreed_cluster_id = identity.pledge.map_or(0, |agreement| agreement.cluster.0);
+                self.run.record_text(Some(index), "has saved its pledge", agreed_cluster_id);
+                self.call_bootstrap_node(index, Bootstrap::handle_saved)
             }
-            FounderState::InNewCluster(identity, ..) => {
-                let event = EventKind::Word("starts the new cluster");
-                self.run.record_and_hash(Some(index), event, cluster_number(&identity));
-                self.become_member(index)
+            BootstrapState::InNewCluster(identity, ..) => {
+                self.run.record_text(Some(index), "starts the new cluster", cluster_id(&identity));
+                self.restart_as_member(index)
             }
-            FounderState::InExistingCluster(identity) => {
-                let event = EventKind::Word("joins the existing cluster");
-                self.run.record_and_hash(Some(index), event, cluster_number(&identity));
+            BootstrapState::InExistingCluster(identity) => {
+                let text = "joins the existing cluster";
+                self.run.record_text(Some(index), text, cluster_id(&identity));
                 self.run.coverage.mark(Mark::JoinsInstead);
-                self.become_member(index)
+                self.restart_as_member(index)
             }
         }
     }
 
-    /// Restarts a node that has just saved the id of its cluster. The node then runs as a member.
-    fn become_member(&mut self, index: u8) -> Result<(), Violation> {
-        let host = &mut self.hosts[usize::from(index)];
-        host.founder = None;
-        host.disk = host.storage.take().map(Storage::into_disk);
+    /// Restarts a node that has just saved the id of its cluster.
+    fn restart_as_member(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
+        host.bootstrap_node = None;
+        host.disk = Some(host.close_storage());
         self.start(index)
     }
 
-    /// Ends a node that belongs to no cluster yet, because its disk or the power has failed. The
-    /// node restarts after a while.
-    fn handle_founder_storage_error(
+    /// Crashes a node that belongs to no cluster yet. Without a delay, the node does not restart.
+    pub(super) fn crash_bootstrap_node(
         &mut self,
-        index: u8,
-        fault: Option<Fault>,
-    ) -> Result<(), Violation> {
-        // A disk operation of a simulated node has failed, and its process ends. A power failure
-        // does not count as a failure of the storage.
-        let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
-        if !is_power_failure {
-            self.run.coverage.mark(Mark::StorageStopped);
-        }
-
-        // The field `set` of these faults is a seed. It decides which unsynced data survives.
-        let crash_seed = fault.map_or(0, |fault| fault.set);
-        let down_ms = fault.map_or(0, |fault| fault.for_ms).max(DOWN_MIN_MS);
-        self.crash_founder(index, crash_seed, Some(down_ms * 1_000))
-    }
-
-    /// Ends the process of a node that belongs to no cluster yet. `crash_seed` decides which
-    /// unsynced data survives.
-    ///
-    /// The node restarts after `down_us` microseconds, or stays down if that is None.
-    pub(super) fn crash_founder(
-        &mut self,
-        index: u8,
+        index: HostIndex,
         crash_seed: u64,
-        down_us: Option<u64>,
+        restart_delay_us: Option<u64>,
     ) -> Result<(), Violation> {
-        // This node belongs to no cluster yet, and crashes. The crash seed decides whether the
-        // power fails too, and which unsynced data then survives.
-        let host = &mut self.hosts[usize::from(index)];
-        host.founder = None;
-        host.generation += 1;
-        host.inbox = None;
-        let storage = host.storage.take().expect("a node that runs has a storage");
-        let mut disk = storage.into_disk();
+        let host = &mut self.hosts[index];
+        host.bootstrap_node = None;
+        host.cancel_scheduled_events();
+        host.pause = None;
+        let mut disk = host.close_storage();
         let is_power_lost = end_process(&mut disk, crash_seed);
         host.disk = Some(disk.clone());
 
-        // The node may have agreed to start a cluster with certain others. This pledge is final, so
-        // a power failure must not remove it from the disk. If only the process ended, the pledge
-        // may not be synced yet. The next start syncs it, and then checks it in the same way.
+        // A power failure must not undo the node's pledge (its agreement to start a cluster).
+        // Without a power failure, the pledge may be unsynced, so the next start checks it.
         let opened = Storage::open(disk, self.run.plan.storage_options());
-        let (_, recovered) = opened.map_err(|why| disk_does_not_open(index, &why))?;
+        let (_, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
         let identity = self.recover_identity(index, &recovered)?;
         if is_power_lost && identity.cluster.is_none() {
             self.checker.bootstraps.record_identity(&identity)?;
         }
 
-        if let Some(down_us) = down_us {
-            self.schedule_start(index, down_us);
+        if let Some(delay_us) = restart_delay_us {
+            self.schedule_start(index, delay_us);
         }
         self.run.coverage.mark(Mark::CrashInFounding);
-        self.set_disturbed_until(self.run.now_us);
-        let event = match (is_power_lost, identity.pledge.is_some()) {
-            (true, true) => "loses power before it joins a cluster; its disk kept a pledge",
-            (true, false) => "loses power before it joins a cluster; its disk has no pledge",
-            (false, _) => "is killed before it joins a cluster",
+        self.stability.mark_unstable_until(self.run.now_us);
+        let text = if !is_power_lost {
+            "is killed before it joins a cluster"
+        } else if identity.pledge.is_some() {
+            "loses power before it joins a cluster; its disk kept a pledge"
+        } else {
+            "loses power before it joins a cluster; its disk has no pledge"
         };
-        self.run.record_and_hash(Some(index), EventKind::Word(event), crash_seed);
+        self.run.record_text(Some(index), text, crash_seed);
         Ok(())
     }
 
-    /// Handles a message from a node without a cluster. A member responds with its cluster.
-    pub(super) fn handle_hello(&mut self, index: u8, hello: Hello) -> Result<(), Violation> {
-        // A node without a cluster sends hellos to find the others. If a member receives one, the
-        // node must join the cluster of that member.
-        let host = &self.hosts[usize::from(index)];
-        if host.founder.is_some() {
-            return self.call_founder(index, |founding, now| founding.handle_hello(hello, now));
+    /// Handles a message of the bootstrap protocol. A member responds with the id of its cluster.
+    pub(super) fn handle_hello(&mut self, index: HostIndex, hello: Hello) -> Result<(), Violation> {
+        let host = &self.hosts[index];
+        if host.bootstrap_node.is_some() {
+            return self.call_bootstrap_node(index, |node, now| node.handle_hello(hello, now));
         }
-        if hello.cluster.is_none() && host.is_up() {
+
+        // Send the id of the existing cluster, so that the sender joins instead of starting one.
+        let sender_has_cluster = hello.cluster.is_some();
+        if !sender_has_cluster && host.is_up() {
             let response = Hello {
                 member: host.member(),
                 cluster: Some(self.cluster),
-                pledge: None,
                 wall: host.now(self.run.now_us).wall,
+                // A member takes no part in starting a new cluster.
+                pledge: None,
                 founds: false,
             };
             self.run.coverage.mark(Mark::MemberTellsFounder);
-            let to = hello.member.id;
-            self.send(index, Packet::Hello { to, hello: Box::new(response) });
+            self.send(index, Packet::Hello { to: hello.member.id, hello: Box::new(response) });
         }
         Ok(())
     }
 
-    /// Records that a node without a cluster now belongs to one: either to a new cluster, which it
-    /// has started together with other nodes, or to an existing one.
+    /// Records that a bootstrapping node now belongs to a cluster, either new or existing.
     pub(super) fn finish_bootstrap(
         &mut self,
-        index: u8,
+        index: HostIndex,
         cluster: ClusterId,
     ) -> Result<(), Violation> {
-        // The nodes of this simulated run start with empty disks, and have to create a cluster
-        // together. This one has just saved the id of its cluster. It may have been late, and have
-        // found a cluster that the others had already created.
-        let host = &mut self.hosts[usize::from(index)];
-        let was_late = self.checker.bootstraps.joins_existing_cluster(host.id, cluster);
-        if was_late {
-            // The cluster does not have this node as a member yet. The simulated operator adds it.
-            host.is_founder = false;
-            self.operator.activate();
+        // A late node finds a cluster that has started without it. The operator must add the node.
+        let host = &mut self.hosts[index];
+        if self.checker.bootstraps.joins_existing_cluster(host.id, cluster) {
+            host.should_bootstrap = false;
+            self.operator.start_reconciling();
             return Ok(());
         }
 
-        // The cluster is new, and the node is one of its first members.
         host.has_bootstrapped = true;
         self.cluster = cluster;
         self.checker.bootstraps.check_new_cluster(host.id, cluster)
     }
 
-    /// Repairs a bootstrap that cannot succeed by itself, as an operator would.
-    ///
-    /// Nodes that have agreed to different lists of members get empty disks, so that they can agree
-    /// again. If more nodes than expected have started, the additional one is removed.
+    /// Repairs a bootstrap that is stuck, as an operator would.
     pub(super) fn resolve_bootstrap_conflicts(&mut self) -> Result<(), Violation> {
-        // In some runs, the nodes have to start the cluster by themselves while faults occur.
         if !self.is_bootstrapping() {
             return Ok(());
         }
 
-        // Each node first agrees for good to a list of members (its *pledge*). The cluster starts
-        // once all nodes on the list have agreed to the same one. If two of them have agreed to
-        // different lists, they wait forever. The simulated operator then empties their disks, so
-        // that they can agree again.
-        for index in 0..u8::try_from(self.hosts.len()).expect("few nodes") {
-            let host = &self.hosts[usize::from(index)];
-            let is_in_use = |id| self.host_with_id(id).is_some();
-            if host.is_founder && self.checker.bootstraps.is_pledge_void(host.id, is_in_use) {
-                self.reset_founder(index)?;
+        // Nodes that have pledged (agreed) to start different clusters would wait forever.
+        for index in self.hosts.indexes() {
+            let host = &self.hosts[index];
+            let node_exists = |id| self.hosts.with_id(id).is_some();
+            let is_stuck = host.should_bootstrap
+                && self.checker.bootstraps.is_pledge_void(host.id, node_exists);
+            if is_stuck {
+                self.restart_with_empty_disk(index)?;
             }
         }
-        self.remove_surplus_founder()
+        self.remove_extra_node()
     }
 
-    /// Removes the additional node if more nodes than expected have started in order to bootstrap
-    /// the cluster.
-    fn remove_surplus_founder(&mut self) -> Result<(), Violation> {
-        // A new cluster starts with a fixed number of nodes. In some runs, the simulator starts one
-        // more, as a careless operator might do.
-        let last = self.founder_count() - 1;
-        let host = &self.hosts[last];
-        let is_surplus = last as u64 >= self.run.plan.nodes && host.is_founder;
-
-        // The operator notices the mistake after a while. The node may stay if another one has
-        // already agreed to start the cluster with it.
-        let is_due = self.run.is_healed || self.run.now_us > SURPLUS_RUNS_US;
-        if is_surplus && is_due && !self.checker.bootstraps.is_in_any_pledge(host.id) {
-            self.remove_founder(host.index)?;
+    /// Stops the last bootstrapping node if one node more than planned has started.
+    fn remove_extra_node(&mut self) -> Result<(), Violation> {
+        let node_count = self.bootstrap_node_count();
+        let last_host = &self.hosts.as_slice()[node_count - 1];
+        let is_extra = node_count > self.initial_member_count() && last_host.should_bootstrap;
+        let has_operator_noticed =
+            self.run.is_healed || self.run.now_us > EXTRA_NODE_NOTICED_AFTER_US;
+        if !is_extra || !has_operator_noticed {
+            return Ok(());
         }
-        Ok(())
+
+        // Keep the node if another node has already agreed to start the cluster with it.
+        if self.checker.bootstraps.is_in_any_pledge(last_host.id) {
+            return Ok(());
+        }
+        self.stop_and_wipe(last_host.index)
     }
 
-    /// Empties the disk of a node that has agreed to start a cluster with others that have agreed
-    /// to start a different one. The node then restarts and can agree again.
-    fn reset_founder(&mut self, index: u8) -> Result<(), Violation> {
-        // This node and others have agreed to start different clusters. Each agreement is final, so
-        // none of these clusters can ever start. The simulated operator empties the disk of the
-        // node, which thereby forgets its agreement, and starts it again.
+    /// Restarts a bootstrapping node with an empty disk, so that the node forgets its agreement.
+    fn restart_with_empty_disk(&mut self, index: HostIndex) -> Result<(), Violation> {
         self.run.coverage.mark(Mark::FoundersSplit);
-        self.remove_founder(index)?;
-        let host = &mut self.hosts[usize::from(index)];
+        self.stop_and_wipe(index)?;
+        let host = &mut self.hosts[index];
         host.should_be_member = true;
 
-        // If other nodes have started a cluster meanwhile, the operator adds this node to it.
-        // Otherwise, the node tries again to start one with the others, as a founder.
-        let has_cluster = self.checker.bootstraps.has_cluster();
-        host.is_founder = !has_cluster;
-        self.schedule_start(index, SHORTEST_DELAY_US);
-        if has_cluster {
-            self.operator.activate();
+        // Bootstrap again, unless other nodes have started a cluster meanwhile.
+        if self.checker.bootstraps.has_cluster() {
+            self.operator.start_reconciling();
+        } else {
+            host.should_bootstrap = true;
         }
+        self.schedule_start(index, SHORTEST_DELAY_US);
         Ok(())
     }
 
-    /// Stops a node that belongs to no cluster, and does not restart it. Its host gets an empty
-    /// disk, so that a new node can start there later.
-    fn remove_founder(&mut self, index: u8) -> Result<(), Violation> {
+    /// Stops a node without a restart, and leaves its host with an empty disk.
+    fn stop_and_wipe(&mut self, index: HostIndex) -> Result<(), Violation> {
         self.stop_node(index)?;
-        let host = &mut self.hosts[usize::from(index)];
+        let host = &mut self.hosts[index];
         host.replace_disk();
         host.should_be_member = false;
-        host.generation += 1;
+        host.cancel_scheduled_events();
         Ok(())
     }
 
-    /// Checks that the bootstrap has succeeded after the repair of all faults: no node is left
-    /// without a cluster.
+    /// Checks that no node is left without a cluster after all faults were repaired.
     pub(super) fn check_bootstrapped(&self) -> Result<(), Violation> {
-        // The nodes had to start a cluster together while faults occurred. All faults are repaired
-        // now, so no node may still wait for a cluster.
         if !self.is_bootstrapping() {
             return Ok(());
         }
@@ -421,31 +363,12 @@ impl World {
     }
 }
 
-impl Host {
-    /// Returns true if the node takes part in a bootstrap that has not ended for it.
-    const fn is_waiting_for_cluster(&self) -> bool {
-        self.is_founder && !self.has_bootstrapped
-    }
+/// Returns a short hash of a bootstrap message, for the check that two runs are identical.
+pub(crate) fn hello_fingerprint(hello: &Hello) -> u64 {
+    let cluster_id = hello.cluster.map_or(0, |cluster| cluster.0);
+    let agreement_hash = match &hello.pledge {
+        Some(agreement) => agreement.cluster.0 ^ agreement.at.0,
+        None => 0,
+    };
+    mix(cluster_id).wrapping_add(agreement_hash)
 }
-
-/// Returns a number for a *hello*, the message with which nodes without a cluster find each other.
-///
-/// The simulator hashes all events of a run. This number represents the message in the hash, so
-/// different hellos usually have different numbers.
-pub(crate) fn number_of(hello: &Hello) -> u64 {
-    let cluster = hello.cluster.map_or(0, |cluster| cluster.0);
-    let pledge = hello.pledge.as_ref().map_or(0, |pledge| pledge.cluster.0 ^ pledge.at.0);
-    mix(cluster).wrapping_add(pledge)
-}
-
-/// Time after which a silent node no longer counts as present during the bootstrap, in
-/// milliseconds.
-const HELLO_VALID_MS: u64 = 1_000;
-/// Time after which the operator removes a node that the new cluster does not expect, in
-/// microseconds.
-const SURPLUS_RUNS_US: u64 = 10_000_000;
-/// Time within which all nodes that bootstrap the cluster start, in microseconds.
-const STARTS_WITHIN_US: u64 = 2_000_000;
-/// Disk faults are this many times as likely on a node that belongs to no cluster yet. It writes to
-/// its disk only about twice, so faults would otherwise be too rare.
-const FOUNDER_FAULT_FACTOR: u32 = 40;

@@ -1,171 +1,185 @@
-//! Ends the nodes of a simulated cluster, and checks what their disks have kept.
+//! Crashes the nodes of a simulated cluster, and checks what their disks have kept.
 //!
-//! A *crash seed* decides whether only the process ends or the power fails too, and which unsynced
-//! data then survives.
+//! A crash ends the process, and usually the power fails too. Only a power failure can lose
+//! unsynced data. After each crash, the simulator opens a copy of the disk, which must contain
+//! everything that the node had synced.
 
 use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, UnsyncedChange};
 
-use super::{Event, World};
+use super::disk_faults::{crash_disk, crash_disk_and_report, end_process};
+use super::{Event, HostIndex, ProcessEvent, World};
 use crate::coverage::Mark;
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
 use crate::rng::Rng;
 use crate::trace::{Crash, EventKind};
 
+/// Maximum number of unsynced changes that a failure report lists.
+const LISTED_CHANGES_MAX: usize = 8;
+/// Probability of a second crash right after a restart, per million.
+const SECOND_CRASH_PER_MILLION: u32 = 500_000;
+/// Maximum time between a restart and a second crash, in microseconds.
+const SECOND_CRASH_DELAY_MAX_US: u64 = 10_000;
+/// Time for which a node stays down after a second crash, in milliseconds.
+const SECOND_CRASH_DOWN_MS: u64 = 100;
+/// Salt that derives the random numbers for a second crash from the seed of the first crash.
+const SECOND_CRASH_SALT: u64 = 0x706f_7765;
+
 /// Disk of a node after a crash.
 struct DiskAfterCrash {
-    /// Data that the next start will find, or the error with which it will fail.
-    opened: Result<Recovered, StorageError>,
+    /// Data that the next start will find, or the error with which the start will fail.
+    recovered: Result<Recovered, StorageError>,
     /// Batch that was written but not synced before the crash, or None.
-    unsynced: Option<Batch>,
+    unsynced_batch: Option<Batch>,
     /// True if the power failed. Otherwise only the process ended.
     is_power_lost: bool,
 }
 
 impl World {
-    /// Ends a node, and starts it again after `down_us` microseconds if that is set.
-    pub(super) fn crash(
+    /// Crashes a node, and starts it again after `down_us` microseconds.
+    pub(super) fn crash_and_restart(
         &mut self,
-        index: u8,
+        index: HostIndex,
         crash_seed: u64,
-        down_us: Option<u64>,
+        down_us: u64,
     ) -> Result<(), Violation> {
-        // A simulated node crashes: its process ends, and usually the power fails too. The crash
-        // seed decides this, and which unsynced data survives.
-        let host = &mut self.hosts[usize::from(index)];
-        if host.founder.is_some() {
-            return self.crash_founder(index, crash_seed, down_us);
+        self.crash(index, crash_seed, Some(down_us))
+    }
+
+    /// Crashes a node with a power failure, and schedules no restart.
+    pub(super) fn stop_node(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let crash_seed = 0;
+        let restart_delay_us = None;
+        self.crash(index, crash_seed, restart_delay_us)
+    }
+
+    fn crash(
+        &mut self,
+        index: HostIndex,
+        crash_seed: u64,
+        restart_delay_us: Option<u64>,
+    ) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
+        if host.bootstrap_node.is_some() {
+            return self.crash_bootstrap_node(index, crash_seed, restart_delay_us);
         }
         let Some(node) = host.node.take() else { return Ok(()) };
-        let last_in_memory = node.log().last_index();
-
-        // The run counts how often a crash interrupts a membership change or a snapshot.
         if self.checker.membership.is_joint() {
             self.run.coverage.mark(Mark::CrashInJoint);
         }
-        if host.disk_queue.snapshot.is_some() {
+        if host.disk_queue.snapshot_job.is_some() {
             self.run.coverage.mark(Mark::CrashInSnapshot);
         }
 
-        // All requests and scheduled events of the process end with it.
-        host.generation += 1;
-        host.inbox = None;
+        // All events and requests of the process end with it.
+        host.cancel_scheduled_events();
+        host.pause = None;
         host.open_requests.clear();
         host.request_count = 0;
-        let disk_queue = std::mem::take(&mut host.disk_queue);
 
-        // Only a power failure can lose written data. The power always fails after a misdirected
-        // write, which went to a wrong offset of its file.
-        let storage = host.storage.take().expect("a node that runs has a storage");
-        let disk_before = storage.into_disk();
-        let mut disk = disk_before.clone();
-        let mut is_power_lost = super::end_process(&mut disk, crash_seed);
-        if host.has_misdirected_write && !is_power_lost {
-            super::crash_disk(&mut disk, crash_seed);
-            is_power_lost = true;
+        // The next start must find all data that the node had synced.
+        let disk_before = host.close_storage();
+        let disk_after = self.crash_host_disk(index, disk_before.clone(), crash_seed);
+        self.record_crash(index, node.log().last_index(), &disk_after);
+        if self.hosts[index].disk_faults.has_misdirected_write {
+            self.check_misdirected_write(index, &disk_after)?;
+        } else if let Err(violation) = self.check_disk(index, &disk_after) {
+            let losses = disk_after.is_power_lost.then(|| describe_losses(disk_before, crash_seed));
+            return Err(violation.with_details(&losses.unwrap_or_default()));
         }
 
-        // The next start must find all durable data. The check opens a copy of the disk.
-        let opened = Storage::open(disk.clone(), self.run.plan.storage_options());
-        host.disk = Some(disk);
-        let after = DiskAfterCrash {
-            opened: opened.map(|(_, recovered)| recovered),
-            unsynced: disk_queue.unsynced.map(|unsynced| unsynced.batch),
-            is_power_lost,
-        };
-        self.record_crash(index, last_in_memory, &after);
-        if self.hosts[usize::from(index)].has_misdirected_write {
-            self.check_misdirected_write(index, &after)?;
-        } else {
-            self.check_disk(index, &after).map_err(|violation| {
-                let lost = is_power_lost.then(|| describe_losses(disk_before, crash_seed));
-                violation.with_details(&lost.unwrap_or_default())
-            })?;
+        if let Some(delay_us) = restart_delay_us {
+            self.schedule_start(index, delay_us);
+            if !disk_after.is_power_lost {
+                self.maybe_crash_after_restart(index, delay_us, crash_seed);
+            }
         }
-
-        if let Some(down_us) = down_us {
-            self.schedule_restart(index, down_us, crash_seed, is_power_lost);
-        }
-        self.set_disturbed_until(self.run.now_us);
+        self.stability.mark_unstable_until(self.run.now_us);
         self.run.add_to_hash(crash_seed);
         self.call_workload(|workload, context| workload.end_node(index, context));
         Ok(())
     }
 
-    /// Ends a node without a restart. The caller starts the host again if necessary, for example
-    /// with an empty disk.
-    pub(super) fn stop_node(&mut self, index: u8) -> Result<(), Violation> {
-        self.crash(index, 0, None)
+    /// Applies a crash to the disk of a host, and returns what the next start will find there.
+    fn crash_host_disk(
+        &mut self,
+        index: HostIndex,
+        mut disk: MemDisk,
+        crash_seed: u64,
+    ) -> DiskAfterCrash {
+        let host = &mut self.hosts[index];
+        let mut is_power_lost = end_process(&mut disk, crash_seed);
+        // The simulator always cuts the power after a write to a wrong offset.
+        if host.disk_faults.has_misdirected_write && !is_power_lost {
+            crash_disk(&mut disk, crash_seed);
+            is_power_lost = true;
+        }
+
+        // Open a copy, because opening may change the disk.
+        let opened = Storage::open(disk.clone(), self.run.plan.storage_options());
+        host.disk = Some(disk);
+        let disk_queue = std::mem::take(&mut host.disk_queue);
+        DiskAfterCrash {
+            recovered: opened.map(|(_, recovered)| recovered),
+            unsynced_batch: disk_queue.unsynced.map(|unsynced| unsynced.batch),
+            is_power_lost,
+        }
     }
 
-    /// Records how much of its log the node had written, and how much the disk has kept.
-    fn record_crash(&mut self, index: u8, last_in_memory: u64, after: &DiskAfterCrash) {
-        // A node has crashed. The trace, a list of events for failure reports, shows how much of
-        // its log the crash has destroyed.
-        let Ok(recovered) = &after.opened else {
-            let event = EventKind::Word("crashes, and its disk cannot be opened");
-            return self.run.record(Some(index), event);
+    /// Adds a crash to the trace, with the part of the log that has survived.
+    fn record_crash(&mut self, index: HostIndex, last_index_in_memory: u64, disk: &DiskAfterCrash) {
+        let Ok(recovered) = &disk.recovered else {
+            let text = "crashes, and its disk cannot be opened";
+            return self.run.record(Some(index), EventKind::Word(text));
         };
-        let last_on_disk = DurableState::recovered(recovered).last_index;
 
-        // Before the crash, the node had written its synced entries, and perhaps a last batch that
-        // was not synced yet. The newest entries were only in memory.
-        let mut state_before = self.hosts[usize::from(index)].durable;
-        if let Some(batch) = &after.unsynced {
-            state_before.record_batch(batch);
+        // The node had written its synced entries, and perhaps one unsynced batch.
+        let mut written_state = self.hosts[index].durable;
+        if let Some(batch) = &disk.unsynced_batch {
+            written_state.record_batch(batch);
         }
         let crash = Crash {
-            is_power_lost: after.is_power_lost,
-            written: state_before.last_index,
-            kept: last_on_disk,
-            in_memory: last_in_memory,
+            is_power_lost: disk.is_power_lost,
+            written: written_state.last_index,
+            kept: DurableState::recovered(recovered).last_index,
+            in_memory: last_index_in_memory,
         };
         self.run.record(Some(index), EventKind::Crash(crash));
     }
 
-    /// Schedules the next start of a node that has ended.
+    /// Sometimes schedules a second crash right after a restart.
     ///
-    /// If the previous process ended without a power failure, the new one starts with data that may
-    /// not be synced. In half of these cases, the power fails soon after the start.
-    fn schedule_restart(&mut self, index: u8, down_us: u64, crash_seed: u64, was_power_lost: bool) {
-        // The node has crashed, and starts again after a while.
-        self.schedule_start(index, down_us);
-        if was_power_lost {
-            return;
-        }
-
-        // Only the process ended, so the operating system still holds unsynced writes in memory.
-        // The new process reads them from its files and must sync them before it relies on them. A
-        // power failure soon after the start tests this.
-        let mut rng = Rng::of(crash_seed, POWER_FAILURE);
-        let next_crash_seed = rng.next();
-        let fault = Fault::new(FaultKind::Crash).at(index).on(next_crash_seed);
-        let fault = fault.lasting(SECOND_DOWN_MS);
-        let crash_us = self.run.now_us + down_us + rng.below(POWER_FAILS_WITHIN_US);
-        if rng.chance(POWER_FAILURES_PER_MILLION) {
-            // The start increases the generation, and the crash applies to the started process.
-            let generation = self.hosts[usize::from(index)].generation + 1;
-            let crash = Event::Crash { host: index, generation, fault };
-            self.queue.push(crash_us, crash);
+    /// A process that ends without a power failure leaves unsynced data in the page cache. The
+    /// second crash tests that the next process syncs this data before it relies on the data.
+    fn maybe_crash_after_restart(
+        &mut self,
+        index: HostIndex,
+        restart_delay_us: u64,
+        first_crash_seed: u64,
+    ) {
+        let mut rng = Rng::of(first_crash_seed, SECOND_CRASH_SALT);
+        let crash_seed = rng.next();
+        let delay_us = restart_delay_us + rng.below(SECOND_CRASH_DELAY_MAX_US);
+        if rng.chance(SECOND_CRASH_PER_MILLION) {
+            let fault = Fault { node: index, ..Fault::new(FaultKind::Crash) };
+            let fault = fault.with_crash_seed(crash_seed).lasting(SECOND_CRASH_DOWN_MS);
+            let process = self.hosts[index].next_process();
+            self.schedule_after(delay_us, Event::Process(process, ProcessEvent::Crash(fault)));
         }
     }
 
-    /// Checks the disk after a misdirected write.
-    ///
-    /// Either the storage detects the damage, or no durable data is missing. The latter happens if
-    /// the node ended before the write, or if the write was not synced and is lost.
+    /// Checks that a write to a wrong file offset is either detected or harmless.
     fn check_misdirected_write(
         &mut self,
-        index: u8,
-        after: &DiskAfterCrash,
+        index: HostIndex,
+        disk: &DiskAfterCrash,
     ) -> Result<(), Violation> {
-        // An injected fault has sent a write to a wrong offset of its file, and then the node has
-        // crashed. The storage must detect the damage.
-        let host = &mut self.hosts[usize::from(index)];
-        host.has_misdirected_write = false;
-        match &after.opened {
-            Err(_) => host.is_disk_damaged = true,
-            // The crash came before the write or has undone it. No synced data may be missing.
+        let host = &mut self.hosts[index];
+        host.disk_faults.has_misdirected_write = false;
+        match &disk.recovered {
+            // The storage has detected the damage, so the node must refuse to start from now on.
+            Err(_) => host.disk_faults.is_damaged = true,
+            // The crash has prevented or undone the write, so no synced data may be missing.
             Ok(recovered) => {
                 host.durable.check_recovered(index, recovered, None)?;
                 host.durable = DurableState::recovered(recovered);
@@ -175,21 +189,18 @@ impl World {
     }
 
     /// Checks that the next start will find all data that was durable before the crash.
-    fn check_disk(&mut self, index: u8, after: &DiskAfterCrash) -> Result<(), Violation> {
-        // A node has crashed. Its disk, which the next start will open, must still contain
-        // everything that the node had synced.
-        let recovered = after.opened.as_ref().map_err(|why| disk_does_not_open(index, why))?;
+    fn check_disk(&mut self, index: HostIndex, disk: &DiskAfterCrash) -> Result<(), Violation> {
+        let recovered =
+            disk.recovered.as_ref().map_err(|error| disk_does_not_open(index, error))?;
 
-        // At the crash, the node may have been about to sync a last batch of log entries. These may
-        // replace the end of the synced log. Only the entries before that must remain.
-        let unsynced_batch = after.unsynced.as_ref();
-        let last_unchanged = unsynced_batch.and_then(last_unchanged_index);
-        let host = &mut self.hosts[usize::from(index)];
-        host.durable.check_recovered(index, recovered, last_unchanged)?;
+        // An unsynced batch may have overwritten the end of the log. Earlier entries must remain.
+        let unsynced_batch = disk.unsynced_batch.as_ref();
+        let last_safe_index = unsynced_batch.and_then(index_before_batch);
+        let host = &mut self.hosts[index];
+        host.durable.check_recovered(index, recovered, last_safe_index)?;
 
-        // Record what is durable now, for the check after the next crash.
-        if after.is_power_lost {
-            // Everything that is still on the disk after a power failure is durable.
+        // Remember what is durable now, for the check after the next crash.
+        if disk.is_power_lost {
             let durable_now = DurableState::recovered(recovered);
             if let Some(batch) = unsynced_batch {
                 let has_survived = has_batch_survived(batch, host.durable, durable_now);
@@ -198,73 +209,62 @@ impl World {
             }
             host.durable = durable_now;
         } else {
-            // Only the process ended, so the operating system still has the unsynced batch. A power
-            // failure can remove the batch until the next start has synced it.
-            host.durable = host.durable.without_entries_after(last_unchanged);
+            // The batch is still in the page cache, so neither it nor the entries that it
+            // overwrites are certain to survive a later power failure.
+            host.durable = host.durable.without_entries_after(last_safe_index);
             if unsynced_batch.is_some() {
                 self.run.coverage.mark(Mark::UnsyncedLeft);
             }
         }
-
-        // The next process has not received any log entries from a leader yet.
         host.received_entries = ReceivedEntries::default();
         Ok(())
     }
 }
 
-/// Returns true if a batch that was not synced has survived a power failure.
-///
-/// `before` is the state that was durable before the failure, and `now` the one after it.
-fn has_batch_survived(batch: &Batch, before: DurableState, now: DurableState) -> bool {
-    // The disk is then in the state that a sync of the batch would have produced.
-    let mut with_batch = before;
+/// Returns true if an unsynced batch is still on the disk after a power failure.
+fn has_batch_survived(
+    batch: &Batch,
+    before_crash: DurableState,
+    after_crash: DurableState,
+) -> bool {
+    let mut with_batch = before_crash;
     with_batch.record_batch(batch);
-    now.last_index == with_batch.last_index && now.term == with_batch.term
+    after_crash.last_index == with_batch.last_index && after_crash.term == with_batch.term
 }
 
-/// Returns the last log index that a batch does not change, or None if it changes no log entry.
-fn last_unchanged_index(batch: &Batch) -> Option<u64> {
+/// Returns the log index after which a batch begins, or None if the batch leaves the log alone.
+fn index_before_batch(batch: &Batch) -> Option<u64> {
     match batch.entries.first() {
         Some(first) => Some(first.index - 1),
-        None => batch.reset.map(|(index, _)| index),
+        None => batch.reset.map(|(snapshot_index, _term)| snapshot_index),
     }
 }
 
 /// Describes which unsynced changes of a disk a power failure keeps and loses.
-fn describe_losses(mut disk: MemDisk, crash_seed: u64) -> String {
-    // A failure report shows what the power failure did to the simulated disk. The crash seed
-    // decides which unsynced changes survive, so the same seed repeats the failure exactly.
-    let (mut kept, mut lost) = (Vec::new(), Vec::new());
-    super::crash_disk_with(&mut disk, crash_seed, |change, survives| {
-        let changes = if survives { &mut kept } else { &mut lost };
-        changes.push(match change {
+fn describe_losses(mut disk_before_crash: MemDisk, crash_seed: u64) -> String {
+    // The same seed repeats the power failure exactly.
+    let mut kept = Vec::new();
+    let mut lost = Vec::new();
+    crash_disk_and_report(&mut disk_before_crash, crash_seed, |change, survives| {
+        let text = match change {
             UnsyncedChange::Sector { name, sector, .. } => format!("sector {sector} of {name}"),
             UnsyncedChange::Length { name } => format!("the new length of {name}"),
             UnsyncedChange::Name { name } => format!("the file name {name}"),
-        });
+        };
+        if survives { kept.push(text) } else { lost.push(text) }
     });
-
-    let list = |changes: &[String]| match changes.len() {
-        0 => "nothing".to_owned(),
-        1..=CHANGES_MAX => changes.join(", "),
-        count => format!("{} and {} more", changes[..CHANGES_MAX].join(", "), count - CHANGES_MAX),
-    };
-    format!(
-        "of the changes that were not synced, the disk lost {}; it kept {}",
-        list(&lost),
-        list(&kept)
-    )
+    let lost = list_changes(&lost);
+    let kept = list_changes(&kept);
+    format!("of the changes that were not synced, the disk lost {lost}; it kept {kept}")
 }
 
-/// Maximum number of unsynced changes that a failure report lists.
-const CHANGES_MAX: usize = 8;
-/// Maximum time between the start of a process and the power failure that follows, in microseconds.
-const POWER_FAILS_WITHIN_US: u64 = 10_000;
-/// Seed of the random decisions about a power failure soon after the restart of a process. It makes
-/// them independent of all other decisions.
-const POWER_FAILURE: u64 = 0x706f_7765;
-/// Probability that the power fails soon after a process has restarted on unsynced data, per
-/// million.
-const POWER_FAILURES_PER_MILLION: u32 = 500_000;
-/// Time for which a node stays down if the power fails soon after its restart, in milliseconds.
-const SECOND_DOWN_MS: u64 = 100;
+fn list_changes(changes: &[String]) -> String {
+    match changes.len() {
+        0 => "nothing".to_owned(),
+        1..=LISTED_CHANGES_MAX => changes.join(", "),
+        count => {
+            let listed = changes[..LISTED_CHANGES_MAX].join(", ");
+            format!("{listed} and {} more", count - LISTED_CHANGES_MAX)
+        }
+    }
+}

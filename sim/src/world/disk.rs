@@ -1,168 +1,144 @@
 //! Disk operations of a simulated node: write, sync and save a snapshot.
 //!
-//! Each operation is an event of its own. While a batch waits for its sync, new persistence steps
-//! queue up and form the next batch, like the group commit in production. An operation may fail,
-//! find the disk full, or be interrupted by a crash.
-//!
-//! A *crash seed* decides which unsynced data survives a crash.
+//! Each operation is an event of its own, so that a crash can happen between any two. While a batch
+//! waits for its sync, new writes queue up and form the next batch, like the group commit in
+//! production. An operation may fail, find the disk full, or be interrupted by a power failure.
 
 use std::collections::VecDeque;
 
+use plimsoll::limits::RAFT_PERSISTS_MAX;
 use plimsoll::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
-use plimsoll::storage::{Disk, MemDisk, Storage, StorageError, StorageOptions, UnsyncedChange};
+use plimsoll::storage::{Batch, StorageError};
 
-use super::drive::STORAGE_FAILED;
-use super::node::UnsyncedBatch;
-use super::{Event, World};
+use super::disk_faults::{DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, is_power_failure};
+use super::host::UnsyncedBatch;
+use super::{Host, HostIndex, ProcessEvent, World};
 use crate::coverage::Mark;
-use crate::faults::{Fault, FaultKind, Rates};
+use crate::faults::Fault;
 use crate::invariants::Violation;
-use crate::rng::Rng;
 use crate::trace::EventKind;
 
+/// Reason that a node reports when it stops after a storage failure.
+pub(super) const STORAGE_FAILED: &str = "storage failed";
+/// Multiplies the rates of disk faults in a node's first write after a start.
+///
+/// A crash in this write shows whether the start has synced all data that it recovered.
+const FIRST_WRITE_FAULT_FACTOR: u32 = 100;
+/// Multiplies the rates of disk faults while a node installs a snapshot from the leader.
+///
+/// The node saves the snapshot and then resets its log, and a crash may occur between the two.
+const INSTALL_FAULT_FACTOR: u32 = 100;
+/// Delay before a write starts on a healthy disk, in microseconds.
+const WRITE_DELAY_US: u64 = 30;
+/// Saving a snapshot takes this many times as long as a sync.
+pub(crate) const SNAPSHOT_DURATION_FACTOR: u64 = 4;
+
 impl World {
+    /// Adds a write that a node has requested to the queue of the node's disk.
+    pub(super) fn enqueue_disk_write(&mut self, index: HostIndex, write: DiskWrite) {
+        let host = &mut self.hosts[index];
+        if host.would_overwrite_entries(&write.batch) {
+            self.run.coverage.mark(Mark::LogCut);
+        }
+
+        // Record when the entries were proposed, for the expiry check. A node holds entries back
+        // while its queue is full, so they may be as old as the time at which the queue filled up.
+        let node = host.node.as_ref().expect("only a running node writes");
+        let queue = &mut host.disk_queue;
+        let earliest_proposal_us = queue.full_since_us.unwrap_or(self.run.now_us);
+        let entries = self.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
+
+        queue.unsynced_entries.push_back((write.number, entries));
+        queue.waiting.push_back(write);
+        let is_full = queue.unsynced_entries.len() >= RAFT_PERSISTS_MAX;
+        queue.full_since_us = is_full.then_some(self.run.now_us);
+    }
+
     /// Schedules the next write if data is waiting and the disk is idle.
-    pub(super) fn schedule_disk_write(&mut self, index: u8) {
-        // The log entries that a simulated node wants to save wait in a queue. The disk writes and
-        // syncs one batch at a time.
-        let host = &mut self.hosts[usize::from(index)];
+    pub(super) fn schedule_disk_write(&mut self, index: HostIndex) {
+        let host = &mut self.hosts[index];
         if host.disk_queue.is_busy || host.disk_queue.waiting.is_empty() {
             return;
         }
         host.disk_queue.is_busy = true;
-
-        let write = Event::DiskWrite { host: index, generation: host.generation };
-        self.queue.push(self.run.now_us + write_delay_us(host.disk_delay_us), write);
+        let delay_us = write_delay_us(host.disk_faults.delay_us);
+        self.schedule_for_process(index, delay_us, ProcessEvent::WriteBatch);
     }
 
-    /// Writes the waiting steps of a node as one batch, and schedules the sync of that batch.
-    pub(super) fn disk_write(&mut self, index: u8) -> Result<(), Violation> {
-        // A simulated node writes all its waiting log entries at once. The sync is an event of its
-        // own, so that a crash can happen between the two.
-        let host = &self.hosts[usize::from(index)];
-        let generation = host.generation;
-        if host.is_paused() {
-            self.postpone(index, Event::DiskWrite { host: index, generation });
-            return Ok(());
-        }
-
+    /// Writes the queued log entries of a node as one batch, and schedules the sync of the batch.
+    pub(super) fn write_batch(&mut self, index: HostIndex) -> Result<(), Violation> {
         // A random fault may make the disk fail during this write or the next sync.
-        let subject = self.run.next_disk_operation(index);
-        let factor = self.write_fault_factor(index);
-        let fault = self.run.draw_disk_fault(index, subject, factor);
-        let host = &mut self.hosts[usize::from(index)];
+        let host = &mut self.hosts[index];
+        let operation = self.run.next_disk_operation(index);
+        let fault = self.run.draw_disk_fault(index, operation, host.next_write_fault_factor());
         host.disk_queue.has_written = true;
-        let Some(merged) = take_batch(&mut host.disk_queue.waiting) else {
+
+        let Some(write) = take_merged_writes(&mut host.disk_queue.waiting) else {
             host.disk_queue.is_busy = false;
             return Ok(());
         };
-
-        // A snapshot from the leader must be on disk before the log entries that follow it.
-        let DiskWrite { number, snapshot, batch } = merged;
-        let storage = host.storage.as_mut().expect("a node that runs has a storage");
-        if let Some(fault) = fault {
-            set_fault(storage.disk_mut(), fault);
-        }
-        if let Some((meta, bytes)) = &snapshot {
-            if let Err(why) = storage.save_snapshot(*meta, bytes) {
-                return self.handle_storage_error(index, &why, fault);
-            }
-            host.durable.record_snapshot(*meta);
-        }
-        if let Err(why) = storage.write(&batch) {
-            return self.handle_storage_error(index, &why, fault);
+        host.arm_disk_fault(fault);
+        if let Err(error) = host.write_to_storage(&write) {
+            return self.handle_storage_error(index, &error, fault);
         }
 
+        let DiskWrite { number: write_number, batch, .. } = write;
         let last_index = batch.entries.last().map_or(0, |entry| entry.index);
-        host.disk_queue.unsynced = Some(UnsyncedBatch { number, batch, fault });
-        let duration_us = host.disk_delay_us + self.run.disk_duration_us(subject);
-        let sync = Event::DiskSync { host: index, generation };
-        self.queue.push(self.run.now_us + duration_us, sync);
-        let event = EventKind::Write { number, last: last_index };
-        self.run.record_and_hash(Some(index), event, number ^ last_index << 20);
+        host.disk_queue.unsynced = Some(UnsyncedBatch { write_number, batch, fault });
+        let sync_duration_us = host.disk_faults.delay_us + self.run.disk_duration_us(operation);
+        self.schedule_for_process(index, sync_duration_us, ProcessEvent::SyncBatch);
+
+        let event = EventKind::Write { number: write_number, last: last_index };
+        self.run.record_and_hash(Some(index), event, write_number ^ (last_index << 20));
         Ok(())
     }
 
-    /// Returns the factor for the rates of faults that can affect a node's next write.
-    fn write_fault_factor(&self, index: u8) -> u32 {
-        // The simulator injects random disk faults. The first write after a start and the write of
-        // a snapshot are rare and critical, so faults must hit them more often than others.
-        let queue = &self.hosts[usize::from(index)].disk_queue;
-        let has_snapshot = queue.waiting.front().is_some_and(|step| step.snapshot.is_some());
-        if !queue.has_written {
-            FIRST_WRITE_FAULT_FACTOR
-        } else if has_snapshot {
-            INSTALL_FAULT_FACTOR
-        } else {
-            1
-        }
-    }
-
     /// Syncs the written batch and reports it to the node as durable.
-    pub(super) fn disk_sync(&mut self, index: u8) -> Result<(), Violation> {
-        // A simulated node has written a batch of log entries, and now syncs it. Only then may the
-        // node confirm the entries to others.
-        let host = &mut self.hosts[usize::from(index)];
-        if host.is_paused() {
-            let generation = host.generation;
-            self.postpone(index, Event::DiskSync { host: index, generation });
-            return Ok(());
-        }
-
-        // After the sync, the storage prepares an empty log file for later entries.
-        let storage = host.storage.as_mut().expect("a node that runs has a storage");
-        if let Err(why) = storage.sync().and_then(|()| storage.make_spare()) {
+    pub(super) fn sync_batch(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // Sync, and then preallocate the next log file.
+        let host = &mut self.hosts[index];
+        let storage = host.storage_mut();
+        if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
             let fault = host.disk_queue.unsynced.as_ref().and_then(|unsynced| unsynced.fault);
-            return self.handle_storage_error(index, &why, fault);
+            return self.handle_storage_error(index, &error, fault);
         }
         host.disk_queue.is_busy = false;
-        let Some(unsynced) = host.disk_queue.unsynced.take() else { return Ok(()) };
-        host.durable.record_batch(&unsynced.batch);
+        let Some(synced) = host.disk_queue.unsynced.take() else { return Ok(()) };
+        host.durable.record_batch(&synced.batch);
 
-        // The simulator compares the logs of all nodes, but only entries that are durable.
-        let number = unsynced.number;
-        let entries = &mut host.disk_queue.unsynced_entries;
-        while let Some((_, durable)) = entries.pop_front_if(|(step, _)| *step <= number) {
-            self.checker.raft.check_entries(&durable)?;
+        // Compare the entries that have just become durable with the logs of the other nodes.
+        let write_number = synced.write_number;
+        let pending = &mut host.disk_queue.unsynced_entries;
+        while let Some((_, entries)) = pending.pop_front_if(|(number, _)| *number <= write_number) {
+            self.checker.raft.check_entries(&entries)?;
         }
-        self.run.record_and_hash(Some(index), EventKind::Sync { number }, number);
-        self.call_node(index, |node, now| node.handle_persisted(number, now))
+
+        let event = EventKind::Sync { number: write_number };
+        self.run.record_and_hash(Some(index), event, write_number);
+        self.call_node(index, |node, now| node.handle_persisted(write_number, now))
     }
 
     /// Schedules the snapshot that a node wants to save.
-    pub(super) fn schedule_snapshot(&mut self, index: u8, job: SnapshotJob) {
-        let subject = self.run.next_disk_operation(index);
-        let duration_us = SNAPSHOT_OPERATIONS * self.run.disk_duration_us(subject);
-        let host = &mut self.hosts[usize::from(index)];
-        host.disk_queue.snapshot = Some(job);
-        let save = Event::SaveSnapshot { host: index, generation: host.generation };
-        self.queue.push(self.run.now_us + duration_us + host.disk_delay_us, save);
+    pub(super) fn schedule_snapshot(&mut self, index: HostIndex, job: SnapshotJob) {
+        let host = &mut self.hosts[index];
+        host.disk_queue.snapshot_job = Some(job);
+        let operation = self.run.next_disk_operation(index);
+        let normal_duration_us = SNAPSHOT_DURATION_FACTOR * self.run.disk_duration_us(operation);
+        let duration_us = normal_duration_us + host.disk_faults.delay_us;
+        self.schedule_for_process(index, duration_us, ProcessEvent::SaveSnapshot);
     }
 
-    /// Saves a snapshot of a node's state machine, and then removes the log entries that the
-    /// snapshot replaces.
-    pub(super) fn save_snapshot(&mut self, index: u8) -> Result<(), Violation> {
-        // A simulated node saves its state machine as a snapshot, so that it can drop old log
-        // entries.
-        let host = &self.hosts[usize::from(index)];
-        if host.is_paused() {
-            let generation = host.generation;
-            self.postpone(index, Event::SaveSnapshot { host: index, generation });
-            return Ok(());
-        }
+    /// Saves a snapshot of a node's state machine, and removes the log entries that it replaces.
+    pub(super) fn save_snapshot(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let fault = self.run.draw_next_disk_fault(index, RARE_OPERATION_FAULT_FACTOR);
+        let host = &mut self.hosts[index];
+        let Some(job) = host.disk_queue.snapshot_job.take() else { return Ok(()) };
+        host.arm_disk_fault(fault);
 
-        // A random fault may interrupt the operation.
-        let subject = self.run.next_disk_operation(index);
-        let fault = self.run.draw_disk_fault(index, subject, SNAPSHOT_FAULT_FACTOR);
-        let host = &mut self.hosts[usize::from(index)];
-        let Some(job) = host.disk_queue.snapshot.take() else { return Ok(()) };
-        let storage = host.storage.as_mut().expect("a node that runs has a storage");
-        if let Some(fault) = fault {
-            set_fault(storage.disk_mut(), fault);
-        }
-        let (meta, bytes) = (job.meta(), job.encode());
-        if let Err(why) = storage.save_snapshot(meta, &bytes) {
-            return self.handle_storage_error(index, &why, fault);
+        let meta = job.meta();
+        let bytes = job.encode();
+        if let Err(error) = host.storage_mut().save_snapshot(meta, &bytes) {
+            return self.handle_storage_error(index, &error, fault);
         }
         host.durable.record_snapshot(meta);
         self.run.coverage.mark(Mark::SnapshotTaken);
@@ -172,207 +148,96 @@ impl World {
         // The node keeps the bytes only if it may have to send them to another member.
         let length = bytes.len() as u64;
         let saved = SavedSnapshot { meta, length, bytes: job.is_wanted(length).then_some(bytes) };
-        let host = &mut self.hosts[usize::from(index)];
         let now = host.now(self.run.now_us);
-        let node = host.node.as_mut().expect("the process runs");
-        if let Some(covered_index) = node.handle_snapshot_saved(saved, now) {
-            let storage = host.storage.as_mut().expect("a node that runs has a storage");
-            if let Err(why) = storage.compact(covered_index) {
-                return self.handle_storage_error(index, &why, fault);
-            }
+        let node = host.node.as_mut().expect("only a running node saves a snapshot");
+        if let Some(covered_index) = node.handle_snapshot_saved(saved, now)
+            && let Err(error) = host.storage_mut().compact(covered_index)
+        {
+            return self.handle_storage_error(index, &error, fault);
         }
         self.process_outputs(index)
     }
 
-    /// Ends a node whose disk operation has failed, and schedules its restart.
-    ///
-    /// The cause is an error of the disk or a power failure. Only after an error can the node still
-    /// react before it ends.
+    /// Crashes a node after a disk error or a power failure, and schedules its restart.
     fn handle_storage_error(
         &mut self,
-        index: u8,
-        why: &StorageError,
+        index: HostIndex,
+        error: &StorageError,
         fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // A disk operation of a simulated node has failed. After an error of the disk, the node
-        // must stop by itself. In a power failure, it has no time to do anything.
-        let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
-        if !is_power_failure {
-            let node = self.hosts[usize::from(index)].node.as_mut().expect("the process runs");
+        // After a disk error, the node stops itself. In a power failure, it has no time to react.
+        if !is_power_failure(fault) {
+            let node = self.hosts[index].node.as_mut().expect("only a running node writes");
             node.handle_storage_error(STORAGE_FAILED);
             self.run.coverage.mark(Mark::StorageStopped);
             self.process_outputs(index)?;
         }
+        if matches!(error, StorageError::Full(_)) {
+            self.hosts[index].disk_faults.is_full = true;
+        }
+        self.crash_after_disk_failure(index, fault)
+    }
 
-        // The process ends in both cases and starts again after a while. The field `set` of the
-        // fault contains the crash seed, which decides which unsynced data survives.
-        self.hosts[usize::from(index)].is_disk_full |= matches!(why, StorageError::Full(_));
-        let crash_seed = fault.map_or(0, |fault| fault.set);
-        let down_ms = fault.map_or(0, |fault| fault.for_ms).max(DOWN_MIN_MS);
-        self.crash(index, crash_seed, Some(down_ms * 1_000))
+    /// Crashes and restarts a node whose disk has failed or is full.
+    pub(super) fn crash_after_disk_failure(
+        &mut self,
+        index: HostIndex,
+        fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        let crash_seed = fault.map_or(0, Fault::crash_seed);
+        let down_ms = fault.map_or(DOWN_MIN_MS, |fault| fault.for_ms.max(DOWN_MIN_MS));
+        self.crash_and_restart(index, crash_seed, down_ms * 1_000)
     }
 }
 
-/// Returns the time until a write begins, in microseconds. `disk_delay_us` is the time by which
-/// faults prolong each disk operation.
-pub(crate) const fn write_delay_us(disk_delay_us: u64) -> u64 {
-    // A slow disk mainly delays the sync, and the write only a little.
-    WRITE_US + disk_delay_us / WRITE_DELAY_DIVISOR
+impl Host {
+    /// Returns true if a batch replaces log entries that are already synced or queued.
+    fn would_overwrite_entries(&self, batch: &Batch) -> bool {
+        let newest_write = self.disk_queue.waiting.back();
+        let last_queued = newest_write.and_then(|write| write.batch.entries.last());
+        let last_index = last_queued.map_or(self.durable.last_index, |entry| entry.index);
+        batch.entries.first().is_some_and(|first| first.index <= last_index)
+    }
+
+    /// Returns how many times more likely than usual a disk fault is in the next write.
+    fn next_write_fault_factor(&self) -> u32 {
+        // Rare and critical writes get more faults, so that the runs test them too.
+        let queue = &self.disk_queue;
+        let has_snapshot = queue.waiting.front().is_some_and(|write| write.snapshot.is_some());
+        if !queue.has_written {
+            FIRST_WRITE_FAULT_FACTOR
+        } else if has_snapshot {
+            INSTALL_FAULT_FACTOR
+        } else {
+            1
+        }
+    }
+
+    fn write_to_storage(&mut self, write: &DiskWrite) -> Result<(), StorageError> {
+        // A snapshot from the leader must be on disk before the log entries that follow it.
+        if let Some((meta, bytes)) = &write.snapshot {
+            self.storage_mut().save_snapshot(*meta, bytes)?;
+            self.durable.record_snapshot(*meta);
+        }
+        self.storage_mut().write(&write.batch)
+    }
 }
 
-/// Removes steps from the front of the queue and merges them into one, so that a single sync makes
-/// all of them durable. Returns None if the queue is empty.
-fn take_batch(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
-    // Each element contains data that a node wants to save, such as new log entries. One sync makes
-    // all merged elements durable.
+/// Returns the delay before a write begins, in microseconds.
+pub(crate) const fn write_delay_us(slow_disk_delay_us: u64) -> u64 {
+    // A slow disk delays a sync in full, and a write only by a quarter.
+    WRITE_DELAY_US + slow_disk_delay_us / 4
+}
+
+/// Removes writes from the front of the queue and merges them, so that they share one sync.
+fn take_merged_writes(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
     let mut merged = waiting.pop_front()?;
     while let Some(next) = waiting.pop_front() {
-        // `join` returns an element that cannot be merged, because one of the two has a snapshot.
-        // It stays in the queue.
-        if let Some(separate) = merged.join(next) {
-            waiting.push_front(separate);
+        // Snapshots cannot be merged. `join` then hands the write back, for the next batch.
+        if let Some(unmerged) = merged.join(next) {
+            waiting.push_front(unmerged);
             break;
         }
     }
     Some(merged)
 }
-
-/// Draws a fault for one disk operation, or None. `factor` multiplies the fault rates.
-pub(super) fn draw_disk(rates: &Rates, factor: u32, rng: &mut Rng) -> Option<Fault> {
-    // Before each disk operation of a simulated node, this function decides at random whether the
-    // disk fails. A factor above 1 makes faults of rare operations more frequent.
-
-    // In the first kind of fault, a sync reports an error. The node must then stop.
-    let sync_error_factor = factor.min(SYNC_ERROR_FACTOR_MAX);
-    if rng.chance(rates.of(FaultKind::SyncError) * sync_error_factor) {
-        let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
-        let crash_seed = rng.next();
-        return Some(Fault::new(FaultKind::SyncError).lasting(down_ms).on(crash_seed));
-    }
-
-    // In the second kind, the power fails after a few more file operations. Their number is random,
-    // so that the failure can interrupt each of them.
-    if rng.chance(rates.of(FaultKind::CrashInWrite) * factor) {
-        let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
-        let completed_operations = i64::try_from(rng.below(INTERRUPTED_OPERATIONS)).expect("small");
-        let crash_seed = rng.next();
-        let fault = Fault::new(FaultKind::CrashInWrite).lasting(down_ms).on(crash_seed);
-        return Some(fault.by(completed_operations));
-    }
-    None
-}
-
-/// Makes the next operations on a disk suffer a fault that [`draw_disk`] has returned.
-pub(crate) fn set_fault(disk: &mut MemDisk, fault: Fault) {
-    // The simulated disk produces the fault by itself, during one of its next operations.
-    match fault.kind {
-        FaultKind::SyncError => disk.fail_next_sync(),
-        FaultKind::CrashInWrite => {
-            // The power fails after `amount` more file operations.
-            let completed_operations = fault.amount.unsigned_abs();
-            disk.stop_after(disk.operations() + completed_operations);
-        }
-        _ => {}
-    }
-}
-
-/// Ends the process that uses a disk. The crash seed decides whether the power fails too.
-///
-/// Returns true if the power fails. Otherwise the disk keeps all writes, and may lose the unsynced
-/// ones in a later power failure.
-pub(crate) fn end_process(disk: &mut MemDisk, crash_seed: u64) -> bool {
-    // The process that uses this simulated disk ends. This function decides whether the power fails
-    // too, so that unsynced data may be lost.
-
-    // If the sync of a folder has failed, it is unknown which file names are on disk. A real file
-    // system is then read-only until the computer restarts, which counts as a power failure here.
-    let must_restart_computer = disk.has_doubtful_names();
-
-    // Otherwise, the first hexadecimal digit of the seed decides.
-    let first_digit = crash_seed >> 60;
-    let ends_only_process = PROCESS_ENDS_ALONE.contains(&first_digit);
-    let is_power_lost = must_restart_computer || !ends_only_process;
-    if is_power_lost {
-        crash_disk(disk, crash_seed);
-    } else {
-        // The operating system still has all written data.
-        disk.end_faults();
-    }
-    is_power_lost
-}
-
-/// Opens a disk whose opening fails because of a fault, and returns the disk as it is afterwards.
-///
-/// The crash seed decides whether the power fails too, and which unsynced data then survives.
-pub(crate) fn interrupted_opening(
-    mut disk: MemDisk,
-    options: StorageOptions,
-    crash_seed: u64,
-) -> MemDisk {
-    // A node has tried to open this simulated disk. The attempt has failed and consumed the disk,
-    // so it is repeated on a copy. The disk contains the fault, which occurs at the same operation.
-    let _ = Storage::open(&mut disk, options);
-    end_process(&mut disk, crash_seed);
-    disk
-}
-
-/// Simulates a power failure of a disk.
-///
-/// The crash seed decides which unsynced data survives: none, all, or a random part of the sectors
-/// and file names.
-pub(crate) fn crash_disk(disk: &mut MemDisk, crash_seed: u64) {
-    crash_disk_with(disk, crash_seed, |_, _| {});
-}
-
-/// Simulates a power failure like [`crash_disk`], and calls `report` for each unsynced change with
-/// true if the change survives.
-pub(super) fn crash_disk_with(
-    disk: &mut MemDisk,
-    crash_seed: u64,
-    mut report: impl FnMut(UnsyncedChange<'_>, bool),
-) {
-    // The power of a simulated computer fails. Its disk keeps none of the unsynced changes, all of
-    // them, or a random part.
-    let mut rng = Rng::new(crash_seed);
-    let survive_per_million = rng.pick(&[0, 1_000_000, 500_000, 900_000]);
-    disk.crash(|change: UnsyncedChange<'_>| {
-        let survives = rng.chance(survive_per_million);
-        report(change, survives);
-        survives
-    });
-}
-
-/// Returns the names of the log files, for faults that damage one.
-pub(super) fn log_files(disk: &MemDisk) -> Vec<String> {
-    let names = disk.names().unwrap_or_default();
-    names.into_iter().filter(|name| name.starts_with("log-")).collect()
-}
-
-/// A crash ends only the process if its seed begins with one of these hexadecimal digits. With all
-/// other seeds, the power fails too.
-///
-/// No crash seed in the recorded runs of `sim/corpus` begins with one of them.
-const PROCESS_ENDS_ALONE: [u64; 3] = [0x3, 0x6, 0xf];
-/// Disk faults are this many times as likely in a node's first write after its start. A crash there
-/// shows whether the start left work unfinished.
-const FIRST_WRITE_FAULT_FACTOR: u32 = 100;
-/// Disk faults are this many times as likely while a node installs a snapshot from the leader. The
-/// node then saves the snapshot and resets its log, and a crash may occur between the two.
-const INSTALL_FAULT_FACTOR: u32 = 100;
-/// Disk faults are this many times as likely in rare operations, such as saving a snapshot.
-pub(crate) const SNAPSHOT_FAULT_FACTOR: u32 = 20;
-/// A failed sync is at most this many times as likely in a rare disk operation as in others. For
-/// power failures, there is no such limit.
-const SYNC_ERROR_FACTOR_MAX: u32 = SNAPSHOT_FAULT_FACTOR;
-/// Number of file operations among which a power failure interrupts a random one.
-const INTERRUPTED_OPERATIONS: u64 = 6;
-/// Delay before a write starts, in microseconds.
-const WRITE_US: u64 = 30;
-/// A slow disk delays a write by the delay of its syncs, divided by this number.
-const WRITE_DELAY_DIVISOR: u64 = 4;
-/// Number of ordinary disk operations that take as long as saving a snapshot.
-pub(crate) const SNAPSHOT_OPERATIONS: u64 = 4;
-/// Minimum time for which a node stays down after a storage failure, in milliseconds.
-pub(crate) const DOWN_MIN_MS: u64 = 300;
-/// Maximum time for which a node stays down after a storage failure, in milliseconds.
-const DOWN_MAX_MS: u64 = 3_000;

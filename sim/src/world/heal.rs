@@ -11,101 +11,161 @@ use std::collections::BTreeSet;
 
 use plimsoll::raft::{Node, RaftId, Status};
 
-use super::{Event, HashedEvent, Host, SHORTEST_DELAY_US, World};
+use super::{Event, HashedEvent, Host, HostIndex, SHORTEST_DELAY_US, World};
 use crate::invariants::{
     CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_KNOWS, RESOLVED_AFTER_HEALING,
     Violation, check_recomputed,
 };
 use crate::names::{MemberName, NodeName, member_names};
-use crate::trace::{EventKind, Seconds};
+use crate::scenario::Plan;
+use crate::trace::Seconds;
+
+/// Maximum number of unfinished operations that a failure report lists.
+const LISTED_OPERATIONS_MAX: usize = 5;
+/// Number of election timeouts within which the cluster must elect a leader.
+const ELECTION_TIMEOUTS_MAX: u64 = 10;
+/// Number of attempts that a client may need to find out the outcome of a write.
+const WRITE_ATTEMPTS_MAX: u64 = 3;
+/// Total time that a client may wait between its attempts, in microseconds.
+const RETRY_WAITS_MAX_US: u64 = 5_000_000;
+/// Wrong clocks can delay the expiry of a key by this multiple of the allowed clock difference.
+///
+/// Two leaders contribute their errors: the one that wrote the key, and the one that removes it.
+const EXPIRY_DELAY_FACTOR: u64 = 4;
+/// Time that the members get to catch up with the leader before the final checks, in microseconds.
+const CATCH_UP_US: u64 = 5_000_000;
 
 impl World {
-    /// Repairs all faults.
+    /// Repairs all faults, and begins the last phase of the run.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        // Each run ends with a phase without faults, in which the cluster must recover. Messages
-        // that a fault has held back arrive now.
+        // Inject no more faults from now on.
         self.run.is_healed = true;
-        self.loss_in_election = None;
-        let event = EventKind::Word("all faults are repaired");
-        self.run.record_and_hash(None, event, HashedEvent::Repair as u64);
-        for packet in self.network.heal() {
-            self.queue.push(self.run.now_us + SHORTEST_DELAY_US, Event::Deliver(packet));
-        }
+        self.pending_majority_loss = None;
+        self.run.record_text(None, "all faults are repaired", HashedEvent::Repair as u64);
 
-        // All members run with working disks. Clocks keep their error, but run at the right rate.
-        for index in 0..u8::try_from(self.hosts.len()).expect("few nodes") {
-            self.free_disk(index);
-            let host = &mut self.hosts[usize::from(index)];
-            host.disk_delay_us = 0;
-            host.clock.drift(self.run.now_us, 0);
-            if host.should_be_member && !host.is_up() {
-                self.schedule_start(index, SHORTEST_DELAY_US);
-            }
-            self.resume(index)?;
+        let released_packets = self.network.heal();
+        for packet in released_packets {
+            self.schedule_after(SHORTEST_DELAY_US, Event::Deliver(packet));
         }
-
-        // The workload (the simulated clients) starts no new operations from now on.
+        for index in self.hosts.indexes() {
+            self.heal_host(index)?;
+        }
         self.call_workload(|workload, context| workload.heal(context));
-        let elected_us = self.run.now_us + ELECTION_TIMEOUTS * self.run.plan.election_us();
-        self.queue.push(elected_us, Event::ExpectLeader);
+
+        let election_max_us = ELECTION_TIMEOUTS_MAX * self.run.plan.election_us();
+        self.schedule_after(election_max_us, Event::ExpectLeader);
         Ok(())
     }
 
-    /// Checks that the cluster has elected a leader after the repair.
-    pub(super) fn expect_leader(&mut self) -> Result<(), Violation> {
-        // All faults were repaired a few election timeouts ago, so there must be a leader by now.
-        self.check_bootstrapped()?;
-        if self.leader().is_none() {
-            return Err(self.missing_leader());
+    fn heal_host(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
+        host.free_disk_space();
+        host.disk_faults.delay_us = 0;
+        // The clock keeps its error, but stops drifting.
+        host.clock.set_drift(self.run.now_us, 0);
+        if host.should_be_member && !host.is_up() {
+            self.schedule_start(index, SHORTEST_DELAY_US);
         }
+        self.resume(index)
+    }
 
-        // Next, all operations of the clients must end. A client may have to repeat a write to find
-        // out its outcome, and each attempt may take the full timeout.
-        let attempts_us = WRITE_ATTEMPTS * self.run.plan.patience_ms * 1_000;
-        self.queue.push(self.run.now_us + attempts_us + RESOLVE_US, Event::ExpectResolved);
+    /// Checks that the cluster has elected a leader after all faults were repaired.
+    pub(super) fn expect_leader(&mut self) -> Result<(), Violation> {
+        self.check_bootstrapped()?;
+        self.require_leader()?;
+
+        // Give the clients time to finish. Each attempt of a write may take the full timeout.
+        let Plan { patience_ms: timeout_ms, .. } = self.run.plan;
+        let operation_max_us = WRITE_ATTEMPTS_MAX * timeout_ms * 1_000 + RETRY_WAITS_MAX_US;
+        self.schedule_after(operation_max_us, Event::ExpectOperationsFinished);
         Ok(())
+    }
+
+    /// Returns the leader, or a violation if the cluster has no leader.
+    fn require_leader(&self) -> Result<HostIndex, Violation> {
+        self.hosts.leader().ok_or_else(|| {
+            let repaired_at_us = self.run.plan.duration_ms * 1_000;
+            let waited = Seconds(self.run.now_us - repaired_at_us);
+            LEADER_AFTER_HEALING.broken(format!("no node is the leader {waited} after the repair"))
+        })
     }
 
     /// Checks that all operations of the clients have ended, and schedules the end of the run.
-    pub(super) fn expect_resolved(&mut self) -> Result<(), Violation> {
-        // All faults were repaired some time ago, so every operation must have ended by now.
-        let pending = self.workload.pending();
-        if pending == 0 {
-            self.schedule_end();
+    pub(super) fn expect_operations_finished(&mut self) -> Result<(), Violation> {
+        let pending_count = self.workload.pending();
+        if pending_count == 0 {
+            self.schedule_end_of_run();
             return Ok(());
         }
-        let mut details = format!("{pending} operations have no outcome");
-        for operation in self.workload.describe_pending().iter().take(PENDING_MAX) {
+        let mut details = format!("{pending_count} operations have no outcome");
+        for operation in self.workload.describe_pending().iter().take(LISTED_OPERATIONS_MAX) {
             details += &format!("\n  {operation}");
         }
         Err(RESOLVED_AFTER_HEALING.broken(details))
     }
 
-    /// Schedules the end of the run for a time at which all entries with a time to live have
-    /// expired.
-    fn schedule_end(&mut self) {
-        // The run ends with a check that no expired entry is left. Entries expire late if clocks
-        // are wrong.
-        let has_expiring_entries = self.run.plan.ttl_percent > 0;
-        let ttl_us = if has_expiring_entries { self.run.plan.ttl_ms_max * 1_000 } else { 0 };
-        let clock_error_us = CLOCK_BOUNDS_MAX * self.run.plan.clock_bound_ms * 1_000;
-        self.queue.push(self.run.now_us + ttl_us + clock_error_us + SETTLE_US, Event::End);
+    /// Schedules the end of the run for a time at which all keys with a time to live have expired.
+    fn schedule_end_of_run(&mut self) {
+        let plan = &self.run.plan;
+        let has_expiring_keys = plan.ttl_percent > 0;
+        let ttl_max_us = if has_expiring_keys { plan.ttl_ms_max * 1_000 } else { 0 };
+        // Keys expire late if clocks are wrong.
+        let expiry_delay_max_us = EXPIRY_DELAY_FACTOR * plan.clock_bound_ms * 1_000;
+        self.schedule_after(ttl_max_us + expiry_delay_max_us + CATCH_UP_US, Event::EndRun);
     }
 
-    /// Checks that all members run with the same state, and that removed nodes know their removal.
-    pub(super) fn end(&mut self) -> Result<(), Violation> {
-        // The run is over. All faults were repaired long ago, so the cluster must have a leader,
-        // and all members must have the same state.
+    /// Ends the run, and checks that the cluster has fully recovered from all faults.
+    pub(super) fn end_run(&mut self) -> Result<(), Violation> {
         self.run.is_over = true;
-        let Some(leader) = self.leader() else {
-            return Err(self.missing_leader());
-        };
-        let node = self.hosts[usize::from(leader)].node().expect("it leads");
-        self.check_all_expired(leader, node)?;
-        self.check_converged(leader, node)?;
+        let leader = self.require_leader()?;
+        let leader_node = self.hosts[leader].node().expect("the leader is running");
+        self.check_all_keys_expired(leader, leader_node)?;
+        self.check_members_converged(leader, leader_node)?;
+        self.check_removed_nodes_do_not_vote()?;
+        self.check_all_members_are_up()?;
+        self.run.record_text(None, "end of the run", leader_node.applied());
+        Ok(())
+    }
 
-        // A removed node still runs, but must know that it has no vote any more.
-        for host in self.hosts.iter().filter(|host| host.removed_us.is_some()) {
+    /// Checks that the leader has no keys with a time to live left, unless clocks were too wrong.
+    fn check_all_keys_expired(&self, leader: HostIndex, node: &Node) -> Result<(), Violation> {
+        let unexpired = node.machine().expiring_len();
+        if unexpired == 0 || self.clock_errors.may_have_delayed_expiry() {
+            return Ok(());
+        }
+        let details = format!("{unexpired} entries have not expired on {}", NodeName(leader));
+        Err(CONVERGED_AFTER_HEALING.broken(details))
+    }
+
+    /// Checks that each running member has the same applied index and state as the leader.
+    fn check_members_converged(
+        &self,
+        leader: HostIndex,
+        leader_node: &Node,
+    ) -> Result<(), Violation> {
+        let leader_applied = leader_node.applied();
+        let leader_digest = leader_node.machine().digest();
+        for id in leader_node.members().keys() {
+            let Some(node) = self.hosts.with_id(*id).and_then(Host::node) else { continue };
+            let applied = node.applied();
+            let digest = node.machine().digest();
+            if applied != leader_applied || digest != leader_digest {
+                return Err(CONVERGED_AFTER_HEALING.broken(format!(
+                    "the leader {} has applied index {leader_applied} and has the digest \
+                     {leader_digest}, but {} has applied index {applied} and has the digest \
+                     {digest}",
+                    NodeName(leader),
+                    MemberName(id.0),
+                )));
+            }
+            // Nodes update the digest incrementally, so also compare it with the actual state.
+            check_recomputed(node)?;
+        }
+        Ok(())
+    }
+
+    fn check_removed_nodes_do_not_vote(&self) -> Result<(), Violation> {
+        for host in self.hosts.iter().filter(|host| host.removed_at_us.is_some()) {
             let Some(status) = host.node().map(Node::status) else { continue };
             if !status.is_removed && status.voters.contains(&status.id) {
                 let name = NodeName(host.index);
@@ -113,85 +173,42 @@ impl World {
                 return Err(REMOVED_KNOWS.broken(details));
             }
         }
-        if let Some(host) = self.hosts.iter().find(|host| host.should_be_member && !host.is_up()) {
-            let details = format!("{} should be a member, but is down", NodeName(host.index));
-            return Err(CONVERGED_AFTER_HEALING.broken(details));
-        }
-
-        let applied = node.applied();
-        self.run.record_and_hash(None, EventKind::Word("end of the run"), applied);
         Ok(())
     }
 
-    /// Checks that the leader has no entries left that should have expired.
-    fn check_all_expired(&self, leader: u8, node: &Node) -> Result<(), Violation> {
-        // Entries with a time to live had enough time to expire before the end of the run, unless
-        // too many clocks were wrong.
-        let were_clocks_right = self.clocks_are_trusted && self.leaders_without_clock == 0;
-        let expiring = node.machine().expiring_len();
-        if expiring > 0 && were_clocks_right {
-            let details = format!("{expiring} entries have not expired on {}", NodeName(leader));
-            return Err(CONVERGED_AFTER_HEALING.broken(details));
-        }
-        Ok(())
+    fn check_all_members_are_up(&self) -> Result<(), Violation> {
+        let down = self.hosts.iter().find(|host| host.should_be_member && !host.is_up());
+        let Some(host) = down else { return Ok(()) };
+        let details = format!("{} should be a member, but is down", NodeName(host.index));
+        Err(CONVERGED_AFTER_HEALING.broken(details))
     }
 
-    /// Checks that each running member has the same log and state as the leader.
-    fn check_converged(&self, leader: u8, leader_node: &Node) -> Result<(), Violation> {
-        // At the end of a run, all members must have applied the same log. Their digests (hashes of
-        // the whole state) show whether the states are equal.
-        let (applied, digest) = (leader_node.applied(), leader_node.machine().digest());
-        for id in leader_node.members().keys() {
-            let Some(node) = self.host_with_id(*id).and_then(Host::node) else { continue };
-            if (node.applied(), node.machine().digest()) != (applied, digest) {
-                return Err(CONVERGED_AFTER_HEALING.broken(format!(
-                    "the leader {} has applied index {applied} and has the digest {digest}, but {} has applied \
-                     index {} and has the digest {}",
-                    NodeName(leader),
-                    MemberName(id.0),
-                    node.applied(),
-                    node.machine().digest()
-                )));
-            }
-            check_recomputed(node)?;
-        }
-        Ok(())
-    }
-
-    /// Returns the violation for a cluster that has no leader although all faults are repaired.
-    fn missing_leader(&self) -> Violation {
-        let waited = Seconds(self.run.now_us - self.run.plan.duration_ms * 1_000);
-        LEADER_AFTER_HEALING.broken(format!("no node is the leader {waited} after the repair"))
-    }
-
-    /// Returns one line of text about each node.
+    /// Returns one line of text about each node, for failure reports.
     #[must_use]
     pub fn overview(&self) -> String {
-        // A failure report shows the state of each node at the end of the run.
-        let mut lines = Vec::new();
-        for host in &self.hosts {
-            let state = match (host.node(), &host.founder) {
-                (Some(node), _) if host.is_paused() => {
-                    format!("{}, paused", status_text(&node.status()))
-                }
-                (Some(node), _) => status_text(&node.status()),
-                // A founder is a node that belongs to no cluster yet.
-                (None, Some(founder)) => founder.text(host.now(self.run.now_us)),
-                (None, None) => "down".to_owned(),
-            };
-            let clock = match host.clock.error_ms(self.run.now_us) {
-                0 => String::new(),
-                error_ms => format!(", wall clock wrong by {error_ms} ms"),
-            };
-            lines.push(format!("{}: {state}{clock}", MemberName(host.id.0)));
-        }
+        let lines: Vec<_> = self.hosts.iter().map(|host| self.describe_host(host)).collect();
         lines.join("\n")
+    }
+
+    fn describe_host(&self, host: &Host) -> String {
+        let status = match (host.node(), &host.bootstrap_node) {
+            (Some(node), _) if host.is_paused() => {
+                format!("{}, paused", status_text(&node.status()))
+            }
+            (Some(node), _) => status_text(&node.status()),
+            (None, Some(bootstrap_node)) => bootstrap_node.status_text(host.now(self.run.now_us)),
+            (None, None) => "down".to_owned(),
+        };
+        let clock_error = match host.clock.error_ms(self.run.now_us) {
+            0 => String::new(),
+            error_ms => format!(", wall clock wrong by {error_ms} ms"),
+        };
+        format!("{}: {status}{clock_error}", MemberName(host.id.0))
     }
 }
 
 /// Describes the Raft state of a node for failure reports.
 pub(crate) fn status_text(status: &Status) -> String {
-    // A failure report shows the role, the log and the voters of each node.
     let names = |ids: &BTreeSet<RaftId>| member_names(ids.iter().map(|id| id.0));
     let leader = status.leader.map_or("none".to_owned(), |id| MemberName(id.0).to_string());
     let mut text = format!(
@@ -212,20 +229,3 @@ pub(crate) fn status_text(status: &Status) -> String {
     }
     text
 }
-
-/// Maximum number of unfinished operations that a failure report lists.
-const PENDING_MAX: usize = 5;
-/// Number of election timeouts within which the cluster must elect a leader.
-const ELECTION_TIMEOUTS: u64 = 10;
-/// Number of attempts that a client may need to find out the outcome of a write.
-const WRITE_ATTEMPTS: u64 = 3;
-/// Longest time by which clocks can delay the expiry of an entry, in multiples of the clock bound.
-/// The clock bound is the largest difference at which two clocks still count as equal.
-///
-/// Two leaders affect the expiry: the one that wrote the entry, and the one that removes it.
-const CLOCK_BOUNDS_MAX: u64 = 4;
-/// Extra time in which the clients must finish their operations after the repair of all faults, in
-/// microseconds. It covers the waits between their attempts, but not the timeouts of the requests.
-const RESOLVE_US: u64 = 5_000_000;
-/// Time in which all members can apply the last commands, in microseconds.
-const SETTLE_US: u64 = 5_000_000;

@@ -1,7 +1,8 @@
 //! Simulated network with one directed link from each node to each other node.
 //!
 //! A link delivers its messages in order, like a connection, unless a fault reorders them. The
-//! sender does not learn that a message was lost.
+//! sender does not learn that a message was lost. A *cut* link loses all messages, and a *clogged*
+//! link keeps them until the fault ends. Several faults can affect the same link at once.
 //!
 //! Nodes are numbered from 0. A set of links is a 64-bit number with one bit for each link between
 //! 8 nodes. The bit with the number `8 * sender + receiver` stands for the link from the sender to
@@ -12,6 +13,13 @@ use std::collections::VecDeque;
 use plimsoll::raft::{Envelope, Hello, RaftId};
 
 use crate::faults::{Fault, FaultKind};
+
+/// Maximum number of nodes. A set of all links between them fits into 64 bits.
+const NODES_MAX: usize = 8;
+/// Set of all nodes, with one bit for each node.
+const ALL_NODES: u64 = (1 << NODES_MAX) - 1;
+/// Maximum number of messages that wait on a clogged link. Further messages are lost.
+const CLOGGED_MESSAGES_MAX: usize = 4_096;
 
 /// Message on the network.
 #[derive(Clone, Debug)]
@@ -51,77 +59,89 @@ pub(crate) struct Network<M> {
 struct Link<M> {
     /// Number of messages sent so far.
     sent_count: u32,
-    /// Latest arrival time of the messages that arrive in order, in microseconds.
+    /// Arrival time of the newest message, in microseconds. Later messages do not overtake it.
     last_arrival_us: u64,
-    /// Number of current faults because of which the link loses all messages.
-    cuts: u32,
-    /// Number of current faults because of which the link holds its messages.
-    clogs: u32,
-    /// Time by which current faults delay each message, in microseconds.
+    /// Number of active faults that make the link lose all messages.
+    cut_count: u32,
+    /// Number of active faults that make the link keep its messages.
+    clog_count: u32,
+    /// Extra delay of each message on a slow link, in microseconds.
     delay_us: u64,
     /// Messages that arrive once the link is no longer clogged.
-    held: VecDeque<M>,
+    clogged_messages: VecDeque<M>,
+}
+
+impl<M> Default for Link<M> {
+    fn default() -> Self {
+        Self {
+            sent_count: 0,
+            last_arrival_us: 0,
+            cut_count: 0,
+            clog_count: 0,
+            delay_us: 0,
+            clogged_messages: VecDeque::new(),
+        }
+    }
+}
+
+impl<M> Link<M> {
+    /// Returns the arrival time of a message that must not overtake earlier messages.
+    fn arrival_in_order_us(&mut self, sent_us: u64, latency_us: u64) -> u64 {
+        let earliest_us = self.arrival_out_of_order_us(sent_us, latency_us);
+        self.last_arrival_us = self.last_arrival_us.max(earliest_us);
+        self.last_arrival_us
+    }
+
+    /// Returns the arrival time of a message that may overtake earlier messages.
+    const fn arrival_out_of_order_us(&self, sent_us: u64, latency_us: u64) -> u64 {
+        sent_us + latency_us + self.delay_us
+    }
 }
 
 impl<M> Network<M> {
     /// Creates a network without faults.
     pub fn new() -> Self {
-        // The simulated network has one link for each pair of a sender and a receiver.
-        let new_link = || Link {
-            sent_count: 0,
-            last_arrival_us: 0,
-            cuts: 0,
-            clogs: 0,
-            delay_us: 0,
-            held: VecDeque::new(),
-        };
-        Self { links: (0..NODES_MAX * NODES_MAX).map(|_| new_link()).collect() }
+        Self { links: (0..NODES_MAX * NODES_MAX).map(|_| Link::default()).collect() }
     }
 
-    /// Counts a message that a node sends, and returns its number among those of the link.
-    pub fn count(&mut self, from: u8, to: u8) -> u32 {
-        let link = self.link(from, to);
+    /// Assigns the next sequence number of a link to a message, and returns the number.
+    pub fn next_message_number(&mut self, from: u8, to: u8) -> u32 {
+        let link = self.link_mut(from, to);
         link.sent_count += 1;
         link.sent_count
     }
 
+    #[deprecated(note = "renamed to `next_message_number`")] // TEMPORARY
+    pub fn count(&mut self, from: u8, to: u8) -> u32 {
+        self.next_message_number(from, to)
+    }
+
     /// Returns true if a fault makes the link lose all messages.
     pub fn is_cut(&self, from: u8, to: u8) -> bool {
-        self.links[link_number(from, to)].cuts > 0
+        self.links[link_number(from, to)].cut_count > 0
     }
 
     /// Returns true if a fault makes any link lose all messages.
     pub fn has_cuts(&self) -> bool {
-        self.links.iter().any(|link| link.cuts > 0)
+        self.links.iter().any(|link| link.cut_count > 0)
     }
 
-    /// Keeps a message until a fault of the link ends, and returns None. Returns the message if no
-    /// fault holds the messages of the link.
-    pub fn hold(&mut self, from: u8, to: u8, message: M) -> Option<M> {
-        // A fault of the simulated network can make a link keep its messages until the fault ends.
-        let link = self.link(from, to);
-        if link.clogs == 0 {
+    /// Returns the message if it can pass the link now. A clogged link keeps the message instead.
+    pub fn pass_unless_clogged(&mut self, from: u8, to: u8, message: M) -> Option<M> {
+        let link = self.link_mut(from, to);
+        if link.clog_count == 0 {
             return Some(message);
         }
-        if link.held.len() < HELD_MAX {
-            link.held.push_back(message);
+        // Keep the message until the clog ends, or drop it if the link's buffer is full.
+        if link.clogged_messages.len() < CLOGGED_MESSAGES_MAX {
+            link.clogged_messages.push_back(message);
         }
         None
     }
 
-    /// Returns the time at which a message arrives that is sent now, in microseconds. It does not
-    /// arrive before earlier messages of the link. The link goes from the first node to the second.
-    fn arrival_in_order(&mut self, link: (u8, u8), now_us: u64, delay_us: u64) -> u64 {
-        let arrival_us = self.arrival_out_of_order(link, now_us, delay_us);
-        let link = self.link(link.0, link.1);
-        link.last_arrival_us = link.last_arrival_us.max(arrival_us);
-        link.last_arrival_us
-    }
-
-    /// Returns the time at which a message arrives that is sent now, in microseconds. It may
-    /// overtake earlier messages of the link. The link goes from the first node to the second.
-    fn arrival_out_of_order(&self, link: (u8, u8), now_us: u64, delay_us: u64) -> u64 {
-        now_us + delay_us + self.links[link_number(link.0, link.1)].delay_us
+    #[deprecated(note = "renamed to `pass_unless_clogged`")] // TEMPORARY
+    pub fn hold(&mut self, from: u8, to: u8, message: M) -> Option<M> {
+        self.pass_unless_clogged(from, to, message)
     }
 
     /// Returns the copies of a message that arrive, each with its arrival time in microseconds.
@@ -129,94 +149,90 @@ impl<M> Network<M> {
     /// There is one copy, unless a fault drops or duplicates the message.
     pub fn arrivals(
         &mut self,
-        link: (u8, u8),
+        (from, to): (u8, u8),
         message: M,
         now_us: u64,
-        delay_us: u64,
+        latency_us: u64,
         fault: Option<Fault>,
     ) -> Vec<(u64, M)>
     where
         M: Clone,
     {
-        // A simulated link delivers its messages in order, like a connection.
+        let link = self.link_mut(from, to);
         let Some(fault) = fault else {
-            return vec![(self.arrival_in_order(link, now_us, delay_us), message)];
+            return vec![(link.arrival_in_order_us(now_us, latency_us), message)];
         };
 
-        // A fault can lose, repeat or delay this message. `amount` is the additional delay in
-        // microseconds. A delayed message may arrive after messages that were sent later.
-        let late_delay_us = delay_us + fault.amount.unsigned_abs();
+        // A delayed message or copy may arrive after messages that were sent later.
+        let delayed_arrival_us =
+            link.arrival_out_of_order_us(now_us, latency_us + fault.delay_us());
         match fault.kind {
             FaultKind::Drop => Vec::new(),
             FaultKind::Duplicate => {
-                let first_us = self.arrival_in_order(link, now_us, delay_us);
-                let second_us = self.arrival_out_of_order(link, now_us, late_delay_us);
-                vec![(first_us, message.clone()), (second_us, message)]
+                let normal_arrival_us = link.arrival_in_order_us(now_us, latency_us);
+                vec![(normal_arrival_us, message.clone()), (delayed_arrival_us, message)]
             }
-            _ => vec![(self.arrival_out_of_order(link, now_us, late_delay_us), message)],
+            _reorder => vec![(delayed_arrival_us, message)],
         }
     }
 
-    /// Begins a fault that cuts links, clogs them or makes them slow.
-    ///
-    /// A cut link loses all messages. A clogged link holds them until the fault ends. The same link
-    /// can have several faults.
+    /// Begins a fault that makes links lose, keep or delay their messages.
     pub fn begin_fault(&mut self, fault: Fault) {
-        let delay_us = fault.amount.unsigned_abs();
-        self.for_each(fault.set, |link| match fault.kind {
-            FaultKind::Clog => link.clogs += 1,
-            FaultKind::SlowLink => link.delay_us += delay_us,
-            _ => link.cuts += 1,
-        });
+        for link in self.links_in_set(fault.links()) {
+            match fault.kind {
+                FaultKind::Clog => link.clog_count += 1,
+                FaultKind::SlowLink => link.delay_us += fault.delay_us(),
+                _partition => link.cut_count += 1,
+            }
+        }
     }
 
-    /// Ends a fault that [`Network::begin_fault`] began. Returns the messages that its links have
-    /// held, which can now arrive.
+    /// Ends a fault of links, and returns the messages that can now arrive.
     pub fn end_fault(&mut self, fault: Fault) -> Vec<M> {
-        let delay_us = fault.amount.unsigned_abs();
         let mut released = Vec::new();
-        self.for_each(fault.set, |link| match fault.kind {
-            FaultKind::Clog => {
-                link.clogs = link.clogs.saturating_sub(1);
-                // Another fault may still hold the messages of this link.
-                if link.clogs == 0 {
-                    released.extend(link.held.drain(..));
+        for link in self.links_in_set(fault.links()) {
+            match fault.kind {
+                FaultKind::Clog => {
+                    link.clog_count = link.clog_count.saturating_sub(1);
+                    // Another fault may still clog this link.
+                    if link.clog_count == 0 {
+                        released.extend(link.clogged_messages.drain(..));
+                    }
                 }
+                FaultKind::SlowLink => {
+                    link.delay_us = link.delay_us.saturating_sub(fault.delay_us())
+                }
+                _partition => link.cut_count = link.cut_count.saturating_sub(1),
             }
-            FaultKind::SlowLink => link.delay_us = link.delay_us.saturating_sub(delay_us),
-            _ => link.cuts = link.cuts.saturating_sub(1),
-        });
+        }
         released
     }
 
-    /// Ends all faults of all links, and returns the messages that the links have held.
+    /// Ends all faults of all links, and returns the messages that can now arrive.
     pub fn heal(&mut self) -> Vec<M> {
-        // At the end of a run, all faults of the simulated network end. Messages that a fault has
-        // held can now arrive.
         let mut released = Vec::new();
         for link in &mut self.links {
-            link.cuts = 0;
-            link.clogs = 0;
+            link.cut_count = 0;
+            link.clog_count = 0;
             link.delay_us = 0;
-            released.extend(link.held.drain(..));
+            released.extend(link.clogged_messages.drain(..));
         }
         released
     }
 
-    fn link(&mut self, from: u8, to: u8) -> &mut Link<M> {
+    fn link_mut(&mut self, from: u8, to: u8) -> &mut Link<M> {
         &mut self.links[link_number(from, to)]
     }
 
-    /// Changes each link of a set.
-    fn for_each(&mut self, links: u64, mut change: impl FnMut(&mut Link<M>)) {
-        // A set of links is a number with one bit for each link.
-        for (number, link) in self.links.iter_mut().enumerate() {
-            let is_in_set = links >> number & 1 == 1;
-            if is_in_set {
-                change(link);
-            }
-        }
+    /// Returns the links whose bit is set in `link_bits`.
+    fn links_in_set(&mut self, link_bits: u64) -> impl Iterator<Item = &mut Link<M>> {
+        let links = self.links.iter_mut().enumerate();
+        links.filter_map(move |(number, link)| has_bit(link_bits, number).then_some(link))
     }
+}
+
+const fn has_bit(bits: u64, position: usize) -> bool {
+    (bits >> position) & 1 == 1
 }
 
 /// Returns the number of the bit that stands for a link in a set of links.
@@ -233,56 +249,54 @@ pub const fn link(from: u8, to: u8) -> u64 {
 /// Returns the links from each node of one group to each node of another. A group is a set of
 /// nodes, with one bit for each node.
 #[must_use]
-pub const fn links_between(from: u64, to: u64) -> u64 {
-    // Sets are numbers with one bit for each element. In a set of links, the bits of one sender are
-    // next to each other, one for each receiver.
-    let receivers = to & ALL_NODES;
+pub const fn links_between(senders: u64, receivers: u64) -> u64 {
+    // The result has one byte for each sender. That byte is the bit set of its receivers.
     let mut links = 0;
     let mut sender = 0;
     while sender < NODES_MAX {
-        let is_in_group = from >> sender & 1 == 1;
-        if is_in_group {
-            links |= receivers << (sender * NODES_MAX);
+        if has_bit(senders, sender) {
+            links |= (receivers & ALL_NODES) << (sender * NODES_MAX);
         }
         sender += 1;
     }
     links
 }
 
-/// Maximum number of nodes. A set of all links between them fits into 64 bits.
-const NODES_MAX: usize = 8;
-/// Set of all nodes, with one bit for each node.
-const ALL_NODES: u64 = (1 << NODES_MAX) - 1;
-/// Maximum number of messages that a fault can hold on one link. Further messages are lost.
-const HELD_MAX: usize = 4_096;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn links_keep_their_message_order_and_can_be_cut_twice() {
-        // A slow message from node 0 to node 1 is sent at 10 µs and arrives at 60 µs.
+    fn messages_stay_in_order_on_each_link() {
         let mut network = Network::<()>::new();
-        let (slow_us, fast_us) = (50, 5);
-        assert_eq!(network.arrival_in_order((0, 1), 10, slow_us), 60);
+        let slow_us = 50;
+        let fast_us = 5;
 
-        // A faster message, sent at 20 µs, does not overtake it on the same link.
-        assert_eq!(network.arrival_in_order((0, 1), 20, fast_us), 60);
-        assert_eq!(network.arrival_out_of_order((0, 1), 20, fast_us), 25);
-        assert_eq!(network.arrival_in_order((1, 0), 20, fast_us), 25, "another link");
+        // A slow message from node 0 to node 1 is sent at 10 µs and arrives at 60 µs.
+        let link = network.link_mut(0, 1);
+        assert_eq!(link.arrival_in_order_us(10, slow_us), 60);
 
-        // Two faults cut the same link. It stays cut until both have ended.
-        let partition = Fault::new(FaultKind::Partition).on(link(0, 1));
-        network.begin_fault(partition);
-        network.begin_fault(partition.on(link(0, 1) | link(2, 1)));
-        network.end_fault(partition);
+        // A faster message, sent at 20 µs, overtakes it only if reordered or on another link.
+        assert_eq!(link.arrival_in_order_us(20, fast_us), 60);
+        assert_eq!(link.arrival_out_of_order_us(20, fast_us), 25);
+        assert_eq!(network.link_mut(1, 0).arrival_in_order_us(20, fast_us), 25);
+    }
+
+    #[test]
+    fn link_stays_cut_until_all_its_faults_end() {
+        let mut network = Network::<()>::new();
+        let one_link_cut = Fault::new(FaultKind::Partition).with_links(link(0, 1));
+        let two_links_cut = one_link_cut.with_links(link(0, 1) | link(2, 1));
+        network.begin_fault(one_link_cut);
+        network.begin_fault(two_links_cut);
+
+        network.end_fault(one_link_cut);
         assert!(network.is_cut(0, 1) && network.is_cut(2, 1) && !network.is_cut(1, 0));
-        network.end_fault(partition.on(link(0, 1) | link(2, 1)));
+        network.end_fault(two_links_cut);
         assert!(!network.has_cuts());
 
-        // At the end of a run, all faults end at once.
-        network.begin_fault(partition);
+        // Healing ends all faults at once.
+        network.begin_fault(one_link_cut);
         network.heal();
         assert!(!network.has_cuts());
     }

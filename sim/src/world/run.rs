@@ -1,10 +1,12 @@
-//! Settings, time, random choices and record of a simulated run, for clusters of both kinds.
+//! Settings, time, random choices and trace of a simulated run, for Raft and CRDT clusters.
+//!
+//! A run records its events twice. The *trace* lists them for failure reports. The *hash* sums them
+//! up, to show that another run with the same seed does exactly the same.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::disk::draw_disk;
+use super::disk_faults::draw_disk_fault;
 use super::events::Queue;
-use super::fault_source::FaultSource;
 use super::workload::Summary;
 use crate::choices::{Choices, Schedule, Subject};
 use crate::coverage::Coverage;
@@ -15,9 +17,18 @@ use crate::rng::{Rng, mix};
 use crate::scenario::{HOSTS_MAX, Plan};
 use crate::trace::{EventKind, Filter, Note, Payload, SimTime, Trace};
 
+/// Source of the faults in a simulated cluster.
+#[derive(Clone, Debug)]
+pub enum FaultSource {
+    /// The simulator generates random faults, with the given seed and at the given rates.
+    Drawn(u64, Rates),
+    /// The simulator repeats the faults of an earlier run.
+    Recorded(Box<Schedule>),
+}
+
 /// Simulated cluster, of Raft nodes or of CRDT nodes.
 pub(crate) trait Simulated {
-    /// Returns the settings, the time and the record of the run.
+    /// Returns the state of the run: its settings, its current time and its trace.
     fn state(&self) -> &Run;
 
     /// Processes the next event. Returns false after the last one.
@@ -43,14 +54,14 @@ pub(crate) trait Simulated {
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(result) => result,
             Err(panic) => {
-                let last = self.state().trace.notes().back();
-                Err(panics::violation(&*panic, last.and_then(|note| note.node)))
+                let last_event = self.state().trace.notes().back();
+                Err(panics::violation(&*panic, last_event.and_then(|event| event.node)))
             }
         }
     }
 }
 
-/// Settings, time, random choices and record of a simulated run.
+/// State of a simulated run: its settings, current time, random choices and event trace.
 pub(crate) struct Run {
     pub plan: Plan,
     pub rates: Rates,
@@ -76,12 +87,15 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Creates the state at the start of a run. `printed` selects the events that are printed as
-    /// they occur.
-    pub fn new(plan: Plan, fault_source: FaultSource, printed: Option<Filter>) -> Self {
-        // The seed of the plan determines everything except the faults, for example the delay of
-        // each message.
-        let (choices, rates) = fault_source.split(plan.natural);
+    /// Creates the state at the start of a run. Events that match the filter are printed as they
+    /// occur.
+    pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
+        let Plan { natural: seed, .. } = plan;
+        let (choices, rates) = match fault_source {
+            FaultSource::Drawn(fault_seed, rates) => (Choices::drawn(seed, fault_seed), rates),
+            // A replay injects only the recorded faults, and no random ones.
+            FaultSource::Recorded(schedule) => (Choices::recorded(&schedule), Rates::none()),
+        };
         Self {
             plan,
             rates,
@@ -91,7 +105,7 @@ impl Run {
             slots: 0,
             disk_operations: [0; HOSTS_MAX as usize],
             coverage: Coverage::default(),
-            trace: Trace::new(printed),
+            trace: Trace::new(print_filter),
             hash: 0,
             is_healed: false,
             is_over: false,
@@ -115,114 +129,120 @@ impl Run {
         SimTime { step: self.steps, at_us: self.now_us }
     }
 
-    /// Returns the settings of the run and all faults so far, from which the run can be replayed.
+    /// Returns the schedule for a replay of the run: the settings and all faults so far.
     pub fn schedule(&self) -> Schedule {
-        Schedule { plan: self.plan.clone(), deviations: self.choices.faults().clone() }
+        let faults = self.choices.faults().clone();
+        Schedule { plan: self.plan.clone(), deviations: faults }
     }
 
-    /// Adds an event to the trace for failure reports, and a number for the event to the hash of
-    /// the run.
-    ///
-    /// The hash shows whether another run with the same seed does exactly the same.
-    pub fn record_and_hash(&mut self, node: Option<u8>, event: EventKind, number: u64) {
-        self.add_to_hash(number);
+    /// Adds an event to the trace, and mixes `hash_input` into the hash that compares two runs.
+    pub fn record_and_hash(&mut self, node: Option<u8>, event: EventKind, hash_input: u64) {
+        self.add_to_hash(hash_input);
         self.record(node, event);
     }
 
-    /// Adds a number for an event to the hash of the run.
-    pub fn add_to_hash(&mut self, number: u64) {
-        self.hash = mix(self.hash ^ number).wrapping_add(self.now_us);
+    /// Adds a text to the trace, and mixes `hash_input` into the hash that compares two runs.
+    pub fn record_text(&mut self, node: Option<u8>, text: &'static str, hash_input: u64) {
+        self.record_and_hash(node, EventKind::Word(text), hash_input);
     }
 
-    /// Adds an event to the trace for failure reports, but not to the hash of the run.
+    /// Mixes a value and the current time into the hash that shows whether two runs are identical.
+    pub fn add_to_hash(&mut self, hash_input: u64) {
+        self.hash = mix(self.hash ^ hash_input).wrapping_add(self.now_us);
+    }
+
+    /// Adds an event to the trace for failure reports.
     ///
-    /// Use this for direct consequences of events that the hash already contains.
+    /// The event does not affect the hash that compares two runs, so it should be a direct
+    /// consequence of an event that does.
     pub fn record(&mut self, node: Option<u8>, event: EventKind) {
         let note = Note { step: self.steps, at_us: self.now_us, node, what: event };
         self.trace.note(note, |_| None);
     }
 
-    /// Records the arrival of a request or the execution of a command like
-    /// [`Run::record_and_hash`]. `describe` returns its contents, which `--trace` prints.
+    /// Records and hashes an event that refers to a request or a command.
+    ///
+    /// `describe_payload` returns the text of the request or command, which `--trace` prints.
     pub fn record_with_contents(
         &mut self,
         node: u8,
         event: EventKind,
-        number: u64,
-        describe: impl FnOnce(Payload) -> Option<String>,
+        hash_input: u64,
+        describe_payload: impl FnOnce(Payload) -> Option<String>,
     ) {
-        self.add_to_hash(number);
+        self.add_to_hash(hash_input);
         let note = Note { step: self.steps, at_us: self.now_us, node: Some(node), what: event };
-        self.trace.note(note, describe);
+        self.trace.note(note, describe_payload);
     }
 
-    /// Records the end of a fault that has affected links or a disk for a while.
+    /// Adds the end of a network fault or a disk fault to the trace.
     pub fn record_end_of_fault(&mut self, fault: Fault) {
-        // The trace shows a fault either with the node or with the links that it has affected. All
-        // faults that cut links end in the same way.
-        let Fault { kind, node, set, .. } = fault;
-        let (node, links) = if kind.has_links() { (None, set) } else { (Some(node), 0) };
-        let kind = match kind {
+        // The trace does not distinguish the variants of a partition when they end.
+        let kind = match fault.kind {
             FaultKind::OneWay | FaultKind::Bridge => FaultKind::Partition,
             kind => kind,
         };
-        self.record(node, EventKind::FaultEnds { kind, links });
+        if kind.has_links() {
+            self.record(None, EventKind::FaultEnds { kind, links: fault.links() });
+        } else {
+            self.record(Some(fault.node), EventKind::FaultEnds { kind, links: 0 });
+        }
     }
 
-    /// Returns the random numbers for an event, such as the delay of one message. Faults have
-    /// random numbers of their own.
-    ///
-    /// The numbers depend only on the seed of the run and on `subject`, which identifies the event.
-    pub const fn rng_for(&self, subject: Subject) -> Rng {
-        self.choices.rng_for(subject)
+    /// Returns a random number generator that depends only on the run's seed and on `event_id`.
+    pub const fn rng_for(&self, event_id: Subject) -> Rng {
+        self.choices.rng_for(event_id)
     }
 
-    /// Returns the fault that affects an event, such as one message, or None. `subject` identifies
-    /// the event.
+    /// Returns the fault that affects an event, such as one message, or None.
     ///
-    /// `draw` chooses a random fault with the fault rates of the run. It is not called if the run
-    /// repeats the recorded faults of an earlier one.
+    /// A new run calls `choose_at_random`. A replay looks the fault up in its schedule instead.
     pub fn draw_fault(
         &mut self,
-        subject: Subject,
-        draw: impl FnOnce(&Rates, &mut Rng) -> Option<Fault>,
+        event_id: Subject,
+        choose_at_random: impl FnOnce(&Rates, &mut Rng) -> Option<Fault>,
     ) -> Option<Fault> {
-        let rates = &self.rates;
-        self.choices.choose_fault(subject, |rng| draw(rates, rng))
+        self.choices.choose_fault(event_id, |rng| choose_at_random(&self.rates, rng))
     }
 
     /// Returns the time that a message needs on a link without faults, in microseconds.
-    pub fn link_delay_us(&self, subject: Subject) -> u64 {
-        self.rng_for(subject).between(self.plan.link_us_min, self.plan.link_us_max)
+    pub fn link_delay_us(&self, message_id: Subject) -> u64 {
+        self.rng_for(message_id).between(self.plan.link_us_min, self.plan.link_us_max)
     }
 
     /// Returns the duration of a disk operation in microseconds, without the delay of a slow disk.
-    pub fn disk_duration_us(&self, subject: Subject) -> u64 {
-        self.rng_for(subject).between(self.plan.disk_us_min, self.plan.disk_us_max)
+    pub fn disk_duration_us(&self, operation: Subject) -> u64 {
+        self.rng_for(operation).between(self.plan.disk_us_min, self.plan.disk_us_max)
     }
 
-    /// Counts a disk operation of a node. Returns the node and the number of the operation, which
-    /// together seed its random duration and its random faults.
+    /// Returns a new id for the next disk operation of a node.
     pub fn next_disk_operation(&mut self, node: u8) -> Subject {
-        let count = &mut self.disk_operations[usize::from(node)];
-        *count += 1;
-        Subject::File { node, n: *count }
+        let operation_count = &mut self.disk_operations[usize::from(node)];
+        *operation_count += 1;
+        Subject::File { node, n: *operation_count }
     }
 
-    /// Decides at random whether a fault affects a disk operation, and returns the fault or None.
-    ///
-    /// `subject` identifies the operation. `factor` multiplies the fault rates.
-    pub fn draw_disk_fault(&mut self, node: u8, subject: Subject, factor: u32) -> Option<Fault> {
-        // After the repair at the end of a run, no more faults occur.
+    /// Decides at random whether a disk operation fails. Records and returns the fault, or None.
+    pub fn draw_disk_fault(
+        &mut self,
+        node: u8,
+        operation: Subject,
+        rate_factor: u32,
+    ) -> Option<Fault> {
+        // The last phase of a run has no faults.
         if self.is_healed {
             return None;
         }
-        let fault = self.draw_fault(subject, |rates, rng| draw_disk(rates, factor, rng))?;
+        let fault =
+            self.draw_fault(operation, |rates, rng| draw_disk_fault(rates, rate_factor, rng))?;
         self.coverage.fault(fault.kind);
-
-        // The fault ends the process. Its crash seed decides which unsynced data survives.
-        let crash_seed = fault.set;
-        self.record_and_hash(Some(node), EventKind::Fault(fault), crash_seed);
+        self.record_and_hash(Some(node), EventKind::Fault(fault), fault.crash_seed());
         Some(fault)
+    }
+
+    /// Begins a disk operation of a node, and decides at random whether the operation fails.
+    pub fn draw_next_disk_fault(&mut self, node: u8, rate_factor: u32) -> Option<Fault> {
+        let operation = self.next_disk_operation(node);
+        self.draw_disk_fault(node, operation, rate_factor)
     }
 }

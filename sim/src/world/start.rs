@@ -1,10 +1,14 @@
 //! Starts the nodes of a simulated cluster from their disks.
+//!
+//! A node must refuse to start on a damaged disk. If the disk is full or a fault interrupts the
+//! start, the node tries again later. Any other failure violates an invariant.
 
 use plimsoll::raft::{Identity, Node};
-use plimsoll::storage::{MemDisk, Recovered, Storage};
+use plimsoll::storage::{MemDisk, Recovered, Storage, StorageError};
 
-use super::node::{DiskQueue, FIRST_DISK};
-use super::{Event, HashedEvent, World, raft_id};
+use super::disk_faults::{RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open};
+use super::host::DiskQueue;
+use super::{HashedEvent, HostIndex, ProcessEvent, World};
 use crate::choices::Subject;
 use crate::coverage::Mark;
 use crate::faults::Fault;
@@ -15,90 +19,118 @@ use crate::invariants::{
 use crate::names::NodeName;
 use crate::trace::EventKind;
 
+/// Time until a failed start is repeated, in microseconds.
+const RETRY_DELAY_US: u64 = 500_000;
+/// Limit of operations for a simulated disk that never fails.
+const UNLIMITED_OPERATIONS: u64 = u64::MAX;
+
 impl World {
-    /// Starts a node from its disk.
-    ///
-    /// The node must refuse to start on a damaged disk. If the disk is full or a fault interrupts
-    /// the start, the node tries again later.
-    pub(super) fn start(&mut self, index: u8) -> Result<(), Violation> {
-        // The process of a simulated node starts, and reads its state from its disk. Even this can
-        // fail: the disk may be full, or a random fault may occur.
-        let host = &mut self.hosts[usize::from(index)];
-        if host.is_running() {
+    /// Schedules the start of a node after `delay_us` microseconds.
+    pub(super) fn schedule_start(&mut self, index: HostIndex, delay_us: u64) {
+        self.schedule_for_process(index, delay_us, ProcessEvent::Start);
+    }
+
+    /// Starts a node from its disk, unless the node is already running.
+    pub(super) fn start(&mut self, index: HostIndex) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
+        if host.is_up_or_bootstrapping() {
             return Ok(());
         }
         let Some(mut disk) = host.disk.take() else { return Ok(()) };
-        let capacity = host.is_disk_full.then_some(0);
+        let capacity = host.disk_faults.is_full.then_some(0);
         disk.set_capacity(capacity);
-        let fault = self.draw_opening_fault(index, &mut disk);
+        let fault = self.maybe_arm_open_fault(index, &mut disk);
 
-        // Opening consumes the disk, and a failed start needs its original state again.
-        let original_disk = disk.clone();
-        let options = self.run.plan.storage_options();
-        let opened = Storage::open(disk, options);
-
-        let host = &mut self.hosts[usize::from(index)];
-        match (opened, fault) {
-            // The storage has not noticed the damage, which violates an invariant.
-            (Ok(_), _) if host.is_disk_damaged => Err(damage_was_opened(index, "a synced sector")),
-            (Ok((mut storage, recovered)), _) => {
-                // The start has succeeded. A fault that was to interrupt it must not affect later
-                // operations of the disk.
-                storage.disk_mut().stop_after(NEVER);
+        // Open a copy, because a failed open does not return the disk.
+        match Storage::open(disk.clone(), self.run.plan.storage_options()) {
+            Err(error) => self.handle_failed_open(index, disk, &error, fault),
+            Ok(_) if self.hosts[index].disk_faults.is_damaged => {
+                Err(damage_was_opened(index, "a synced sector"))
+            }
+            Ok((mut storage, recovered)) => {
+                // Disarm a power failure that the open has not reached.
+                storage.disk_mut().stop_after(UNLIMITED_OPERATIONS);
                 self.start_with_storage(index, storage, recovered)
-            }
-            (Err(_), Some(fault)) => {
-                let crash_seed = fault.set;
-                host.disk = Some(super::interrupted_opening(original_disk, options, crash_seed));
-                self.retry_start(index);
-                Ok(())
-            }
-            // Without a fault, the opening may fail only if the disk is damaged or full.
-            (Err(why), None) => {
-                host.disk = Some(original_disk);
-                if host.is_disk_damaged {
-                    self.run.coverage.mark(Mark::DamageRefused);
-                    let event = EventKind::Word("refuses to start, because its disk is damaged");
-                    self.run.record_and_hash(Some(index), event, HashedEvent::DamagedDisk as u64);
-                    return Ok(());
-                }
-                if host.is_disk_full {
-                    self.retry_start(index);
-                    return Ok(());
-                }
-                Err(disk_does_not_open(index, &why))
             }
         }
     }
 
-    /// Starts a node after its storage has been opened. A node that belongs to no cluster yet
-    /// starts as a founder, which takes part in the bootstrap of one.
+    /// Decides at random whether the disk fails while the node opens it. Returns the armed fault.
+    fn maybe_arm_open_fault(&mut self, index: HostIndex, disk: &mut MemDisk) -> Option<Fault> {
+        // A damaged disk must fail to open because of the damage alone.
+        if self.hosts[index].disk_faults.is_damaged {
+            return None;
+        }
+        let fault = self.run.draw_next_disk_fault(index, RARE_OPERATION_FAULT_FACTOR)?;
+        arm_disk_fault(disk, fault);
+        Some(fault)
+    }
+
+    fn handle_failed_open(
+        &mut self,
+        index: HostIndex,
+        disk: MemDisk,
+        error: &StorageError,
+        injected_fault: Option<Fault>,
+    ) -> Result<(), Violation> {
+        let host = &mut self.hosts[index];
+        if let Some(fault) = injected_fault {
+            let options = self.run.plan.storage_options();
+            host.disk = Some(disk_after_failed_open(disk, options, fault.crash_seed()));
+            self.retry_start(index);
+            return Ok(());
+        }
+
+        // Without an injected fault, the open may fail only if the disk is damaged or full.
+        host.disk = Some(disk);
+        if host.disk_faults.is_damaged {
+            self.run.coverage.mark(Mark::DamageRefused);
+            let text = "refuses to start, because its disk is damaged";
+            self.run.record_text(Some(index), text, HashedEvent::DamagedDisk as u64);
+            Ok(())
+        } else if host.disk_faults.is_full {
+            self.retry_start(index);
+            Ok(())
+        } else {
+            Err(disk_does_not_open(index, error))
+        }
+    }
+
+    /// Schedules another attempt to start a node, after its disk has failed or was full.
+    fn retry_start(&mut self, index: HostIndex) {
+        if self.hosts[index].disk_faults.is_full {
+            self.run.coverage.mark(Mark::StartRefusedFull);
+        }
+        self.schedule_start(index, RETRY_DELAY_US);
+        let event = EventKind::Detail("cannot start, because its disk fails or is full");
+        self.run.record_and_hash(Some(index), event, HashedEvent::FailedStart as u64);
+    }
+
+    /// Continues the start of a node after its storage has been opened.
     fn start_with_storage(
         &mut self,
-        index: u8,
+        index: HostIndex,
         mut storage: Storage<MemDisk>,
         recovered: Recovered,
     ) -> Result<(), Violation> {
-        // A simulated node starts again. Its disk must still contain everything that the node had
-        // synced before it ended.
-        let host = &mut self.hosts[usize::from(index)];
+        // The disk must still contain everything that the node had synced.
+        let host = &mut self.hosts[index];
         host.durable.check_recovered(index, &recovered, None)?;
         host.durable = DurableState::recovered(&recovered);
 
-        // The identity on the disk shows whether the node already belongs to a cluster.
+        // A node without a cluster must bootstrap one first.
         let mut identity = self.recover_identity(index, &recovered)?;
         let Some(cluster) = identity.cluster else {
-            return self.start_founder(index, storage, identity);
+            return self.start_bootstrap_node(index, storage, identity);
         };
-        let host = &self.hosts[usize::from(index)];
-        if host.is_founder && !host.has_bootstrapped {
+        if self.hosts[index].is_waiting_for_cluster() {
             self.finish_bootstrap(index, cluster)?;
         }
 
-        // The number of the start distinguishes requests of this process from earlier ones.
+        // Count this start on disk, so that request ids differ from those of earlier processes.
         identity.start += 1;
         if storage.save_identity(&identity.encode()).is_err() {
-            self.hosts[usize::from(index)].disk = Some(storage.into_disk());
+            self.hosts[index].disk = Some(storage.into_disk());
             self.retry_start(index);
             return Ok(());
         }
@@ -108,20 +140,17 @@ impl World {
     /// Returns the identity on a node's disk, or a new one if the disk is empty.
     pub(super) fn recover_identity(
         &self,
-        index: u8,
+        index: HostIndex,
         recovered: &Recovered,
     ) -> Result<Identity, Violation> {
-        // The identity contains the id of the node and, once it is a member, that of its cluster. A
-        // new disk has none.
-        let host = &self.hosts[usize::from(index)];
+        let host = &self.hosts[index];
         match &recovered.identity {
-            Some(bytes) => Identity::decode(bytes.clone()).map_err(|why| {
+            Some(bytes) => Identity::decode(bytes.clone()).map_err(|error| {
                 let name = NodeName(index);
-                does_not_open(&format!("the identity on the disk of {name} is damaged: {why}"))
+                does_not_open(&format!("the identity on the disk of {name} is damaged: {error}"))
             }),
-            // The node will start a new cluster with others.
-            None if host.is_founder => Ok(Identity::new(host.id)),
-            // The simulated operator adds this node to the existing cluster.
+            None if host.should_bootstrap => Ok(Identity::new(host.id)),
+            // Any other node with an empty disk joins the existing cluster.
             None => Ok(Identity { cluster: Some(self.cluster), ..Identity::new(host.id) }),
         }
     }
@@ -129,87 +158,41 @@ impl World {
     /// Starts a node as a member of its cluster, with the state that its storage has recovered.
     fn start_member(
         &mut self,
-        index: u8,
+        index: HostIndex,
         identity: &Identity,
         storage: Storage<MemDisk>,
         recovered: Recovered,
     ) -> Result<(), Violation> {
-        // The run counts how often a node restores its state from both a snapshot and log entries.
-        let last_index = recovered.entries.last().map_or(0, |entry| entry.index);
+        let last_log_index = recovered.entries.last().map_or(0, |entry| entry.index);
         let has_snapshot = recovered.snapshot.as_ref().is_some_and(|(meta, _)| meta.index > 0);
-        if last_index > 0 && has_snapshot {
+        if last_log_index > 0 && has_snapshot {
             self.run.coverage.mark(Mark::StartedFromBoth);
         }
 
-        // The node draws its random numbers, such as election timeouts, from a seed of its own.
-        let host = &mut self.hosts[usize::from(index)];
-        host.starts += 1;
-        host.generation += 1;
-        let subject = Subject::Start { node: index, n: host.starts };
-        let seed = self.run.rng_for(subject).next();
+        // Each process gets its own seed, for example for its election timeouts.
+        let host = &mut self.hosts[index];
+        host.start_count += 1;
+        host.cancel_scheduled_events();
+        let seed = self.run.rng_for(Subject::Start { node: index, n: host.start_count }).next();
         let now = host.now(self.run.now_us);
         let node = Node::new(identity, self.run.plan.options(), recovered, seed, now)
             .map_err(|why| does_not_open(&format!("{} does not start: {why}", NodeName(index))))?;
         host.node = Some(node);
         host.storage = Some(storage);
 
-        // Nothing that the simulator knows about the previous process applies to the new one.
+        // Forget the state of the previous process.
         host.disk_queue = DiskQueue::default();
         host.last_check = LastCheck::default();
         host.campaign_monitor = CampaignMonitor::default();
+        self.schedule_tick(index);
+        self.stability.mark_unstable_until(self.run.now_us);
 
-        // The raft id of a node contains the number of its disk. A node whose first disk was lost
-        // starts with a new one.
-        let generation = host.generation;
-        let has_new_disk = host.id != raft_id(index, FIRST_DISK);
-        let first_tick_us = host.clock.after(self.run.now_us, self.run.plan.tick_ms * 1_000);
-        self.queue.push(first_tick_us, Event::Tick { host: index, generation });
-        self.set_disturbed_until(self.run.now_us);
-        if identity.start == 1 && has_new_disk {
+        let is_first_start_on_disk = identity.start == 1;
+        if is_first_start_on_disk && self.hosts[index].has_replacement_disk() {
             self.run.record(Some(index), EventKind::Word("has a new, empty disk"));
         }
-        let event = EventKind::Start { start: identity.start, last: last_index };
-        self.run.record_and_hash(Some(index), event, seed ^ last_index);
+        let event = EventKind::Start { start: identity.start, last: last_log_index };
+        self.run.record_and_hash(Some(index), event, seed ^ last_log_index);
         self.process_outputs(index)
     }
-
-    /// Schedules another attempt to start a node, after its disk has failed or was full.
-    fn retry_start(&mut self, index: u8) {
-        // A simulated node could not start, because its disk was full or has failed. Reports show
-        // how often the runs have tested a start with a full disk.
-        if self.hosts[usize::from(index)].is_disk_full {
-            self.run.coverage.mark(Mark::StartRefusedFull);
-        }
-        self.schedule_start(index, RETRY_US);
-
-        // The event appears in failure reports, and changes the hash of the run. The hash shows
-        // whether another run with the same seed does exactly the same.
-        let event = EventKind::Detail("cannot start, because its disk fails or is full");
-        self.run.record_and_hash(Some(index), event, HashedEvent::FailedStart as u64);
-    }
-
-    /// Schedules the start of a node after `delay_us` microseconds. The start is ignored if the
-    /// generation of the host changes before it.
-    pub(super) fn schedule_start(&mut self, index: u8, delay_us: u64) {
-        let generation = self.hosts[usize::from(index)].generation;
-        self.queue.push(self.run.now_us + delay_us, Event::Start { host: index, generation });
-    }
-
-    /// Draws a fault for the opening of a disk, and sets it on the disk.
-    fn draw_opening_fault(&mut self, index: u8, disk: &mut MemDisk) -> Option<Fault> {
-        // The simulator injects random disk faults, also while a node starts and opens its disk.
-        // But the opening of a damaged disk must fail because of the damage alone.
-        if self.hosts[usize::from(index)].is_disk_damaged {
-            return None;
-        }
-        let subject = self.run.next_disk_operation(index);
-        let fault = self.run.draw_disk_fault(index, subject, super::SNAPSHOT_FAULT_FACTOR)?;
-        super::set_fault(disk, fault);
-        Some(fault)
-    }
 }
-
-/// Time until a failed start is repeated, in microseconds.
-const RETRY_US: u64 = 500_000;
-/// Number of disk operations that no run reaches. A simulated disk with this limit does not fail.
-const NEVER: u64 = u64::MAX;

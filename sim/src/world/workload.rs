@@ -6,15 +6,18 @@
 
 use plimsoll::check::history::LogPosition;
 use plimsoll::kv::StateMachine;
-use plimsoll::raft::{AppliedCommand, Node, Request, RequestId, Response, Role, StateChange};
+use plimsoll::raft::{AppliedCommand, Node, Request, RequestId, Response, StateChange};
 
-use super::node::Host;
+use super::host::Host;
 use crate::choices::{Choices, Subject};
 use crate::coverage::Coverage;
 use crate::invariants::Violation;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::trace::SimTime;
+
+/// Number of nodes whose addresses are in the configuration of each simulated client.
+const CONFIGURED_NODE_COUNT: u8 = 3;
 
 /// Code that uses a simulated cluster, such as its clients.
 ///
@@ -23,16 +26,17 @@ pub trait Workload {
     /// Starts the workload, at the beginning of the run.
     fn start(&mut self, context: &mut Context<'_>);
 
-    /// Handles a wake-up that the workload has scheduled with [`Context::wake_at`]. `token` is the
-    /// number that it passed there.
+    /// Handles a timer that the workload has set with [`Context::wake_at`]. `token` identifies the
+    /// timer.
     fn wake(&mut self, token: u32, context: &mut Context<'_>);
 
     /// Handles the response to a request.
     ///
-    /// After a successful read, the workload reads the data from the node's current state machine.
+    /// A successful response to a read contains no data. It means that the node's state machine is
+    /// up to date, and the workload can look the data up there.
     fn respond(&mut self, node: u8, response: Response, context: &mut Context<'_>);
 
-    /// Handles a request that failed because the node is not running.
+    /// Called when a node refuses a request because the node is down. Does nothing by default.
     fn refuse(&mut self, node: u8, request: RequestId, context: &mut Context<'_>) {
         let _ = (node, request, context);
     }
@@ -51,7 +55,8 @@ pub trait Workload {
         let _ = (node, progress, is_new, context);
     }
 
-    /// Handles the end of a node's process, which closes all connections to the node.
+    /// Called after a node has crashed or stopped, which closes its connections. Does nothing by
+    /// default.
     fn end_node(&mut self, node: u8, context: &mut Context<'_>) {
         let _ = (node, context);
     }
@@ -65,20 +70,20 @@ pub trait Workload {
         0
     }
 
-    /// Handles the recovery of a cluster from one node, after a majority of disks was lost.
+    /// Called after a cluster has lost most of its disks and was recovered from one node.
     ///
-    /// The recovery applies all commands in the survivor's log. `applied` contains those that no
-    /// node had applied before. `label` is the log position at which the recovered cluster begins.
+    /// `new_commands` are the commands in that node's log that only the recovery has applied.
+    /// `start` is the log position at which the recovered cluster begins.
     fn recover(
         &mut self,
-        applied: &[AppliedCommand],
-        label: LogPosition,
+        new_commands: &[AppliedCommand],
+        start: LogPosition,
         context: &mut Context<'_>,
     ) {
-        let _ = (applied, label, context);
+        let _ = (new_commands, start, context);
     }
 
-    /// Returns the contents of a request for traces and failure reports.
+    /// Returns the text with which traces and failure reports show a request.
     fn describe(&self, request: RequestId) -> Option<String> {
         let _ = request;
         None
@@ -86,8 +91,8 @@ pub trait Workload {
 
     /// Returns one line of text for each unfinished operation, for failure reports.
     ///
-    /// If the line contains `request` and a number, the report also shows the events of that
-    /// request.
+    /// A line can mention a request by its id, as in `request 17`. The report then also shows the
+    /// events of that request.
     fn describe_pending(&self) -> Vec<String> {
         Vec::new()
     }
@@ -99,7 +104,7 @@ pub trait Workload {
     fn finish(&mut self) -> Result<Summary, Violation>;
 }
 
-/// Numbers of operations in a run.
+/// Counts of the client operations in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Number of operations that were started.
@@ -108,7 +113,7 @@ pub struct Summary {
     pub definite: u64,
 }
 
-/// State of the nodes that a workload may use.
+/// Read-only view of the nodes, for the simulated clients.
 pub trait Nodes {
     /// Returns the nodes to which clients send requests. Some of them may be down.
     fn known(&self) -> Vec<u8>;
@@ -125,8 +130,8 @@ pub trait Nodes {
 
 impl Nodes for Vec<Host> {
     fn known(&self) -> Vec<u8> {
-        // Clients also try the first members while these are down, as in a real configuration.
-        let is_known = |host: &&Host| host.is_up() || host.index() < FIRST_MEMBERS;
+        // Clients have the addresses of some nodes configured, and try those even if they are down.
+        let is_known = |host: &&Host| host.is_up() || host.index() < CONFIGURED_NODE_COUNT;
         self.iter().filter(is_known).map(Host::index).collect()
     }
 
@@ -139,15 +144,11 @@ impl Nodes for Vec<Host> {
     }
 
     fn leads(&self, node: u8) -> bool {
-        self[usize::from(node)].node().is_some_and(|node| node.role() == Role::Leader)
+        self[usize::from(node)].is_leader()
     }
 }
 
-/// Number of nodes whose addresses all clients know from the start. A client may try these nodes
-/// even while they are down.
-const FIRST_MEMBERS: u8 = 3;
-
-/// Access of a workload to the simulated cluster.
+/// Handle through which simulated clients see the cluster, send requests and set timers.
 pub struct Context<'a> {
     /// Simulated time in microseconds.
     pub now_us: u64,
@@ -155,35 +156,34 @@ pub struct Context<'a> {
     pub plan: &'a Plan,
     /// State of the nodes.
     pub nodes: &'a dyn Nodes,
-    /// Random choices of the run.
+    /// Source of all random numbers and random faults of the run.
     pub choices: &'a mut Choices,
-    /// Counts of the faults and situations that have occurred.
+    /// Counts of the faults and rare cases that the run has exercised.
     pub coverage: &'a mut Coverage,
     /// Number of the current simulation step.
     pub(crate) step: u64,
-    /// Requests and wake-ups that the workload orders during a call. The simulator carries them out
-    /// as soon as the workload returns.
+    /// New requests and timers of the clients, which the simulator schedules after this step.
     pub(crate) orders: &'a mut Vec<Order>,
     /// Number of requests so far, which is also the id of the last one.
     pub(crate) requests: &'a mut u64,
 }
 
-/// Action that a workload orders from the simulator.
+/// Command from the simulated clients to the simulator: send a request or set a timer.
 #[derive(Debug)]
 pub(crate) enum Order {
     /// Send a request to a node, which must respond within `patience_ms` milliseconds.
     Ask { node: u8, id: RequestId, request: Request, patience_ms: u64 },
-    /// Call [`Workload::wake`] with the token at a simulated time in microseconds.
+    /// Set a timer that calls [`Workload::wake`] at `at_us`. `token` identifies the timer.
     Wake { at_us: u64, token: u32 },
 }
 
 impl Context<'_> {
     /// Sends a request to a node, and returns the id of the request. The node must respond within
-    /// `patience_ms` milliseconds.
-    pub fn ask(&mut self, node: u8, request: Request, patience_ms: u64) -> RequestId {
+    /// `timeout_ms` milliseconds.
+    pub fn ask(&mut self, node: u8, request: Request, timeout_ms: u64) -> RequestId {
         *self.requests += 1;
         let id = RequestId(*self.requests);
-        self.orders.push(Order::Ask { node, id, request, patience_ms });
+        self.orders.push(Order::Ask { node, id, request, patience_ms: timeout_ms });
         id
     }
 
@@ -193,7 +193,7 @@ impl Context<'_> {
         SimTime { step: self.step, at_us: self.now_us }
     }
 
-    /// Schedules a call of [`Workload::wake`] with this token, at a simulated time in microseconds.
+    /// Sets a timer that calls [`Workload::wake`] at `at_us`. `token` identifies the timer.
     pub fn wake_at(&mut self, at_us: u64, token: u32) {
         self.orders.push(Order::Wake { at_us: at_us.max(self.now_us), token });
     }
@@ -204,10 +204,8 @@ impl Context<'_> {
         self.nodes.machine(node)
     }
 
-    /// Returns the random numbers for an event, such as one operation of a client.
-    ///
-    /// The numbers depend only on the seed of the run and on `subject`, which identifies the event.
-    pub(crate) fn rng_for(&self, subject: Subject) -> Rng {
-        self.choices.rng_for(subject)
+    /// Returns a random number generator that depends only on the run's seed and on `event_id`.
+    pub(crate) fn rng_for(&self, event_id: Subject) -> Rng {
+        self.choices.rng_for(event_id)
     }
 }

@@ -1,0 +1,148 @@
+//! Faults of a simulated disk: failed syncs, power failures and corrupt sectors.
+//!
+//! A *crash seed* decides whether a crash ends only the process or the power fails too, and which
+//! unsynced data survives a power failure. The same seed repeats a crash exactly.
+
+use plimsoll::storage::{Disk, MemDisk, SECTOR_BYTES, Storage, StorageOptions, UnsyncedChange};
+
+use crate::faults::{Fault, FaultKind, Rates};
+use crate::rng::Rng;
+
+/// A crash is a power failure unless its seed begins with one of these hexadecimal digits.
+///
+/// The digits were chosen so that all recorded crashes in `sim/corpus` remain power failures.
+const PROCESS_ONLY_CRASH_DIGITS: [u64; 3] = [0x3, 0x6, 0xf];
+/// Possible probabilities that an unsynced change survives a power failure, per million.
+const SURVIVAL_RATES_PER_MILLION: [u32; 4] = [0, 1_000_000, 500_000, 900_000];
+/// Multiplies the rates of disk faults while a node opens its storage or saves a snapshot.
+pub(crate) const RARE_OPERATION_FAULT_FACTOR: u32 = 20;
+/// Upper limit for any factor that multiplies the rate of failed syncs.
+const SYNC_ERROR_FACTOR_MAX: u32 = RARE_OPERATION_FAULT_FACTOR;
+/// An injected power failure interrupts one of this many next file operations.
+const POWER_FAILURE_WINDOW_OPERATIONS: u64 = 6;
+/// Minimum time for which a node stays down after a storage failure, in milliseconds.
+pub(crate) const DOWN_MIN_MS: u64 = 300;
+/// Maximum time for which a node stays down after a storage failure, in milliseconds.
+const DOWN_MAX_MS: u64 = 3_000;
+
+/// Decides at random whether a disk operation fails. Returns the fault, or None if it succeeds.
+pub(super) fn draw_disk_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng) -> Option<Fault> {
+    let sync_error_rate = rates.of(FaultKind::SyncError) * rate_factor.min(SYNC_ERROR_FACTOR_MAX);
+    if rng.chance(sync_error_rate) {
+        let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
+        return Some(Fault::new(FaultKind::SyncError).lasting(down_ms).with_crash_seed(rng.next()));
+    }
+
+    // A write consists of several file operations, and the power may fail at any of them.
+    if rng.chance(rates.of(FaultKind::CrashInWrite) * rate_factor) {
+        let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
+        let operations_until_crash = rng.below(POWER_FAILURE_WINDOW_OPERATIONS).cast_signed();
+        let fault = Fault { amount: operations_until_crash, ..Fault::new(FaultKind::CrashInWrite) };
+        return Some(fault.lasting(down_ms).with_crash_seed(rng.next()));
+    }
+    None
+}
+
+/// Makes one of the next operations on a disk fail, with a sync error or a power failure.
+pub(crate) fn arm_disk_fault(disk: &mut MemDisk, fault: Fault) {
+    match fault.kind {
+        FaultKind::SyncError => disk.fail_next_sync(),
+        FaultKind::CrashInWrite => {
+            let operations_until_crash = fault.amount.unsigned_abs();
+            disk.stop_after(disk.operations() + operations_until_crash);
+        }
+        _ => {}
+    }
+}
+
+pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
+    disk_fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite)
+}
+
+/// Simulates the crash of the process that uses a disk. Returns true if the power fails too.
+///
+/// Without a power failure, the disk keeps all writes, but the unsynced ones stay unsynced.
+pub(crate) fn end_process(disk: &mut MemDisk, crash_seed: u64) -> bool {
+    // After a failed folder sync, a real file system is read-only until the computer reboots.
+    let must_reboot = disk.has_folder_sync_failed();
+    let first_hex_digit = crash_seed >> 60;
+    let is_power_lost = must_reboot || !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit);
+    if is_power_lost {
+        crash_disk(disk, crash_seed);
+    } else {
+        // The page cache keeps all written data. Only clear the injected faults.
+        disk.end_faults();
+    }
+    is_power_lost
+}
+
+/// Returns the disk that a process leaves behind if it crashes while it opens its storage.
+///
+/// `disk` is a copy from before the failed attempt, with the fault still armed.
+pub(crate) fn disk_after_failed_open(
+    mut disk: MemDisk,
+    options: StorageOptions,
+    crash_seed: u64,
+) -> MemDisk {
+    // Run the open until the injected fault interrupts it, to get its partial writes on the disk.
+    let _ = Storage::open(&mut disk, options);
+    end_process(&mut disk, crash_seed);
+    disk
+}
+
+/// Simulates a power failure of a disk.
+///
+/// The crash seed decides which unsynced data survives: none, all, or a random part of the sectors
+/// and file names.
+pub(crate) fn crash_disk(disk: &mut MemDisk, crash_seed: u64) {
+    crash_disk_and_report(disk, crash_seed, |_, _| {});
+}
+
+/// Simulates a power failure, and calls `report(change, survives)` for each unsynced change.
+pub(super) fn crash_disk_and_report(
+    disk: &mut MemDisk,
+    crash_seed: u64,
+    mut report: impl FnMut(UnsyncedChange<'_>, bool),
+) {
+    let mut rng = Rng::new(crash_seed);
+    let survival_rate = rng.pick(&SURVIVAL_RATES_PER_MILLION);
+    disk.crash(|change: UnsyncedChange<'_>| {
+        let survives = rng.chance(survival_rate);
+        report(change, survives);
+        survives
+    });
+}
+
+/// Flips bits in a random sector of the log. Returns a description of the sector, or None if the
+/// log contains no data.
+pub(super) fn corrupt_log_sector(disk: &mut MemDisk, seed: u64) -> Option<String> {
+    let sectors = written_log_sectors(disk);
+    if sectors.is_empty() {
+        return None;
+    }
+    let mut rng = Rng::new(seed);
+    let position = usize::try_from(rng.below(sectors.len() as u64)).expect("an index fits usize");
+    let (file, sector) = &sectors[position];
+    let flipped_bits = u8::try_from(rng.between(1, 255)).expect("the mask fits a byte");
+    let is_corrupted = disk.corrupt(file, *sector, flipped_bits);
+    is_corrupted.then(|| format!("sector {sector} of the file {file}"))
+}
+
+/// Returns the file name and the sector number of each log sector that contains data.
+///
+/// If one of these sectors is damaged, the storage must refuse to open. Damage to a sector of zeros
+/// may look like an incomplete last write instead.
+pub(super) fn written_log_sectors(disk: &MemDisk) -> Vec<(String, usize)> {
+    let files = disk.names().unwrap_or_default();
+    let mut written = Vec::new();
+    for file in files.iter().filter(|name| name.starts_with("log-")) {
+        let bytes = disk.read(file).unwrap_or_default();
+        for (number, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
+            // Log files are preallocated with zeros, so a sector of zeros was never written.
+            if sector != [0; SECTOR_BYTES] {
+                written.push((file.clone(), number));
+            }
+        }
+    }
+    written
+}

@@ -1,0 +1,134 @@
+//! Makes clocks wrong, and calculates how early or late keys may expire as a result.
+//!
+//! Keys expire by *log time*: the timestamps that the leader writes to the log. A new leader does
+//! not trust its own clock, but takes the time on which the clocks of a majority agree. This time
+//! is correct while fewer than half of the clocks are wrong. If no majority agrees, log time
+//! continues from the last timestamp in the log. It then lags behind, and keys expire late.
+
+use std::collections::BTreeMap;
+
+use plimsoll::raft::AppliedCommand;
+
+use super::{Host, HostIndex, World};
+use crate::coverage::Mark;
+use crate::invariants::ExpiryConditions;
+
+/// Upper limit for a round trip, including delayed messages, in milliseconds.
+const ROUND_TRIP_MAX_MS: u64 = 1_000;
+/// Stands for an unlimited lag in microseconds. Small enough that sums do not overflow.
+const UNLIMITED_LAG_US: u64 = u64::MAX / 4;
+
+/// Effects of wrong clocks that allow keys to expire early or late.
+#[derive(Debug, Default)]
+pub(super) struct ClockErrors {
+    /// True if the voters with correct clocks have not been a majority at some point of the run.
+    has_lost_correct_majority: bool,
+    /// Number of elections in which no majority of clocks agreed on the current time.
+    elections_without_agreed_time: u64,
+    /// Maximum lag of each term's log timestamps behind the true time, in microseconds.
+    log_time_lag_us_by_term: BTreeMap<u64, u64>,
+}
+
+impl ClockErrors {
+    /// Returns true if wrong clocks may have kept keys from expiring on time.
+    pub const fn may_have_delayed_expiry(&self) -> bool {
+        self.has_lost_correct_majority || self.elections_without_agreed_time > 0
+    }
+}
+
+impl World {
+    /// Makes the wall clock of a host jump by `jump_ms` milliseconds.
+    ///
+    /// The jump is shortened if half of the voters would otherwise have a wrong clock.
+    pub(super) fn jump_clock(&mut self, index: HostIndex, jump_ms: i64) {
+        let may_become_wrong = self.tolerates_wrong_clock_on(index);
+        // Use only half of the tolerance, because the clock may also drift.
+        let error_max_ms = self.clock_tolerance_ms() / 2;
+        let clock = &mut self.hosts[index].clock;
+        if may_become_wrong {
+            clock.step(jump_ms);
+        } else {
+            let old_error_ms = clock.error_ms(self.run.now_us);
+            let new_error_ms = (old_error_ms + jump_ms).clamp(-error_max_ms, error_max_ms);
+            clock.step(new_error_ms - old_error_ms);
+        }
+    }
+
+    /// Returns true if a majority of the clocks stays correct even if this host's clock is wrong.
+    fn tolerates_wrong_clock_on(&self, index: HostIndex) -> bool {
+        let other_hosts = self.hosts.iter().filter(|host| host.index != index);
+        let wrong_clocks = 1 + other_hosts.filter(|host| self.has_wrong_clock(host)).count();
+        let voter_count = match self.checker.membership.voters().count() {
+            // The cluster is not bootstrapped yet.
+            0 => self.initial_member_count(),
+            count => count,
+        };
+        2 * wrong_clocks < voter_count
+    }
+
+    fn has_wrong_clock(&self, host: &Host) -> bool {
+        host.clock.error_ms(self.run.now_us).abs() > self.clock_tolerance_ms()
+    }
+
+    /// Returns the error up to which a wall clock counts as correct, in milliseconds.
+    fn clock_tolerance_ms(&self) -> i64 {
+        (self.run.plan.clock_bound_ms / 4).cast_signed()
+    }
+
+    /// Records how far the timestamps of a new leader may lag behind the true time.
+    pub(super) fn record_log_time_lag(&mut self, leader: HostIndex, term: u64) {
+        let node = self.hosts[leader].node().expect("the leader is running");
+        let lags_us = &mut self.clock_errors.log_time_lag_us_by_term;
+
+        // If a majority of clocks has agreed on the time, the leader's timestamps are correct.
+        if !node.status().clock_unresolved {
+            lags_us.insert(term, 0);
+            return;
+        }
+
+        // Otherwise, the leader continues from the last timestamp in the log, and inherits its lag.
+        let previous_term = lags_us.range(..term).next_back();
+        let previous_lag_us = previous_term.map_or(0, |(_, lag_us)| *lag_us);
+        lags_us.insert(term, self.checker.expiry.lag_us(previous_lag_us, self.run.now_us));
+        self.clock_errors.elections_without_agreed_time += 1;
+        self.run.coverage.mark(Mark::ClockUnresolved);
+    }
+
+    /// Returns the times and clock errors that are needed to check the key expiries of a command.
+    pub(super) fn expiry_conditions(&mut self, applied: &AppliedCommand) -> ExpiryConditions {
+        // Once too many clocks have been wrong, the error of the leader's clock has no limit.
+        if !self.has_majority_of_correct_clocks() {
+            self.clock_errors.has_lost_correct_majority = true;
+        }
+        let errors = &self.clock_errors;
+        let is_error_limited = !errors.has_lost_correct_majority;
+        let leader_clock_error_us = is_error_limited.then(|| self.leader_clock_error_max_us());
+
+        let proposed_us = self.checker.raft.proposed_us(applied.index, applied.term);
+        let log_time_lag_us = errors.log_time_lag_us_by_term.get(&applied.term).copied();
+        ExpiryConditions {
+            now_us: self.run.now_us,
+            proposed_us: proposed_us.unwrap_or(self.run.now_us),
+            term: applied.term,
+            anchor_error_us: leader_clock_error_us,
+            leaders_without_clock: errors.elections_without_agreed_time,
+            lag_us: log_time_lag_us.unwrap_or(UNLIMITED_LAG_US),
+        }
+    }
+
+    fn has_majority_of_correct_clocks(&self) -> bool {
+        let membership = &self.checker.membership;
+        let voter_hosts = membership.voters().filter_map(|id| self.hosts.with_id(id));
+        let wrong_clocks = voter_hosts.filter(|host| self.has_wrong_clock(host)).count();
+        wrong_clocks == 0 || 2 * wrong_clocks < membership.voters().count()
+    }
+
+    /// Returns the maximum error of a new leader's time while most clocks are correct, in
+    /// microseconds.
+    fn leader_clock_error_max_us(&self) -> u64 {
+        // The leader uses the time of a majority of agreeing clocks. At least one is correct.
+        let correct_clock_error_ms = self.clock_tolerance_ms().unsigned_abs();
+        let agreeing_clocks_spread_ms = self.run.plan.clock_bound_ms;
+        (correct_clock_error_ms + agreeing_clocks_spread_ms + ROUND_TRIP_MAX_MS) * 1_000
+    }
+}

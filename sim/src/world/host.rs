@@ -1,0 +1,384 @@
+//! State of one simulated host: its node, disk, clocks, open requests and waiting disk operations.
+//!
+//! A node that loses its disk must return as a new member, so each disk has its own Raft id. The
+//! low byte of the id contains the index of the host plus one, and the higher bytes count the disks
+//! of that host. The network can therefore deliver a message without a table of addresses.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Deref, Index, IndexMut, Range};
+
+use bytes::Bytes;
+use plimsoll::raft::{
+    DiskWrite, Identity, Member, Node, Now, RaftId, RequestId, Role, SnapshotJob,
+};
+use plimsoll::storage::{Batch, MemDisk, SnapshotMeta, Storage, StorageOptions};
+
+use super::bootstrap_node::BootstrapNode;
+use super::clock::HostClock;
+use super::disk_faults::arm_disk_fault;
+use super::events::{Event, HostIndex, ProcessId};
+use crate::faults::Fault;
+use crate::invariants::{
+    CampaignMonitor, DurableState, EntryFingerprint, LastCheck, ReceivedEntries,
+};
+
+/// The successive disks of a host are numbered, starting with this value.
+const FIRST_DISK_NUMBER: u64 = 1;
+/// Number of low bits in a Raft id that identify the host.
+const HOST_BITS: u32 = 8;
+/// Maximum number of events that wait for a paused node. Further messages are lost.
+const POSTPONED_EVENTS_MAX: usize = 2_000;
+
+/// Simulated computer with its node.
+#[derive(Debug)]
+pub struct Host {
+    pub(super) index: HostIndex,
+    /// Raft id of the node. A node that loses its disk returns with a new id.
+    pub(super) id: RaftId,
+    pub(super) clock: HostClock,
+
+    /// Raft node, or None if the process is down or has no cluster yet.
+    pub(super) node: Option<Node>,
+    /// Node that runs instead of the Raft node until the process belongs to a cluster.
+    pub(super) bootstrap_node: Option<BootstrapNode>,
+    /// Counter that grows with each start and crash, to tell the host's processes apart.
+    generation: u32,
+    /// Number of times that the process has started.
+    pub(super) start_count: u32,
+    /// Current pause of the process, or None if the process is not paused.
+    pub(super) pause: Option<Pause>,
+    /// Requests without a response, by the ids that the node uses.
+    pub(super) open_requests: BTreeMap<RequestId, OpenRequest>,
+    /// Number of requests since the last start. The node identifies each request by its number.
+    pub(super) request_count: u64,
+
+    /// The running process's storage, which owns the disk. None while the process is down.
+    pub(super) storage: Option<Storage<MemDisk>>,
+    /// The disk while the process is down. None while the process runs.
+    pub(super) disk: Option<MemDisk>,
+    pub(super) disk_faults: DiskFaults,
+    pub(super) disk_queue: DiskQueue,
+
+    /// Raft state that the node has synced and must not lose.
+    pub(super) durable: DurableState,
+    /// Log entries received from leaders since the last start.
+    pub(super) received_entries: ReceivedEntries,
+    /// State of the node when its invariants were last checked.
+    pub(super) last_check: LastCheck,
+    /// Checks that the node does not start an election without a reason.
+    pub(super) campaign_monitor: CampaignMonitor,
+    /// Time at which the node last became the leader, in microseconds.
+    pub(super) leader_since_us: u64,
+
+    /// True if the simulated operator wants the node to be a member of the cluster.
+    pub(super) should_be_member: bool,
+    /// True if the node started with an empty disk to bootstrap a cluster with other nodes.
+    pub(super) should_bootstrap: bool,
+    /// True if the node has become one of the first members of a new cluster.
+    pub(super) has_bootstrapped: bool,
+    /// Time at which the operator decided to remove the node from the cluster, in microseconds.
+    pub(super) removed_at_us: Option<u64>,
+}
+
+/// Suspension of a process by the operating system.
+#[derive(Debug)]
+pub(super) struct Pause {
+    /// Events that the process will handle after the pause.
+    pub postponed_events: VecDeque<Event>,
+    /// True if the node was the leader when the pause began.
+    pub was_leader: bool,
+}
+
+/// Request that a node has received and not answered yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpenRequest {
+    /// Id by which the client knows the request.
+    pub id: RequestId,
+    /// Deadline on the node's monotonic clock, in milliseconds.
+    pub deadline_ms: u64,
+    /// True if the request is a read that arrived while the cluster was stable.
+    pub is_read_in_stable_cluster: bool,
+    /// Simulated time at which the request arrived, in microseconds.
+    pub received_us: u64,
+    /// Number of messages that were lost, duplicated or delayed before the request arrived.
+    pub message_faults_at_arrival: u64,
+}
+
+/// Injected faults that currently affect a disk.
+#[derive(Debug, Default)]
+pub(super) struct DiskFaults {
+    pub is_full: bool,
+    /// Extra duration of each operation on a slow disk, in microseconds.
+    pub delay_us: u64,
+    /// True if synced data is corrupt, so that the node must refuse to start.
+    pub is_damaged: bool,
+    /// True if the disk was set up to send one write of the running process to a wrong offset.
+    pub has_misdirected_write: bool,
+}
+
+impl DiskFaults {
+    pub const fn may_have_corrupted_data(&self) -> bool {
+        self.is_damaged || self.has_misdirected_write
+    }
+}
+
+/// Disk operations of a node that are not complete.
+#[derive(Debug, Default)]
+pub(super) struct DiskQueue {
+    /// Writes that the node has requested and the disk has not begun.
+    pub waiting: VecDeque<DiskWrite>,
+    /// True if a write or a sync is scheduled.
+    pub is_busy: bool,
+    /// True if the node has written a batch since its start.
+    pub has_written: bool,
+    /// Batch that is written but not synced.
+    pub unsynced: Option<UnsyncedBatch>,
+    /// Snapshot that the node is about to save.
+    pub snapshot_job: Option<SnapshotJob>,
+    /// Log entries of each write that is not synced yet, with the sequence number of the write.
+    pub unsynced_entries: VecDeque<(u64, Vec<EntryFingerprint>)>,
+    /// Time at which the queue became full, in microseconds, or None if the queue has room.
+    pub full_since_us: Option<u64>,
+}
+
+/// Batch of log entries that is written but not synced.
+#[derive(Debug)]
+pub(super) struct UnsyncedBatch {
+    /// Sequence number of the newest write that was merged into the batch.
+    pub write_number: u64,
+    pub batch: Batch,
+    /// Injected disk fault that affects this batch.
+    pub fault: Option<Fault>,
+}
+
+impl Host {
+    /// Creates a host with an empty disk and no running node.
+    fn new(index: HostIndex) -> Self {
+        Self {
+            index,
+            id: raft_id(index, FIRST_DISK_NUMBER),
+            clock: HostClock::accurate(),
+            node: None,
+            bootstrap_node: None,
+            generation: 0,
+            start_count: 0,
+            pause: None,
+            open_requests: BTreeMap::new(),
+            request_count: 0,
+            storage: None,
+            disk: Some(MemDisk::new()),
+            disk_faults: DiskFaults::default(),
+            disk_queue: DiskQueue::default(),
+            durable: DurableState::default(),
+            received_entries: ReceivedEntries::default(),
+            last_check: LastCheck::default(),
+            campaign_monitor: CampaignMonitor::default(),
+            leader_since_us: 0,
+            should_be_member: false,
+            should_bootstrap: false,
+            has_bootstrapped: false,
+            removed_at_us: None,
+        }
+    }
+
+    /// Returns the Raft node, or None if the process is down or has no cluster yet.
+    #[must_use]
+    pub const fn node(&self) -> Option<&Node> {
+        self.node.as_ref()
+    }
+
+    /// Returns the index of the host, from 0.
+    #[must_use]
+    pub const fn index(&self) -> u8 {
+        self.index
+    }
+
+    /// Returns the Raft id of the node. A node that loses its disk returns with a new id.
+    #[must_use]
+    pub const fn id(&self) -> RaftId {
+        self.id
+    }
+
+    /// Returns true if the Raft node is running or paused.
+    #[must_use]
+    pub const fn is_up(&self) -> bool {
+        self.node.is_some()
+    }
+
+    pub(super) const fn is_up_or_bootstrapping(&self) -> bool {
+        self.node.is_some() || self.bootstrap_node.is_some()
+    }
+
+    /// Returns true if the node should bootstrap a cluster and belongs to no cluster yet.
+    pub(super) const fn is_waiting_for_cluster(&self) -> bool {
+        self.should_bootstrap && !self.has_bootstrapped
+    }
+
+    /// Returns true if the node is paused.
+    #[must_use]
+    pub const fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// Returns true if the node considers itself the leader.
+    pub(super) fn is_leader(&self) -> bool {
+        self.node().is_some_and(|node| node.role() == Role::Leader)
+    }
+
+    /// Returns the time that the host's clocks show. `true_us` is the simulated time in
+    /// microseconds.
+    #[must_use]
+    pub fn now(&self, true_us: u64) -> Now {
+        self.clock.now(true_us)
+    }
+
+    /// Returns the name and id under which the cluster knows the node.
+    pub(super) fn member(&self) -> Member {
+        Member { id: self.id, name: format!("n{}", self.index), address: String::new() }
+    }
+
+    pub(super) const fn current_process(&self) -> ProcessId {
+        ProcessId { host: self.index, generation: self.generation }
+    }
+
+    /// Returns the id that the host's process will have after its next start.
+    pub(super) const fn next_process(&self) -> ProcessId {
+        ProcessId { host: self.index, generation: self.generation + 1 }
+    }
+
+    /// Cancels all events that are scheduled for the current process, including a restart.
+    pub(super) const fn cancel_scheduled_events(&mut self) {
+        // The simulator drops events that were scheduled with an older value of this counter.
+        self.generation += 1;
+    }
+
+    /// Keeps an event until the pause of the process ends.
+    pub(super) fn postpone(&mut self, event: Event) {
+        let pause = self.pause.as_mut().expect("only a paused process postpones events");
+        let is_full = pause.postponed_events.len() >= POSTPONED_EVENTS_MAX;
+        let is_message = matches!(event, Event::Deliver(_));
+        // Drop messages beyond the limit, like a full socket buffer.
+        if is_full && is_message {
+            return;
+        }
+        pause.postponed_events.push_back(event);
+    }
+
+    pub(super) const fn storage_mut(&mut self) -> &mut Storage<MemDisk> {
+        self.storage.as_mut().expect("a running process has a storage")
+    }
+
+    /// Closes the storage without a sync, and returns the disk.
+    pub(super) fn close_storage(&mut self) -> MemDisk {
+        self.storage.take().expect("a running process has a storage").into_disk()
+    }
+
+    /// Makes one of the next disk operations of the running process fail, if a fault is given.
+    pub(super) fn arm_disk_fault(&mut self, fault: Option<Fault>) {
+        if let Some(fault) = fault {
+            arm_disk_fault(self.storage_mut().disk_mut(), fault);
+        }
+    }
+
+    /// Makes the disk accept writes again after it was full.
+    pub(super) fn free_disk_space(&mut self) {
+        self.disk_faults.is_full = false;
+        if let Some(storage) = &mut self.storage {
+            storage.disk_mut().set_capacity(None);
+        }
+    }
+
+    /// Writes a member's identity and the first snapshot of its cluster to the empty disk.
+    pub(super) fn write_first_state(
+        &mut self,
+        options: StorageOptions,
+        identity: &Identity,
+        (snapshot_meta, snapshot_bytes): &(SnapshotMeta, Bytes),
+    ) {
+        let disk = self.disk.take().expect("the host has a disk before its first start");
+        let (mut storage, _) = Storage::open(disk, options).expect("an empty disk can be opened");
+        storage.save_snapshot(*snapshot_meta, snapshot_bytes).expect("a new disk has no faults");
+        storage.save_identity(&identity.encode()).expect("a new disk has no faults");
+        self.disk = Some(storage.into_disk());
+    }
+
+    /// Replaces the disk with an empty one, and gives the node a new Raft id.
+    pub(super) fn replace_disk(&mut self) {
+        self.id = raft_id(self.index, self.disk_number() + 1);
+        self.disk = Some(MemDisk::new());
+        self.storage = None;
+        self.disk_faults.is_damaged = false;
+        self.disk_faults.has_misdirected_write = false;
+        self.should_bootstrap = false;
+        self.durable = DurableState::default();
+    }
+
+    pub(super) const fn has_replacement_disk(&self) -> bool {
+        self.disk_number() != FIRST_DISK_NUMBER
+    }
+
+    const fn disk_number(&self) -> u64 {
+        self.id.0 >> HOST_BITS
+    }
+}
+
+/// All hosts of a simulated cluster, by their index.
+pub(super) struct Hosts(Vec<Host>);
+
+impl Hosts {
+    pub fn new(count: u8) -> Self {
+        Self((0..count).map(Host::new).collect())
+    }
+
+    pub fn indexes(&self) -> Range<HostIndex> {
+        0..u8::try_from(self.len()).expect("a world has few hosts")
+    }
+
+    /// Returns the host whose node currently has this Raft id, or None.
+    pub fn with_id(&self, id: RaftId) -> Option<&Host> {
+        self.get(usize::from(host_of(id))).filter(|host| host.id == id)
+    }
+
+    /// Returns the running leader with the newest term, or None.
+    pub fn leader(&self) -> Option<HostIndex> {
+        // A paused or disconnected leader may not know yet that a newer leader exists.
+        let leads = |node: &Node| node.role() == Role::Leader && node.stopped().is_none();
+        let leaders = self.iter().filter(|host| host.node().is_some_and(leads));
+        leaders.max_by_key(|host| host.last_check.term).map(Host::index)
+    }
+}
+
+impl Deref for Hosts {
+    type Target = Vec<Host>;
+
+    fn deref(&self) -> &Vec<Host> {
+        &self.0
+    }
+}
+
+impl Index<HostIndex> for Hosts {
+    type Output = Host;
+
+    fn index(&self, index: HostIndex) -> &Host {
+        &self.0[usize::from(index)]
+    }
+}
+
+impl IndexMut<HostIndex> for Hosts {
+    fn index_mut(&mut self, index: HostIndex) -> &mut Host {
+        &mut self.0[usize::from(index)]
+    }
+}
+
+/// Returns the Raft id of a host's node. `disk_number` starts at 1 and grows with each lost disk.
+#[must_use]
+pub const fn raft_id(host_index: u8, disk_number: u64) -> RaftId {
+    RaftId((disk_number << HOST_BITS) | (host_index as u64 + 1))
+}
+
+/// Returns the index of the host to which a Raft id belongs.
+#[must_use]
+pub const fn host_of(id: RaftId) -> u8 {
+    // The low byte of the id is the index of the host plus one.
+    ((id.0 & 0xff) as u8).wrapping_sub(1)
+}

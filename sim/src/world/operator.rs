@@ -1,0 +1,240 @@
+//! Changes the membership of a simulated Raft cluster, as a human operator would.
+//!
+//! Faults decide which hosts should be members. The simulated *operator* regularly compares this
+//! with the current configuration and requests one change at a time. It adds missing nodes as
+//! learners and promotes learners to voters. A promotion and the removal of the replaced voter form
+//! one joint change. Finally, it removes members that should no longer belong to the cluster. It
+//! sends each request to a random running node, and repeats it until the change has happened.
+
+use std::collections::BTreeSet;
+
+use plimsoll::raft::{FailureReason, MemberChange, RaftId, Request, RequestId, Response, Status};
+
+use super::{Event, Host, HostIndex, Injection, SHORTEST_DELAY_US, SentRequest, World};
+use crate::choices::Subject;
+use crate::coverage::{Coverage, Mark};
+use crate::invariants::Violation;
+
+/// Interval at which the simulated operator looks at the cluster, in microseconds.
+pub(super) const OPERATOR_INTERVAL_US: u64 = 500_000;
+/// Time that the simulated operator needs to replace a damaged disk, in microseconds.
+const DISK_REPLACEMENT_US: u64 = 500_000;
+/// Client id of the simulated operator. No simulated client has this id.
+const OPERATOR_CLIENT_ID: u8 = u8::MAX;
+/// Timeout of a membership change or a leadership transfer, in milliseconds.
+const REQUEST_TIMEOUT_MS: u64 = 3_000;
+/// Time for which a node keeps running after its removal from the cluster, in microseconds.
+const REMOVED_NODE_LIFETIME_US: u64 = 8_000_000;
+/// Random membership changes do not grow the cluster beyond this size.
+const MEMBERS_MAX: usize = 5;
+/// Random membership changes do not shrink the cluster below this size.
+const MEMBERS_MIN: usize = 3;
+
+/// Simulated person who replaces disks and requests membership changes.
+#[derive(Debug, Default)]
+pub(super) struct Operator {
+    /// Requests of the operator that have no response yet.
+    open_requests: BTreeSet<RequestId>,
+    /// Number of membership changes requested so far.
+    change_count: u32,
+    /// True if the operator regularly compares the actual membership with the desired one.
+    is_reconciling: bool,
+}
+
+impl Operator {
+    /// Makes the simulated operator adjust the membership regularly from now on.
+    pub const fn start_reconciling(&mut self) {
+        self.is_reconciling = true;
+    }
+
+    /// Returns true if an open request comes from the operator, and not from a client.
+    pub fn has_sent(&self, request: RequestId) -> bool {
+        self.open_requests.contains(&request)
+    }
+
+    pub fn forget_request(&mut self, request: RequestId) {
+        self.open_requests.remove(&request);
+    }
+
+    pub fn handle_response(&mut self, response: &Response, coverage: &mut Coverage) {
+        self.forget_request(response.request);
+        if let Err(failure) = &response.result
+            && matches!(failure.reason, FailureReason::Refused(_))
+        {
+            coverage.mark(Mark::ChangeRefused);
+        }
+    }
+}
+
+impl World {
+    /// Does the regular work of the simulated operator, such as replacing damaged disks.
+    pub(super) fn run_operator(&mut self) -> Result<(), Violation> {
+        if self.run.is_over {
+            return Ok(());
+        }
+        self.schedule_after(OPERATOR_INTERVAL_US, Event::RunOperator);
+        self.resolve_bootstrap_conflicts()?;
+        if self.operator.is_reconciling {
+            self.replace_damaged_disks();
+            self.stop_removed_nodes()?;
+            self.reconcile_membership();
+        }
+        Ok(())
+    }
+
+    /// Gives an empty disk to each stopped node whose disk is damaged.
+    fn replace_damaged_disks(&mut self) {
+        for index in self.hosts.indexes() {
+            let host = &self.hosts[index];
+            if host.disk_faults.is_damaged && !host.is_up() {
+                self.start_on_new_disk(index, DISK_REPLACEMENT_US);
+            }
+        }
+    }
+
+    /// Gives an empty disk to a stopped host, and starts a new node there after a delay.
+    pub(super) fn start_on_new_disk(&mut self, index: HostIndex, delay_us: u64) {
+        let host = &mut self.hosts[index];
+        host.replace_disk();
+        host.cancel_scheduled_events();
+        self.schedule_start(index, delay_us);
+    }
+
+    /// Stops the nodes that were removed from the cluster some time ago, and empties their disks.
+    fn stop_removed_nodes(&mut self) -> Result<(), Violation> {
+        // In the last phase of the run, keep removed nodes running for the final checks.
+        if self.run.is_healed {
+            return Ok(());
+        }
+        for index in self.hosts.indexes() {
+            let Some(removed_at_us) = self.hosts[index].removed_at_us else { continue };
+            let is_due = self.run.now_us >= removed_at_us + REMOVED_NODE_LIFETIME_US;
+            if is_due && !self.is_voter(index) {
+                self.stop_node(index)?;
+                self.hosts[index].removed_at_us = None;
+                self.hosts[index].replace_disk();
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests the next change if the membership differs from the desired one.
+    fn reconcile_membership(&mut self) {
+        let Some(leader) = self.hosts.leader() else { return };
+        let status = self.hosts[leader].node().expect("the leader is running").status();
+
+        // Raft allows one membership change at a time.
+        let is_in_joint_consensus = !status.outgoing.is_empty();
+        if is_in_joint_consensus {
+            self.run.coverage.mark(Mark::Joint);
+            return;
+        }
+        let changes = self.next_changes(&status);
+        if !changes.is_empty() {
+            self.request_changes(changes);
+        }
+    }
+
+    /// Returns the changes to request together next, or an empty list if the membership is right.
+    fn next_changes(&self, leader_status: &Status) -> Vec<MemberChange> {
+        let Status { voters, learners, .. } = leader_status;
+        let members: BTreeSet<RaftId> = voters.union(learners).copied().collect();
+        let desired_ids: BTreeSet<RaftId> = self.desired_members().map(Host::id).collect();
+
+        // A new member first receives the log as a learner.
+        if let Some(host) = self.desired_members().find(|host| !members.contains(&host.id)) {
+            return vec![MemberChange::AddLearner(host.member())];
+        }
+
+        let is_up = |id: RaftId| self.hosts.with_id(id).is_some_and(Host::is_up);
+        let to_promote = learners.iter().copied().find(|id| desired_ids.contains(id) && is_up(*id));
+        let to_remove = members.iter().copied().find(|id| !desired_ids.contains(id));
+        match (to_promote, to_remove) {
+            // Do both at once, unless the only voter could not hand over its leadership first.
+            (Some(learner), Some(member)) if voters.len() > 1 => {
+                vec![MemberChange::Promote(learner), MemberChange::Remove(member)]
+            }
+            (Some(learner), _) => vec![MemberChange::Promote(learner)],
+            (None, Some(member)) => vec![MemberChange::Remove(member)],
+            (None, None) => Vec::new(),
+        }
+    }
+
+    fn desired_members(&self) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(|host| host.should_be_member)
+    }
+
+    /// Requests a membership change at a random node, which forwards it to the leader if necessary.
+    fn request_changes(&mut self, changes: Vec<MemberChange>) {
+        if self.network.has_cuts() {
+            self.run.coverage.mark(Mark::ChangeInPartition);
+        }
+        if changes.iter().any(|change| matches!(change, MemberChange::Promote(_))) {
+            self.run.coverage.mark(Mark::Promoted);
+        }
+
+        // Send the request to a random running node.
+        self.operator.change_count += 1;
+        let operation =
+            Subject::Operation { client: OPERATOR_CLIENT_ID, n: self.operator.change_count };
+        let running: Vec<_> = self.hosts.indexes().filter(|i| self.hosts[*i].is_up()).collect();
+        let receiver = self.run.rng_for(operation).pick(&running);
+        self.send_operator_request(receiver, Request::Change(changes));
+    }
+
+    /// Starts a new node on an unused host, for the operator to add to the cluster.
+    ///
+    /// Does nothing if the cluster is full or not bootstrapped yet, or if all hosts are in use.
+    pub(super) fn add_member(&mut self) -> Injection {
+        if self.desired_members().count() >= MEMBERS_MAX || self.is_bootstrapping() {
+            return Injection::Skipped;
+        }
+        let is_unused =
+            |host: &&Host| !host.should_be_member && !host.is_up() && host.removed_at_us.is_none();
+        let Some(index) = self.hosts.iter().find(is_unused).map(Host::index) else {
+            return Injection::Skipped;
+        };
+
+        self.hosts[index].should_be_member = true;
+        self.start_on_new_disk(index, SHORTEST_DELAY_US);
+        self.operator.start_reconciling();
+        Injection::Done
+    }
+
+    /// Marks a member for removal from the cluster.
+    ///
+    /// Does nothing during the bootstrap, or if too few members would remain.
+    pub(super) fn remove_member(&mut self, index: HostIndex) -> Injection {
+        if self.desired_members().count() <= MEMBERS_MIN || self.is_bootstrapping() {
+            return Injection::Skipped;
+        }
+        let host = &mut self.hosts[index];
+        if !host.should_be_member {
+            return Injection::Skipped;
+        }
+
+        // The operator requests the removal in its next round.
+        host.should_be_member = false;
+        host.removed_at_us = Some(self.run.now_us);
+        self.operator.start_reconciling();
+        Injection::Done
+    }
+
+    /// Asks the leader to transfer its leadership, if `target` is another voter.
+    pub(super) fn request_leadership_transfer(&mut self, target: HostIndex) -> Injection {
+        let Some(leader) = self.hosts.leader() else { return Injection::Skipped };
+        if target == leader || !self.is_voter(target) {
+            return Injection::Skipped;
+        }
+        self.send_operator_request(leader, Request::Transfer(self.hosts[target].id));
+        Injection::Done
+    }
+
+    fn send_operator_request(&mut self, receiver: HostIndex, request: Request) {
+        self.last_request_id += 1;
+        let id = RequestId(self.last_request_id);
+        self.operator.open_requests.insert(id);
+        let request = Box::new(SentRequest { id, request, timeout_ms: REQUEST_TIMEOUT_MS });
+        self.schedule_after(SHORTEST_DELAY_US, Event::ReceiveRequest { host: receiver, request });
+    }
+}

@@ -1,0 +1,96 @@
+//! Checks that a stable cluster serves reads.
+//!
+//! Faults, elections, starts and membership changes make a cluster *unstable*, and reads may then
+//! fail. Some time after the last of these events, each read must succeed. The loss or delay of one
+//! or two messages is no excuse.
+
+use plimsoll::raft::{Failure, FailureReason, Node, Request};
+
+use super::host::OpenRequest;
+use super::{Host, HostIndex, World};
+use crate::invariants::{READS_SERVED, Violation};
+use crate::names::NodeName;
+
+/// Time without faults and elections after which the cluster counts as stable, in microseconds.
+const STABLE_AFTER_US: u64 = 2_000_000;
+/// A read must succeed even if this many messages are lost, duplicated or delayed meanwhile.
+const TOLERATED_MESSAGE_FAULTS: u64 = 2;
+/// Maximum number of committed log entries that an up-to-date node may lack.
+const MISSING_ENTRIES_MAX: u64 = 32;
+/// A read with a shorter timeout than this may fail even in a stable cluster. In milliseconds.
+const READ_TIMEOUT_MIN_MS: u64 = 2_000;
+
+/// Record of the events that allow a read to fail.
+#[derive(Debug, Default)]
+pub(super) struct Stability {
+    /// End of the latest crash, partition, election or similar event, in microseconds.
+    unstable_until_us: u64,
+    /// Number of messages that a fault has dropped, duplicated or delayed.
+    pub message_faults: u64,
+}
+
+impl Stability {
+    /// Records that reads may fail until the given time, for example because of an election.
+    pub fn mark_unstable_until(&mut self, until_us: u64) {
+        self.unstable_until_us = self.unstable_until_us.max(until_us);
+    }
+}
+
+impl World {
+    /// Returns true if a request that arrives now is a read that the node is expected to serve.
+    pub(super) fn is_read_in_stable_cluster(
+        &self,
+        index: HostIndex,
+        request: &Request,
+        timeout_ms: u64,
+    ) -> bool {
+        *request == Request::Read
+            && timeout_ms >= READ_TIMEOUT_MIN_MS
+            && self.is_cluster_stable()
+            && self.is_up_to_date(index)
+            && self.is_voter(index)
+    }
+
+    /// Returns true if the cluster has a leader, and has had no fault or election for a while.
+    fn is_cluster_stable(&self) -> bool {
+        let Some(leader) = self.hosts.leader() else { return false };
+        let calm_since_us =
+            self.stability.unstable_until_us.max(self.hosts[leader].leader_since_us);
+        self.run.now_us > calm_since_us + STABLE_AFTER_US
+    }
+
+    /// Returns true if a node has nearly all committed entries, so that it needs no snapshot.
+    fn is_up_to_date(&self, index: HostIndex) -> bool {
+        let commit_index = |host: &Host| host.node().map_or(0, Node::commit);
+        let highest_commit_index = self.hosts.iter().map(commit_index).max().unwrap_or(0);
+        highest_commit_index <= commit_index(&self.hosts[index]) + MISSING_ENTRIES_MAX
+    }
+
+    /// Returns a violation if a read has timed out although the cluster was stable all the time.
+    pub(super) fn check_failed_request(
+        &self,
+        index: HostIndex,
+        failure: &Failure,
+        request: &OpenRequest,
+    ) -> Result<(), Violation> {
+        let has_timed_out =
+            matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
+        if !request.is_read_in_stable_cluster || !has_timed_out {
+            return Ok(());
+        }
+
+        // Faults after the arrival of the read excuse the failure.
+        let message_faults = self.stability.message_faults - request.message_faults_at_arrival;
+        let became_unstable = self.stability.unstable_until_us >= request.received_us;
+        if became_unstable || message_faults > TOLERATED_MESSAGE_FAULTS {
+            return Ok(());
+        }
+
+        let waited_ms = (self.run.now_us - request.received_us) / 1_000;
+        Err(READS_SERVED.broken(format!(
+            "{} failed to answer the read request {} within {waited_ms} ms",
+            NodeName(index),
+            request.id.0
+        )))
+    }
+}
