@@ -10,26 +10,28 @@ use bytes::Bytes;
 
 use super::error::TransportError;
 
-/// Size of the length with which each frame starts, in bytes.
-const LENGTH_BYTES: usize = 4;
+/// Size of a frame's length prefix in bytes.
+pub(super) const PREFIX_BYTES: usize = 4;
 
-/// Decoder with the incomplete last frame.
+/// Splits a stream of bytes into frames, and buffers a frame until it is complete.
 #[derive(Debug, Default)]
 pub(super) struct FrameDecoder {
-    length: [u8; LENGTH_BYTES],
-    /// Number of bytes in `length` that have arrived.
-    length_bytes: usize,
+    /// Length prefix of the current frame.
+    prefix: [u8; PREFIX_BYTES],
+    /// Number of bytes of the length prefix that have arrived.
+    prefix_filled: usize,
     body: Vec<u8>,
 }
 
 impl FrameDecoder {
     /// Returns true if the last frame is complete.
     pub(super) const fn is_between_frames(&self) -> bool {
-        self.length_bytes == 0
+        self.prefix_filled == 0
     }
 
-    /// Decodes the next part of the data, and adds all complete frames to `frames`. Each frame has
-    /// its own memory.
+    /// Decodes the next bytes of the stream, and appends each completed frame to `frames`.
+    ///
+    /// Frames share no memory, so a frame that the caller keeps does not keep others allocated.
     ///
     /// # Errors
     /// If a frame is longer than `bytes_max`. `frames` then contains the frames before it.
@@ -39,42 +41,47 @@ impl FrameDecoder {
         bytes_max: usize,
         frames: &mut VecDeque<Bytes>,
     ) -> Result<(), TransportError> {
-        // Each frame starts with its length. The data can end anywhere, even within the length.
         while !data.is_empty() {
-            let missing_length = &mut self.length[self.length_bytes..];
-            let (part, rest) = data.split_at(missing_length.len().min(data.len()));
-            missing_length[..part.len()].copy_from_slice(part);
-            self.length_bytes += part.len();
-            data = rest;
-            if self.length_bytes < LENGTH_BYTES {
+            // Read the length prefix, which may itself arrive in parts.
+            let part = take_up_to(&mut data, PREFIX_BYTES - self.prefix_filled);
+            self.prefix[self.prefix_filled..][..part.len()].copy_from_slice(part);
+            self.prefix_filled += part.len();
+            if self.prefix_filled < PREFIX_BYTES {
                 return Ok(());
             }
-            let length = u32::from_be_bytes(self.length) as usize;
+            let length = u32::from_be_bytes(self.prefix) as usize;
             if length > bytes_max {
                 return Err(TransportError::Oversized { bytes: length, bytes_max });
             }
 
-            let missing_bytes = length - self.body.len();
-            let (part, rest) = data.split_at(missing_bytes.min(data.len()));
-            self.append(part, missing_bytes);
-            data = rest;
+            // Read the body.
+            let part = take_up_to(&mut data, length - self.body.len());
+            self.append_to_body(part, length);
             if self.body.len() == length {
                 frames.push_back(std::mem::take(&mut self.body).into());
-                self.length_bytes = 0;
+                self.prefix_filled = 0;
             }
         }
         Ok(())
     }
 
-    /// Adds a part of a frame that lacks `missing_bytes`. The capacity doubles as data arrives, up
-    /// to the length of the frame.
-    fn append(&mut self, part: &[u8], missing_bytes: usize) {
-        if self.body.capacity() - self.body.len() < part.len() {
-            let additional_bytes = part.len().max(self.body.len()).min(missing_bytes);
-            self.body.reserve_exact(additional_bytes);
+    /// Appends bytes to the frame's body. The buffer doubles when it is full, up to `frame_length`.
+    fn append_to_body(&mut self, part: &[u8], frame_length: usize) {
+        let free_bytes = self.body.capacity() - self.body.len();
+        if free_bytes < part.len() {
+            let missing_bytes = frame_length - self.body.len();
+            let growth_bytes = part.len().max(self.body.len());
+            self.body.reserve_exact(growth_bytes.min(missing_bytes));
         }
         self.body.extend_from_slice(part);
     }
+}
+
+/// Removes up to `count` bytes from the start of `data` and returns them.
+fn take_up_to<'a>(data: &mut &'a [u8], count: usize) -> &'a [u8] {
+    let (taken, rest) = data.split_at(count.min(data.len()));
+    *data = rest;
+    taken
 }
 
 #[cfg(test)]
@@ -86,19 +93,19 @@ mod tests {
 
     const BYTES_MAX: usize = 300;
 
-    /// Frames in some data, and whether the data ends with a complete frame.
+    /// Decoded frames, and true if no incomplete frame follows them.
     type Decoded = (Vec<Bytes>, Result<bool, TransportError>);
 
-    /// Decodes data that arrives in these parts.
+    /// Feeds the parts to a new decoder, one after the other.
     fn decode_parts(parts: &[&[u8]]) -> Decoded {
-        let (mut decoder, mut frames) = (FrameDecoder::default(), VecDeque::new());
+        let mut decoder = FrameDecoder::default();
+        let mut frames = VecDeque::new();
         let result = parts.iter().try_for_each(|part| decoder.decode(part, BYTES_MAX, &mut frames));
         (frames.into(), result.map(|()| decoder.is_between_frames()))
     }
 
-    /// Decodes data that has arrived completely.
+    /// Decodes all data at once. This is the reference for the incremental decoder.
     fn decode_whole(mut data: &[u8]) -> Decoded {
-        // This simple decoder shows which result the tested one must have for the same data.
         let mut frames = Vec::new();
         while let Some((length, rest)) = data.split_first_chunk() {
             let bytes = u32::from_be_bytes(*length) as usize;
@@ -116,9 +123,7 @@ mod tests {
     fn split(mut data: &[u8], lengths: Vec<usize>) -> Vec<&[u8]> {
         let mut parts = Vec::new();
         for length in lengths {
-            let (part, rest) = data.split_at(length.min(data.len()));
-            parts.push(part);
-            data = rest;
+            parts.push(take_up_to(&mut data, length));
         }
         parts.push(data);
         parts
@@ -126,16 +131,18 @@ mod tests {
 
     /// Generates data for the decoder: frames, or random bytes.
     fn received_data() -> impl Strategy<Value = Vec<u8>> {
-        // Most frames are short. A few have about the maximum length, and some of them exceed it.
-        let body = prop_oneof![9 => vec(any::<u8>(), 0..40), 1 => vec(any::<u8>(), 280..310)];
+        let short_body = vec(any::<u8>(), 0..40);
+        let body_near_limit = vec(any::<u8>(), BYTES_MAX - 20..BYTES_MAX + 10);
+        let body = prop_oneof![9 => short_body, 1 => body_near_limit];
         let frames = (vec(body, 0..8), any::<prop::sample::Index>()).prop_map(|(bodies, end)| {
             let mut data = Vec::new();
             for body in bodies {
                 data.extend_from_slice(&(body.len() as u32).to_be_bytes());
                 data.extend_from_slice(&body);
             }
-            // In half of the cases, the data ends early, as when a connection breaks.
-            data.truncate(end.index(2 * data.len() + 1));
+            // Simulate a broken connection. In half of the cases, the cut is past the end.
+            let cut_position = end.index(2 * data.len() + 1);
+            data.truncate(cut_position);
             data
         });
         let random_bytes = vec(prop_oneof![Just(0), any::<u8>()], 0..100);
@@ -155,8 +162,10 @@ mod tests {
     #[test]
     fn decoder_allocates_memory_only_as_bytes_arrive() {
         // A frame of 1,000,000 bytes arrives in parts of 1,000 bytes, after its length.
-        let (frame_bytes, part) = (1_000_000_usize, [7_u8; 1_000]);
-        let (mut decoder, mut frames) = (FrameDecoder::default(), VecDeque::new());
+        let frame_bytes = 1_000_000_usize;
+        let part = [7_u8; 1_000];
+        let mut decoder = FrameDecoder::default();
+        let mut frames = VecDeque::new();
         decoder.decode(&(frame_bytes as u32).to_be_bytes(), frame_bytes, &mut frames).unwrap();
         assert_eq!(decoder.body.capacity(), 0);
 

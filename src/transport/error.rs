@@ -24,12 +24,12 @@ pub enum TransportError {
     Unreachable {
         /// Address, as the caller has passed it.
         address: String,
-        /// Error of the last IP address that was tried.
+        /// Reason why the last connection attempt failed.
         why: String,
     },
     /// An operation took too long.
     Timeout {
-        /// Name of the operation.
+        /// Activity that timed out, such as "connecting to the peer".
         doing: &'static str,
         /// Time limit in milliseconds.
         after_ms: u64,
@@ -41,7 +41,7 @@ pub enum TransportError {
     },
     /// The peer closed the connection too early.
     Cut {
-        /// Part of the protocol that is incomplete.
+        /// Data that was cut off: "the handshake" or "a frame".
         what: &'static str,
     },
     /// The peer uses another protocol.
@@ -51,13 +51,13 @@ pub enum TransportError {
         /// Version of the peer.
         peer: u8,
     },
-    /// The peer has another secret.
+    /// The peer's secret differs from the local secret.
     Secret,
     /// The peer has too many connections.
     Full,
     /// The greeting of the peer is invalid.
     Greeting(DecodeError),
-    /// A record was damaged, repeated, reordered or removed on the way.
+    /// An encrypted record (a piece of the stream) was changed, repeated, reordered or lost in transit.
     Tampered {
         /// Number of the record, from 0.
         record: u64,
@@ -74,12 +74,12 @@ pub enum TransportError {
         /// Length of the frame in bytes.
         bytes: usize,
     },
-    /// The name or address in the own greeting is too long.
+    /// The name or address in the local greeting is too long to send.
     GreetingTooLong {
-        /// `name` or `address`.
+        /// Field of the greeting that is too long: `name` or `address`.
         field: &'static str,
     },
-    /// The operating system has no random numbers.
+    /// The random number generator of the operating system has failed.
     Random,
 }
 

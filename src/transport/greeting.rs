@@ -15,15 +15,23 @@ use crate::raft::{ClusterId, RaftId};
 const ROLE_PEER: u8 = 0;
 const ROLE_CLIENT: u8 = 1;
 
-/// Maximum size of a greeting in bytes: role, two ids, two texts with their lengths.
-pub(super) const GREETING_BYTES_MAX: usize = 1 + 2 * 9 + 2 * (2 + GREETING_TEXT_BYTES_MAX);
+/// Size of an optional id in bytes: a presence flag and 64 bits.
+const ID_BYTES_MAX: usize = 1 + 8;
 
-/// Description of one side of a connection. The other side decides whether to accept it.
+/// Maximum size of a name or address in bytes, with its length prefix.
+const TEXT_BYTES_MAX: usize = 2 + GREETING_TEXT_BYTES_MAX;
+
+/// Maximum size of a greeting in bytes: a role byte, two ids, a name and an address.
+pub(super) const GREETING_BYTES_MAX: usize = 1 + 2 * ID_BYTES_MAX + 2 * TEXT_BYTES_MAX;
+
+/// First message on a connection, in which the sender identifies itself.
+///
+/// The receiver uses the greeting to decide whether to keep the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Greeting {
     /// Node or client.
     pub role: Role,
-    /// Cluster that the sender belongs to, or expects. None if it knows no cluster yet.
+    /// Cluster that the sender belongs to or wants to reach, or None if the sender knows none yet.
     pub cluster: Option<ClusterId>,
     /// Raft id of a node.
     pub id: Option<RaftId>,

@@ -32,16 +32,17 @@ use crate::limits::HANDSHAKE_MS_MAX;
 
 const PREAMBLE: [u8; PREAMBLE_BYTES] = *b"PLIMSOLL\x01";
 const PREAMBLE_BYTES: usize = 9;
+const RESPONSE_HEADER_BYTES: usize = PREAMBLE_BYTES + 1;
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
-/// Size of a Noise message: a public key and an authentication tag.
-const MESSAGE_BYTES: usize = 32 + 16;
+/// Size of a key exchange message in bytes: a public key and an authentication tag.
+const KEY_EXCHANGE_BYTES: usize = 32 + 16;
 
-const RESULT_WELCOME: u8 = 0;
-const RESULT_SECRET: u8 = 1;
-const RESULT_FULL: u8 = 2;
+const RESULT_ACCEPTED: u8 = 0;
+const RESULT_WRONG_SECRET: u8 = 1;
+const RESULT_TOO_MANY_CONNECTIONS: u8 = 2;
 
-/// Maximum number of bytes that are read from a rejected peer.
+/// Maximum number of bytes to discard while waiting for a rejected peer to close the connection.
 const DISCARDED_BYTES_MAX: usize = 16 << 10;
 
 /// Performs the handshake of the side that has opened the connection. [`connect`](super::connect)
@@ -61,11 +62,11 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    within(timeout, async {
+    with_handshake_timeout(timeout, async {
         let greeting = greeting.encode()?;
         let mut streams = Streams { reader, writer };
         let keys = streams.initiate(secret).await?;
-        streams.greet(keys, &greeting).await
+        streams.exchange_greetings(keys, &greeting).await
     })
     .await
 }
@@ -86,29 +87,26 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    within(timeout, async {
-        // First, the two sides agree on encryption keys. This side is the server, and responds.
+    with_handshake_timeout(timeout, async {
         let greeting = greeting.encode()?;
         let mut streams = Streams { reader, writer };
         let keys = streams.respond(secret).await?;
-        streams.greet(keys, &greeting).await
+        streams.exchange_greetings(keys, &greeting).await
     })
     .await
 }
 
-/// Sends the result "too many connections" without reading anything.
+/// Rejects a peer's handshake because there are too many connections.
 pub(super) async fn turn_away<R, W>(reader: R, writer: W)
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut answer = [RESULT_FULL; PREAMBLE_BYTES + 1];
-    answer[..PREAMBLE_BYTES].copy_from_slice(&PREAMBLE);
-    Streams { reader, writer }.reject(&answer).await;
+    Streams { reader, writer }.reject(&response_header(RESULT_TOO_MANY_CONNECTIONS)).await;
 }
 
-/// Limits the duration of a handshake.
-async fn within<T>(
+/// Runs a handshake, and fails after `timeout` or [`HANDSHAKE_MS_MAX`], whichever is shorter.
+async fn with_handshake_timeout<T>(
     timeout: Duration,
     handshake: impl Future<Output = Result<T, TransportError>>,
 ) -> Result<T, TransportError> {
@@ -128,23 +126,23 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
         &mut self,
         secret: &Secret,
     ) -> Result<StatelessTransportState, TransportError> {
-        // Both sides begin with a preamble: the name and version of this protocol. Then they agree
-        // on keys by one message each of the Noise protocol.
-        let mut noise = builder(secret).build_initiator().map_err(|_| TransportError::Random)?;
-        let mut hello = [0; PREAMBLE_BYTES + MESSAGE_BYTES];
+        // Send the preamble (protocol name and version) and the first key exchange message.
+        let mut noise =
+            noise_builder(secret).build_initiator().map_err(|_| TransportError::Random)?;
+        let mut hello = [0; PREAMBLE_BYTES + KEY_EXCHANGE_BYTES];
         hello[..PREAMBLE_BYTES].copy_from_slice(&PREAMBLE);
         write_message(&mut noise, &mut hello[PREAMBLE_BYTES..])?;
         self.write(&hello).await?;
 
-        // Before its Noise message, the peer sends one byte: whether it accepts the connection.
-        read_preamble(&self.read().await?)?;
+        // Read the peer's preamble, its result, and the second key exchange message.
+        check_preamble(&self.read().await?)?;
         match self.read().await? {
-            [RESULT_WELCOME] => {}
-            [RESULT_SECRET] => return Err(TransportError::Secret),
-            [RESULT_FULL] => return Err(TransportError::Full),
+            [RESULT_ACCEPTED] => {}
+            [RESULT_WRONG_SECRET] => return Err(TransportError::Secret),
+            [RESULT_TOO_MANY_CONNECTIONS] => return Err(TransportError::Full),
             [_] => return Err(TransportError::Foreign),
         }
-        let answer: [u8; MESSAGE_BYTES] = self.read().await?;
+        let answer: [u8; KEY_EXCHANGE_BYTES] = self.read().await?;
         noise.read_message(&answer, &mut []).map_err(|_| TransportError::Secret)?;
         Ok(noise.into_stateless_transport_mode().expect("two messages make the handshake"))
     }
@@ -153,36 +151,37 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
         &mut self,
         secret: &Secret,
     ) -> Result<StatelessTransportState, TransportError> {
-        // Both sides begin with a preamble: the name and version of this protocol. If the versions
-        // differ, the peer needs that of this side, to report it.
-        let preamble = read_preamble(&self.read().await?);
+        // Check the peer's protocol name and version. On a version mismatch, send the local version
+        // so that the peer can report both.
+        let preamble = check_preamble(&self.read().await?);
         if matches!(preamble, Err(TransportError::Version { .. })) {
             self.reject(&PREAMBLE).await;
         }
         preamble?;
 
-        // Then they agree on keys by one message each of the Noise protocol. The response consists
-        // of the preamble, the result, and the message if the peer knows the secret.
-        let mut noise = builder(secret).build_responder().map_err(|_| TransportError::Random)?;
-        let hello: [u8; MESSAGE_BYTES] = self.read().await?;
-        let mut answer = [0; PREAMBLE_BYTES + 1 + MESSAGE_BYTES];
-        answer[..PREAMBLE_BYTES].copy_from_slice(&PREAMBLE);
+        // Read the first key exchange message. Only the same secret can authenticate it.
+        let mut noise =
+            noise_builder(secret).build_responder().map_err(|_| TransportError::Random)?;
+        let hello: [u8; KEY_EXCHANGE_BYTES] = self.read().await?;
         if noise.read_message(&hello, &mut []).is_err() {
-            answer[PREAMBLE_BYTES] = RESULT_SECRET;
-            self.reject(&answer[..=PREAMBLE_BYTES]).await;
+            self.reject(&response_header(RESULT_WRONG_SECRET)).await;
             return Err(TransportError::Secret);
         }
-        answer[PREAMBLE_BYTES] = RESULT_WELCOME;
-        write_message(&mut noise, &mut answer[PREAMBLE_BYTES + 1..])?;
-        self.write(&answer).await?;
+
+        // Accept the peer, and send the second key exchange message.
+        let mut response = [0; RESPONSE_HEADER_BYTES + KEY_EXCHANGE_BYTES];
+        let (header, message) = response.split_at_mut(RESPONSE_HEADER_BYTES);
+        header.copy_from_slice(&response_header(RESULT_ACCEPTED));
+        write_message(&mut noise, message)?;
+        self.write(&response).await?;
         Ok(noise.into_stateless_transport_mode().expect("two messages make the handshake"))
     }
 
-    /// Exchanges encrypted greetings. Only this proves that the peer has the new keys.
+    /// Exchanges encrypted greetings, which proves that the peer has derived the same session keys.
     ///
     /// Sends and receives at the same time: if both sides sent first, a small network buffer could
     /// block them.
-    async fn greet(
+    async fn exchange_greetings(
         self,
         keys: StatelessTransportState,
         greeting: &[u8],
@@ -192,8 +191,11 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
         let mut receiver = FrameReceiver::new(self.reader, decryptor);
         sender.push(greeting)?;
         let ((), received) =
-            tokio::try_join!(sender.flush(), receiver.receive_within(GREETING_BYTES_MAX))?;
-        let received = received.ok_or(TransportError::Cut { what: "the handshake" })?;
+            tokio::try_join!(sender.flush(), receiver.receive_at_most(GREETING_BYTES_MAX))?;
+        let Some(received) = received else {
+            // The peer has closed the connection without a greeting.
+            return Err(TransportError::Cut { what: "the handshake" });
+        };
         let peer = Greeting::decode(received).map_err(TransportError::Greeting)?;
         Ok(Connection { peer, sender, receiver })
     }
@@ -236,7 +238,14 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
     }
 }
 
-fn builder(secret: &Secret) -> Builder<'_> {
+/// Returns the start of the responder's message: the preamble and the result byte.
+fn response_header(result: u8) -> [u8; RESPONSE_HEADER_BYTES] {
+    let mut header = [result; RESPONSE_HEADER_BYTES];
+    header[..PREAMBLE_BYTES].copy_from_slice(&PREAMBLE);
+    header
+}
+
+fn noise_builder(secret: &Secret) -> Builder<'_> {
     let pattern = PATTERN.parse().expect("the pattern is well formed");
     Builder::new(pattern)
         .prologue(&PREAMBLE)
@@ -246,11 +255,11 @@ fn builder(secret: &Secret) -> Builder<'_> {
 
 fn write_message(noise: &mut HandshakeState, message: &mut [u8]) -> Result<(), TransportError> {
     let written = noise.write_message(&[], message).map_err(|_| TransportError::Random)?;
-    assert_eq!(written, MESSAGE_BYTES, "a key and a tag");
+    assert_eq!(written, KEY_EXCHANGE_BYTES, "a key and a tag");
     Ok(())
 }
 
-fn read_preamble(preamble: &[u8; PREAMBLE_BYTES]) -> Result<(), TransportError> {
+fn check_preamble(preamble: &[u8; PREAMBLE_BYTES]) -> Result<(), TransportError> {
     match preamble {
         [magic @ .., _] if *magic != PREAMBLE[..PREAMBLE_BYTES - 1] => Err(TransportError::Foreign),
         [.., PROTOCOL_VERSION] => Ok(()),

@@ -74,9 +74,9 @@ pub struct Connection<R = ReadHalf<TcpStream>, W = WriteHalf<TcpStream>> {
 /// Time limits of a connection to a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimits {
-    /// Limit of the whole attempt to connect.
+    /// Timeout of the whole attempt to connect, including the handshake.
     pub attempt: Duration,
-    /// Limit of the TCP connection to each address of the peer.
+    /// Timeout for opening a TCP connection to one IP address of the peer.
     pub dial: Duration,
     /// Time after which the operating system closes a connection if the peer does not acknowledge
     /// data. None means the default of the system, about 15 minutes. Only Linux and Android support
@@ -100,7 +100,7 @@ pub async fn connect(
     connect_within(limits, address, secret, greeting).await
 }
 
-/// Connects like [`connect`], with separate time limits.
+/// Connects like [`connect`], with separate timeouts for dialing and for unacknowledged data.
 ///
 /// # Errors
 /// As [`connect`].
@@ -114,11 +114,10 @@ pub(crate) async fn connect_within(
     let connection = async {
         let stream = dial(address, limits).await?;
         if let Some(limit) = limits.unacknowledged {
-            // If the peer does not acknowledge data for this time, the operating system closes the
-            // connection. On systems without this option, that takes longer.
+            // Systems without this option only take longer to detect a dead connection.
             _ = socket::limit_unacknowledged(&stream, limit);
         }
-        let (reader, writer) = halves(stream)?;
+        let (reader, writer) = split_without_delay(stream)?;
         initiate(reader, writer, secret, greeting, timeout).await
     };
     let after_ms = timeout.as_millis() as u64;
@@ -126,7 +125,7 @@ pub(crate) async fn connect_within(
     tokio::time::timeout(timeout, connection).await.unwrap_or(Err(timed_out))
 }
 
-/// Completes a connection that a listener has accepted.
+/// Performs the handshake on an incoming TCP connection.
 ///
 /// # Errors
 /// If the peer does not know the secret, or if the handshake takes longer than `timeout`.
@@ -136,7 +135,7 @@ pub async fn accept(
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
-    let (reader, writer) = halves(stream)?;
+    let (reader, writer) = split_without_delay(stream)?;
     respond(reader, writer, secret, greeting, timeout).await
 }
 
@@ -170,7 +169,7 @@ async fn dial(address: &str, limits: TimeLimits) -> Result<TcpStream, TransportE
 }
 
 /// Returns the halves of a TCP connection that sends each flushed frame at once, even a small one.
-fn halves(
+fn split_without_delay(
     stream: TcpStream,
 ) -> Result<(ReadHalf<TcpStream>, WriteHalf<TcpStream>), TransportError> {
     stream.set_nodelay(true).map_err(|error| TransportError::broken(&error))?;

@@ -27,16 +27,16 @@ pub struct FrameReceiver<R = ReadHalf<TcpStream>> {
     /// Records that have arrived and are not decrypted yet.
     input: BytesMut,
     /// Size of the next read from the socket.
-    read_bytes: usize,
+    next_read_size: usize,
     decoder: FrameDecoder,
     frames: VecDeque<Bytes>,
-    /// End of the connection, or None while it is open.
-    end: Option<ConnectionEnd>,
+    /// Reason why the connection has ended, or None while it is open.
+    close_reason: Option<CloseReason>,
 }
 
 /// Reason why no further data arrives on a connection.
 #[derive(Debug)]
-enum ConnectionEnd {
+enum CloseReason {
     /// The peer has closed the connection between two frames.
     Closed,
     Failed(TransportError),
@@ -48,25 +48,25 @@ impl<R: AsyncRead + Unpin> FrameReceiver<R> {
             reader,
             decryptor,
             input: BytesMut::new(),
-            read_bytes: READ_BYTES_MIN,
+            next_read_size: READ_BYTES_MIN,
             decoder: FrameDecoder::default(),
             frames: VecDeque::new(),
-            end: None,
+            close_reason: None,
         }
     }
 
     /// Waits for the next frame. Returns None if the peer has closed the connection.
     ///
-    /// If the future is dropped, the next call returns the same frame.
+    /// This method is cancel safe: dropping the future loses no frame.
     ///
     /// # Errors
     /// If the connection has failed or ended within a frame, or if the data is damaged or too long.
-    /// Complete frames are returned first. All later calls return the same error.
+    /// The error comes after all frames that arrived intact. All later calls return the same error.
     pub async fn receive(&mut self) -> Result<Option<Bytes>, TransportError> {
-        self.receive_within(FRAME_BYTES_MAX).await
+        self.receive_at_most(FRAME_BYTES_MAX).await
     }
 
-    pub(super) async fn receive_within(
+    pub(super) async fn receive_at_most(
         &mut self,
         bytes_max: usize,
     ) -> Result<Option<Bytes>, TransportError> {
@@ -74,36 +74,32 @@ impl<R: AsyncRead + Unpin> FrameReceiver<R> {
             if let Some(frame) = self.frames.pop_front() {
                 return Ok(Some(frame));
             }
-            match &self.end {
+            match &self.close_reason {
                 None => {}
-                Some(ConnectionEnd::Closed) => return Ok(None),
-                Some(ConnectionEnd::Failed(error)) => return Err(error.clone()),
+                Some(CloseReason::Closed) => return Ok(None),
+                Some(CloseReason::Failed(error)) => return Err(error.clone()),
             }
 
-            // Data arrives in encrypted records. Each can contain several frames, or a part of one.
-            match self.decrypt_record(bytes_max) {
-                Ok(true) => {}
-                // The next record has not arrived completely.
-                Ok(false) => self.end = self.read().await,
-                Err(error) => self.end = Some(ConnectionEnd::Failed(error)),
+            if let Err(reason) = self.advance(bytes_max).await {
+                self.close_reason = Some(reason);
             }
         }
     }
 
-    /// Decrypts the next record. Returns false if it has not arrived completely.
-    fn decrypt_record(&mut self, bytes_max: usize) -> Result<bool, TransportError> {
-        let Some(text) = self.decryptor.decrypt(&mut self.input)? else {
-            return Ok(false);
+    /// Decodes the next encrypted record into frames, or reads more data if the record is incomplete.
+    async fn advance(&mut self, bytes_max: usize) -> Result<(), CloseReason> {
+        let decrypted = self.decryptor.decrypt(&mut self.input).map_err(CloseReason::Failed)?;
+        let Some(plaintext) = decrypted else {
+            return self.read_socket().await;
         };
-        self.decoder.decode(text, bytes_max, &mut self.frames)?;
-        Ok(true)
+        self.decoder.decode(plaintext, bytes_max, &mut self.frames).map_err(CloseReason::Failed)
     }
 
-    /// Reads more data from the socket. Returns None if the connection is still open.
-    async fn read(&mut self) -> Option<ConnectionEnd> {
+    /// Reads more data from the socket. Fails if the connection has ended.
+    async fn read_socket(&mut self) -> Result<(), CloseReason> {
         // While there is nothing to read, free all buffers, so that idle connections are cheap.
         let read = poll_fn(|context| {
-            self.input.reserve(self.read_bytes);
+            self.input.reserve(self.next_read_size);
             let polled = pin!(self.reader.read_buf(&mut self.input)).poll(context);
             if polled.is_pending() && self.input.is_empty() {
                 self.input = BytesMut::new();
@@ -116,19 +112,19 @@ impl<R: AsyncRead + Unpin> FrameReceiver<R> {
 
         match read {
             Ok(0) if self.input.is_empty() && self.decoder.is_between_frames() => {
-                Some(ConnectionEnd::Closed)
+                Err(CloseReason::Closed)
             }
-            Ok(0) => Some(ConnectionEnd::Failed(TransportError::Cut { what: "a frame" })),
-            // Read more at once while much data arrives.
-            Ok(bytes) if bytes >= self.read_bytes => {
-                self.read_bytes = (2 * self.read_bytes).min(READ_BYTES_MAX);
-                None
+            Ok(0) => Err(CloseReason::Failed(TransportError::Cut { what: "a frame" })),
+            // Double the read size while the reads fill the buffer.
+            Ok(bytes_read) if bytes_read >= self.next_read_size => {
+                self.next_read_size = (2 * self.next_read_size).min(READ_BYTES_MAX);
+                Ok(())
             }
             Ok(_) => {
-                self.read_bytes = READ_BYTES_MIN;
-                None
+                self.next_read_size = READ_BYTES_MIN;
+                Ok(())
             }
-            Err(error) => Some(ConnectionEnd::Failed(TransportError::broken(&error))),
+            Err(error) => Err(CloseReason::Failed(TransportError::broken(&error))),
         }
     }
 }

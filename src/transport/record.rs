@@ -14,11 +14,11 @@ use snow::StatelessTransportState;
 
 use super::error::TransportError;
 
-const HEAD_BYTES: usize = 2;
+const PREFIX_BYTES: usize = 2;
 const TAG_BYTES: usize = 16;
 
 /// Maximum size of the data in a record before encryption, in bytes.
-const PLAIN_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
+const PLAINTEXT_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
 
 /// Encrypts the data that this side sends.
 #[derive(Debug)]
@@ -33,27 +33,28 @@ pub(super) struct Decryptor {
     keys: Arc<StatelessTransportState>,
     next_record: u64,
     /// Buffer for the decrypted data, used again for each record.
-    plain: Vec<u8>,
+    plaintext: Vec<u8>,
 }
 
 pub(super) fn new_pair(keys: StatelessTransportState) -> (Encryptor, Decryptor) {
     let keys = Arc::new(keys);
     let encryptor = Encryptor { keys: keys.clone(), next_record: 0 };
-    (encryptor, Decryptor { keys, next_record: 0, plain: Vec::new() })
+    (encryptor, Decryptor { keys, next_record: 0, plaintext: Vec::new() })
 }
 
 impl Encryptor {
-    /// Moves data from the start of `plain` to the end of `encrypted`, as one record.
-    pub(super) fn encrypt(&mut self, plain: &mut BytesMut, encrypted: &mut BytesMut) {
-        let length = plain.len().min(PLAIN_BYTES_MAX);
+    /// Moves data from the start of `plaintext` to the end of `encrypted`, as one record.
+    pub(super) fn encrypt(&mut self, plaintext: &mut BytesMut, encrypted: &mut BytesMut) {
+        let length = plaintext.len().min(PLAINTEXT_BYTES_MAX);
         let start = encrypted.len();
         encrypted.extend_from_slice(&((length + TAG_BYTES) as u16).to_be_bytes());
-        encrypted.resize(start + HEAD_BYTES + length + TAG_BYTES, 0);
+        encrypted.resize(start + PREFIX_BYTES + length + TAG_BYTES, 0);
+        let record = &mut encrypted[start + PREFIX_BYTES..];
         self.keys
-            .write_message(self.next_record, &plain[..length], &mut encrypted[start + HEAD_BYTES..])
+            .write_message(self.next_record, &plaintext[..length], record)
             .expect("the record has the right size, and no connection sends 2^64 records");
         self.next_record += 1;
-        plain.advance(length);
+        plaintext.advance(length);
     }
 }
 
@@ -62,32 +63,33 @@ impl Decryptor {
     /// is incomplete.
     ///
     /// # Errors
-    /// If the record is not the next one that the peer has sent.
+    /// If authentication fails, because the record was changed or is out of order.
     pub(super) fn decrypt(
         &mut self,
         input: &mut BytesMut,
     ) -> Result<Option<&[u8]>, TransportError> {
-        let Some(head) = input.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
-        let length = usize::from(u16::from_be_bytes(*head));
+        let Some(prefix) = input.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+        let length = usize::from(u16::from_be_bytes(*prefix));
         let tampered = TransportError::Tampered { record: self.next_record };
         let is_empty = length <= TAG_BYTES;
         if is_empty {
             // No sender makes empty records.
             return Err(tampered);
         }
-        let Some(record) = input.get(HEAD_BYTES..HEAD_BYTES + length) else { return Ok(None) };
-        if self.plain.len() < length {
-            self.plain.resize(length, 0);
+        let Some(record) = input.get(PREFIX_BYTES..PREFIX_BYTES + length) else { return Ok(None) };
+        if self.plaintext.len() < length {
+            self.plaintext.resize(length, 0);
         }
-        let decrypted = self.keys.read_message(self.next_record, record, &mut self.plain[..length]);
+        let decrypted =
+            self.keys.read_message(self.next_record, record, &mut self.plaintext[..length]);
         let decrypted_bytes = decrypted.map_err(|_| tampered)?;
         self.next_record += 1;
-        input.advance(HEAD_BYTES + length);
-        Ok(Some(&self.plain[..decrypted_bytes]))
+        input.advance(PREFIX_BYTES + length);
+        Ok(Some(&self.plaintext[..decrypted_bytes]))
     }
 
     /// Frees the buffer.
     pub(super) fn release(&mut self) {
-        self.plain = Vec::new();
+        self.plaintext = Vec::new();
     }
 }

@@ -14,8 +14,8 @@ const SECRET_BYTES: usize = 32;
 /// Character that some editors write at the start of a file.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// Number of bytes that are read from a file. This leaves enough room for white space.
-const FILE_BYTES_READ: u64 = 4_096;
+/// Maximum number of bytes to read from a secret file, including white space around the digits.
+const FILE_BYTES_MAX: u64 = 4_096;
 
 /// Secret of a cluster. Everyone who knows it can connect to the cluster.
 ///
@@ -48,7 +48,7 @@ pub enum SecretError {
     },
     /// The text is not 64 hexadecimal digits.
     Malformed {
-        /// File that contains the text, or None for [`Secret::parse`].
+        /// File that was read, or None if the secret was given as a string.
         file: Option<PathBuf>,
     },
 }
@@ -72,7 +72,7 @@ impl Secret {
     /// Reads a secret from a file. Only the owner and the group of the file may have access to it.
     ///
     /// # Errors
-    /// If the file cannot be read, every user can access it, or it does not contain a secret.
+    /// If the file is unreadable, grants permissions to other users, or does not contain a secret.
     pub fn from_file(file: impl AsRef<Path>) -> Result<Self, SecretError> {
         let file = file.as_ref();
         let unreadable = |error: std::io::Error| SecretError::Unreadable {
@@ -82,7 +82,7 @@ impl Secret {
         let opened = File::open(file).map_err(unreadable)?;
         check_mode(file, &opened.metadata().map_err(unreadable)?)?;
         let mut bytes = Vec::new();
-        opened.take(FILE_BYTES_READ).read_to_end(&mut bytes).map_err(unreadable)?;
+        opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(unreadable)?;
         let malformed = SecretError::Malformed { file: Some(file.to_owned()) };
         let text = str::from_utf8(&bytes).map_err(|_| malformed.clone())?;
         Self::parse(text).map_err(|_| malformed)
@@ -138,12 +138,12 @@ fn check_mode(file: &Path, metadata: &std::fs::Metadata) -> Result<(), SecretErr
     use std::os::unix::fs::PermissionsExt;
 
     let mode = metadata.permissions().mode() & 0o777;
-    // Kubernetes lets the group of the pod read its secrets.
-    if mode & 0o007 == 0 {
-        Ok(())
-    } else {
-        Err(SecretError::Exposed { file: file.to_owned(), mode })
+    // Allow access for the group, because Kubernetes shares a secret with the group of the pod.
+    let other_users_have_access = mode & 0o007 != 0;
+    if other_users_have_access {
+        return Err(SecretError::Exposed { file: file.to_owned(), mode });
     }
+    Ok(())
 }
 
 /// Accepts every file on systems without Unix permissions.
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn debug_output_does_not_contain_the_secret() {
         let secret = Secret::from_bytes([0xab; SECRET_BYTES]);
-        let shown = format!("{secret:?}");
-        assert!(!shown.contains("ab") && !shown.contains("171"), "{shown}");
+        let output = format!("{secret:?}");
+        assert!(!output.contains("ab") && !output.contains("171"), "{output}");
     }
 }

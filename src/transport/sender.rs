@@ -8,11 +8,10 @@ use bytes::{BufMut, BytesMut};
 use tokio::io::{AsyncWrite, AsyncWriteExt, WriteHalf};
 use tokio::net::TcpStream;
 
+use super::decode::PREFIX_BYTES;
 use super::error::TransportError;
 use super::record::Encryptor;
 use crate::limits::FRAME_BYTES_MAX;
-
-const HEAD_BYTES: usize = 4;
 
 /// Size of the encrypted records that are written to the socket at once, in bytes.
 const WRITE_BYTES: usize = 192 << 10;
@@ -23,7 +22,7 @@ pub struct FrameSender<W = WriteHalf<TcpStream>> {
     writer: W,
     encryptor: Encryptor,
     /// Frames that are not encrypted yet.
-    plain: BytesMut,
+    plaintext: BytesMut,
     /// Encrypted records that are not sent yet.
     encrypted: BytesMut,
     failed: Option<TransportError>,
@@ -31,7 +30,13 @@ pub struct FrameSender<W = WriteHalf<TcpStream>> {
 
 impl<W: AsyncWrite + Unpin> FrameSender<W> {
     pub(super) fn new(writer: W, encryptor: Encryptor) -> Self {
-        Self { writer, encryptor, plain: BytesMut::new(), encrypted: BytesMut::new(), failed: None }
+        Self {
+            writer,
+            encryptor,
+            plaintext: BytesMut::new(),
+            encrypted: BytesMut::new(),
+            failed: None,
+        }
     }
 
     /// Adds a frame to the buffer. [`flush`](Self::flush) sends it.
@@ -46,16 +51,16 @@ impl<W: AsyncWrite + Unpin> FrameSender<W> {
         if frame.len() > FRAME_BYTES_MAX {
             return Err(TransportError::FrameTooLong { bytes: frame.len() });
         }
-        self.plain.reserve(HEAD_BYTES + frame.len());
-        self.plain.put_u32(frame.len() as u32);
-        self.plain.extend_from_slice(frame);
+        self.plaintext.reserve(PREFIX_BYTES + frame.len());
+        self.plaintext.put_u32(frame.len() as u32);
+        self.plaintext.extend_from_slice(frame);
         Ok(())
     }
 
     /// Returns the size of the buffer in bytes.
     #[must_use]
     pub fn buffered(&self) -> usize {
-        self.plain.len() + self.encrypted.len()
+        self.plaintext.len() + self.encrypted.len()
     }
 
     /// Sends all frames in the buffer. Waits without a time limit if the peer does not read.
@@ -73,7 +78,7 @@ impl<W: AsyncWrite + Unpin> FrameSender<W> {
             self.failed = Some(error.clone());
         }
         // The buffers are empty now, or no longer needed after an error. Free their memory.
-        (self.plain, self.encrypted) = (BytesMut::new(), BytesMut::new());
+        (self.plaintext, self.encrypted) = (BytesMut::new(), BytesMut::new());
         written
     }
 
@@ -89,7 +94,7 @@ impl<W: AsyncWrite + Unpin> FrameSender<W> {
     async fn write(&mut self) -> std::io::Result<()> {
         while self.buffered() > 0 {
             if self.encrypted.is_empty() {
-                self.encrypt();
+                self.encrypt_batch();
             }
             if self.writer.write_buf(&mut self.encrypted).await? == 0 {
                 return Err(std::io::ErrorKind::WriteZero.into());
@@ -98,10 +103,10 @@ impl<W: AsyncWrite + Unpin> FrameSender<W> {
         self.writer.flush().await
     }
 
-    /// Encrypts enough records for one write to the socket.
-    fn encrypt(&mut self) {
-        while !self.plain.is_empty() && self.encrypted.len() < WRITE_BYTES {
-            self.encryptor.encrypt(&mut self.plain, &mut self.encrypted);
+    /// Encrypts buffered frames until there is enough data for one write to the socket.
+    fn encrypt_batch(&mut self) {
+        while !self.plaintext.is_empty() && self.encrypted.len() < WRITE_BYTES {
+            self.encryptor.encrypt(&mut self.plaintext, &mut self.encrypted);
         }
     }
 }
