@@ -25,6 +25,8 @@ pub(crate) mod node;
 pub(crate) mod raft;
 #[cfg(feature = "raft")]
 pub(crate) mod recorder;
+#[cfg(feature = "sql")]
+mod sql;
 pub(crate) mod storage;
 #[cfg(feature = "store")]
 pub(crate) mod store;

@@ -64,14 +64,14 @@ pub enum SqlClock {
     /// Clock of the database, read within each statement. For SQLite, this is the computer's clock.
     #[default]
     Server,
-    /// Clock of this process, read when a statement runs and passed as a parameter; for tests.
+    /// Clock of this process, whose time is bound to each statement as a parameter; for tests.
     Bound(Arc<dyn Clock>),
 }
 
 impl SqlClock {
-    /// Returns the time to pass to a statement in Unix milliseconds, or None to use the database's clock.
+    /// Returns the Unix milliseconds that a statement uses instead of the database's clock, or None.
     #[must_use]
-    pub fn bound_ms(&self) -> Option<i64> {
+    pub fn time_override_ms(&self) -> Option<i64> {
         match self {
             Self::Server => None,
             Self::Bound(clock) => Some(i64::try_from(clock.now().0).unwrap_or(i64::MAX)),
@@ -218,7 +218,7 @@ impl Database {
     }
 }
 
-/// Open table of a store. Dropping it stops the deletion of expired rows.
+/// Handle to a store's table. Dropping the handle stops the periodic deletion of expired rows.
 #[derive(Debug)]
 pub enum Table {
     /// Table in an SQLite database.
@@ -304,12 +304,12 @@ impl Table {
         }
     }
 
-    /// Stops the deletion of expired rows. Dropping the table has the same effect.
-    pub fn stop_sweeping(&self) {
+    /// Stops the periodic deletion of expired rows, as dropping this handle does.
+    pub fn stop_cleanup(&self) {
         match self {
-            Self::Sqlite(table) => table.stop_sweeping(),
+            Self::Sqlite(table) => table.stop_cleanup(),
             #[cfg(feature = "postgres")]
-            Self::Postgres(table) => table.stop_sweeping(),
+            Self::Postgres(table) => table.stop_cleanup(),
         }
     }
 }

@@ -12,7 +12,7 @@
 //! | table with keys of UTF-8 only, and the empty table | an object |
 //!
 //! All other values become an object with the reserved member `$plimsoll`, which names the kind of
-//! value. Such an object is called an *escape*:
+//! value. Such an object is called a *tagged object*:
 //!
 //! | value | JSON |
 //! |---|---|
@@ -21,10 +21,10 @@
 //! | for `jsonb`: negative zero, string with a NUL | `{"$plimsoll":"float","value":"-0"}`, as bytes |
 //! | any other table | `{"$plimsoll":"table","i:1":"a","i:5":"b","s:name":true}` |
 //!
-//! In an escaped table, the letter before the colon is the type of the key: `i` integer, `f` float (as
+//! In a tagged table, the letter before the colon is the type of the key: `i` integer, `f` float (as
 //! Rust prints it, `inf` and `-inf` included), `b` boolean, `s` UTF-8 string, `x` other string in
-//! hexadecimal. A table that has the key `$plimsoll` is also escaped, so a `$plimsoll` member always
-//! marks an escape.
+//! hexadecimal. A table that has the key `$plimsoll` is also tagged, so a `$plimsoll` member is
+//! always a type tag.
 //!
 //! [`decode`] also accepts plain JSON of other programs. A `null` in an object or array counts as an
 //! absent key. If a member name occurs twice, the last value that is not `null` counts. An integer
@@ -46,8 +46,13 @@ use crate::error::{Error, Result};
 use crate::limits::{PAYLOAD_BYTES_MAX, VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 use crate::value::{Encoded, Table, TableKey, Value};
 
-/// Name of the reserved member that marks an escape.
-const ESCAPE_NAME: &str = "$plimsoll";
+/// Name of the JSON member that tags a value which plain JSON can't represent, such as NaN.
+const TYPE_TAG: &str = "$plimsoll";
+
+/// Upper bound for the size of a value's binary encoding, per byte of its JSON.
+///
+/// The worst case is an array of short floats: 4 bytes of JSON (`0e0,`) become 9 binary bytes.
+const BINARY_BYTES_PER_JSON_BYTE_MAX: usize = 3;
 
 /// Returns the JSON of a value.
 ///
@@ -64,8 +69,8 @@ pub fn encode(value: &Value) -> Result<Vec<u8>> {
 
 /// Returns the JSON of a value for a `jsonb` column of PostgreSQL.
 ///
-/// PostgreSQL parses `jsonb` and does not keep the original text. `jsonb` has no NUL character and no
-/// negative zero, and turns `1e16` into a number without an exponent.
+/// Negative zero and strings with NUL become tagged objects, because `jsonb` can't store them. Floats
+/// are written without exponents, as PostgreSQL prints them.
 ///
 /// # Errors
 /// `INVALID` if the value is over a limit, as in [`Encoded::new`], or if its JSON is longer than
@@ -89,14 +94,12 @@ pub fn encode_jsonb(value: &Value) -> Result<Vec<u8>> {
     Ok(payload)
 }
 
-/// Returns the value of a JSON payload.
+/// Parses a JSON payload into a value.
 ///
 /// # Errors
-/// `INTERNAL` if the payload is not the JSON of a value, or is over a size limit. For a size limit, the
-/// error has `details.limit`.
+/// `INTERNAL` if the payload is invalid JSON, has no equivalent value, or is over a size limit. For a
+/// size limit, the error has `details.limit`.
 pub fn decode(payload: &[u8]) -> Result<Value> {
-    /// Upper bound for the size of an encoded value relative to its JSON: `0e0,` becomes nine bytes.
-    const EXPANSION_MAX: usize = 3;
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(Error::internal(format!(
             "the payload has {} bytes, the limit is {PAYLOAD_BYTES_MAX}",
@@ -106,21 +109,21 @@ pub fn decode(payload: &[u8]) -> Result<Value> {
         .with_detail("actual", payload.len()));
     }
     let mut parser = serde_json::Deserializer::from_slice(payload);
-    let value = Nested { depth: 0 }
+    let value = ValueParser { depth: 0 }
         .deserialize(&mut parser)
         .and_then(|value| parser.end().map(|()| value))
         .map_err(|error| Error::internal(format!("the payload is no JSON of a value: {error}")))?;
     let value = value.ok_or_else(|| Error::internal("the payload is null, which is no value"))?;
-    // Shorter JSON can't contain a value over the limit.
-    if payload.len() > VALUE_BYTES_MAX / EXPANSION_MAX
-        && let Err(error) = Encoded::new(&value)
-    {
+
+    // The limit for values applies to their binary encoding. Skip encoding if the JSON is short.
+    let may_exceed_limit = payload.len() > VALUE_BYTES_MAX / BINARY_BYTES_PER_JSON_BYTE_MAX;
+    if may_exceed_limit && let Err(error) = Encoded::new(&value) {
         return Err(Error::internal(error.message()).with_detail("limit", VALUE_BYTES_MAX));
     }
     Ok(value)
 }
 
-/// Kind of column that stores the JSON.
+/// Kind of database column that a JSON payload is written to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JsonColumn {
     /// Column that keeps the JSON text unchanged.
@@ -137,7 +140,7 @@ impl JsonColumn {
     }
 
     /// Returns true if the column can store the float as a JSON number.
-    fn stores(self, float: f64) -> bool {
+    fn can_store_number(self, float: f64) -> bool {
         let is_negative_zero = float == 0.0 && float.is_sign_negative();
         float.is_finite() && !(is_negative_zero && self == Self::Jsonb)
     }
@@ -177,7 +180,7 @@ impl serde_json::ser::Formatter for JsonbFormatter {
     }
 }
 
-/// Value that serializes to the JSON that the module introduction describes.
+/// Serializes a value as JSON for one kind of column.
 #[derive(Clone, Copy)]
 struct Json<'a> {
     value: &'a Value,
@@ -185,8 +188,8 @@ struct Json<'a> {
 }
 
 impl<'a> Json<'a> {
-    /// Wraps a value inside this table for the same kind of column.
-    const fn inner(self, value: &'a Value) -> Self {
+    /// Returns the serializer for an element of a table.
+    const fn child(self, value: &'a Value) -> Self {
         Self { value, column: self.column }
     }
 
@@ -195,24 +198,27 @@ impl<'a> Json<'a> {
         serializer: S,
         table: &'a Table,
     ) -> Result<S::Ok, S::Error> {
-        // Tables become arrays if they have only an array part, and objects if all keys are text.
-        if table.other().len() == 0 && !table.is_empty() {
-            return serializer.collect_seq(table.array().iter().map(|value| self.inner(value)));
+        // A table with only the keys 1..n becomes an array.
+        let has_only_array_keys = table.other().len() == 0;
+        if has_only_array_keys && !table.is_empty() {
+            return serializer.collect_seq(table.array().iter().map(|value| self.child(value)));
         }
-        let plain_name = |key| plain_name(key, self.column);
+
+        // A table with only text keys becomes a plain object.
+        let plain_name = |key| to_plain_name(key, self.column);
         if table.array().is_empty() && table.other().all(|(key, _)| plain_name(key).is_some()) {
             let members = table.other().filter_map(|(key, value)| Some((plain_name(key)?, value)));
-            return serializer.collect_map(members.map(|(name, value)| (name, self.inner(value))));
+            return serializer.collect_map(members.map(|(name, value)| (name, self.child(value))));
         }
-        // JSON can't represent other tables. They become an object with the member `$plimsoll`, and each other
-        // name contains the type of its key, such as `i:5`.
+
+        // Any other table becomes a tagged object with typed keys, such as `i:5` for the integer 5.
         let mut object = serializer.serialize_map(Some(1 + table.len()))?;
-        object.serialize_entry(ESCAPE_NAME, "table")?;
+        object.serialize_entry(TYPE_TAG, "table")?;
         for (position, value) in table.array().iter().enumerate() {
-            object.serialize_entry(&format!("i:{}", position + 1), &self.inner(value))?;
+            object.serialize_entry(&format!("i:{}", position + 1), &self.child(value))?;
         }
         for (key, value) in table.other() {
-            object.serialize_entry(&typed_name(key, self.column), &self.inner(value))?;
+            object.serialize_entry(&to_typed_name(key, self.column), &self.child(value))?;
         }
         object.end()
     }
@@ -223,17 +229,19 @@ impl Serialize for Json<'_> {
         match self.value {
             Value::Boolean(boolean) => serializer.serialize_bool(*boolean),
             Value::Integer(integer) => serializer.serialize_i64(*integer),
-            // JSON has no NaN and no infinity, and `jsonb` has no negative zero.
-            Value::Float(float) if self.column.stores(*float) => serializer.serialize_f64(*float),
+            Value::Float(float) if self.column.can_store_number(*float) => {
+                serializer.serialize_f64(*float)
+            }
+            // Tag NaN and the infinities, and for `jsonb` also negative zero.
             Value::Float(float) => {
                 let text = if float.is_nan() { "nan".to_owned() } else { float.to_string() };
-                serializer.collect_map([(ESCAPE_NAME, "float"), ("value", text.as_str())])
+                serializer.collect_map([(TYPE_TAG, "float"), ("value", text.as_str())])
             }
             Value::String(bytes) => match self.column.storable_text(bytes) {
                 Some(text) => serializer.serialize_str(text),
                 None => {
                     let hex = to_hex(bytes);
-                    serializer.collect_map([(ESCAPE_NAME, "bytes"), ("hex", hex.as_str())])
+                    serializer.collect_map([(TYPE_TAG, "bytes"), ("hex", hex.as_str())])
                 }
             },
             Value::Table(table) => self.serialize_table(serializer, table),
@@ -241,18 +249,16 @@ impl Serialize for Json<'_> {
     }
 }
 
-/// Returns the member name of a key in a plain object, or None if the table must be escaped.
-fn plain_name(key: &TableKey, column: JsonColumn) -> Option<&str> {
+/// Returns a table key as a JSON member name, or None if the key is not text or is reserved.
+fn to_plain_name(key: &TableKey, column: JsonColumn) -> Option<&str> {
     match key {
-        TableKey::String(bytes) => column.storable_text(bytes).filter(|text| *text != ESCAPE_NAME),
+        TableKey::String(bytes) => column.storable_text(bytes).filter(|text| *text != TYPE_TAG),
         TableKey::Boolean(_) | TableKey::Integer(_) | TableKey::Float(_) => None,
     }
 }
 
-/// Returns the member name of a key in an escaped table, such as `i:5`.
-fn typed_name(key: &TableKey, column: JsonColumn) -> String {
-    // Names in JSON are strings, so a letter keeps the type of the key: `i:5` is the integer 5, and `s:5` is a
-    // string. After `x:` follows a string that JSON can't represent.
+/// Returns a table key as text with a type prefix, such as `i:5` for the integer 5.
+fn to_typed_name(key: &TableKey, column: JsonColumn) -> String {
     match key {
         TableKey::Boolean(boolean) => format!("b:{boolean}"),
         TableKey::Integer(integer) => format!("i:{integer}"),
@@ -264,7 +270,7 @@ fn typed_name(key: &TableKey, column: JsonColumn) -> String {
     }
 }
 
-/// Parses a member name of an escaped table.
+/// Parses a table key with a type prefix, such as `i:5` for the integer 5.
 fn parse_typed_name(name: &str) -> Option<TableKey> {
     // For example, `i:5` is the integer 5, and `x:ff` is the string with the byte 0xff.
     let (letter, text) = name.split_once(':')?;
@@ -278,27 +284,32 @@ fn parse_typed_name(name: &str) -> Option<TableKey> {
     }
 }
 
-/// Parser for a JSON value inside `depth` objects and arrays. Returns None for `null`.
+/// Parses JSON into an `Option<Value>`, in which None stands for `null`.
 #[derive(Clone, Copy)]
-struct Nested {
+struct ValueParser {
+    /// Number of arrays and objects that enclose the value.
     depth: usize,
 }
 
-impl Nested {
-    const fn inner(self) -> Self {
+impl ValueParser {
+    const fn child(self) -> Self {
         Self { depth: self.depth + 1 }
     }
 
     /// Returns an error if a table at this depth would exceed the nesting limit of values.
-    fn check_depth<E: serde::de::Error>(self) -> Result<(), E> {
+    fn check_table_allowed<E: serde::de::Error>(self) -> Result<(), E> {
         if self.depth < VALUE_DEPTH_MAX {
             return Ok(());
         }
-        Err(E::custom(format_args!("nested deeper than {VALUE_DEPTH_MAX} levels")))
+        Err(nesting_error())
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Nested {
+fn nesting_error<E: serde::de::Error>() -> E {
+    E::custom(format_args!("nested deeper than {VALUE_DEPTH_MAX} levels"))
+}
+
+impl<'de> DeserializeSeed<'de> for ValueParser {
     type Value = Option<Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Self::Value, D::Error> {
@@ -306,7 +317,7 @@ impl<'de> DeserializeSeed<'de> for Nested {
     }
 }
 
-impl<'de> Visitor<'de> for Nested {
+impl<'de> Visitor<'de> for ValueParser {
     type Value = Option<Value>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -339,10 +350,10 @@ impl<'de> Visitor<'de> for Nested {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
-        self.check_depth()?;
+        self.check_table_allowed()?;
         let mut table = Table::new();
         let mut position = 0;
-        while let Some(value) = array.next_element_seed(self.inner())? {
+        while let Some(value) = array.next_element_seed(self.child())? {
             position += 1;
             // A null leaves a gap in the table.
             if let Some(value) = value {
@@ -353,58 +364,57 @@ impl<'de> Visitor<'de> for Nested {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
-        // At the maximum depth, an object may only stand for a number or a string. Tables are checked below.
+        // Stop the recursion. Tagged scalars, such as NaN, may be one level deeper than tables.
         if self.depth > VALUE_DEPTH_MAX {
-            self.check_depth()?;
+            return Err(nesting_error());
         }
         let mut members = Vec::new();
-        let mut is_escape = false;
+        let mut is_tagged = false;
         while let Some(name) = object.next_key::<String>()? {
             // A member with the value null counts as absent.
-            if let Some(value) = object.next_value_seed(self.inner())? {
-                is_escape |= name == ESCAPE_NAME;
+            if let Some(value) = object.next_value_seed(self.child())? {
+                is_tagged |= name == TYPE_TAG;
                 members.push((name, value));
             }
         }
-        // An object with the member `$plimsoll` stands for a value that JSON can't represent, such as NaN.
-        let value = if is_escape {
-            unescape(members).map_err(A::Error::custom)?
+        let value = if is_tagged {
+            parse_tagged_object(members).map_err(A::Error::custom)?
         } else {
             Value::Table(members.into_iter().collect())
         };
         if matches!(value, Value::Table(_)) {
-            self.check_depth()?;
+            self.check_table_allowed()?;
         }
         Ok(Some(value))
     }
 }
 
-/// Returns the value that an escape represents.
-fn unescape(members: Vec<(String, Value)>) -> Result<Value, String> {
-    // The object stands for a value that JSON can't represent. The member `$plimsoll` is its kind.
-    let mut kind = None;
-    let mut others = Vec::with_capacity(members.len());
+/// Parses the members of a JSON object that has the type tag `$plimsoll`.
+fn parse_tagged_object(members: Vec<(String, Value)>) -> Result<Value, String> {
+    // Separate the type tag from the members that hold the data.
+    let mut tag = None;
+    let mut data_members = Vec::with_capacity(members.len());
     for (name, value) in members {
-        if name == ESCAPE_NAME {
-            kind = Some(value);
+        if name == TYPE_TAG {
+            tag = Some(value);
         } else {
-            others.push((name, value));
+            data_members.push((name, value));
         }
     }
-    let value = match (kind.as_ref().and_then(Value::as_str), others.as_slice()) {
-        (Some("table"), _) => unescape_table(others),
-        (Some("float"), [(name, value)]) if name == "value" => unescape_float(value),
+    let value = match (tag.as_ref().and_then(Value::as_str), data_members.as_slice()) {
+        (Some("table"), _) => parse_tagged_table(data_members),
+        (Some("float"), [(name, value)]) if name == "value" => parse_special_float(value),
         (Some("bytes"), [(name, value)]) if name == "hex" => {
             value.as_str().and_then(from_hex).map(Value::from)
         }
         _ => None,
     };
     value.ok_or_else(|| {
-        format!("an object with the reserved member {ESCAPE_NAME:?} that has no form of this store")
+        format!("an object with the reserved member {TYPE_TAG:?} that has no form of this store")
     })
 }
 
-fn unescape_float(text: &Value) -> Option<Value> {
+fn parse_special_float(text: &Value) -> Option<Value> {
     match text.as_str()? {
         "nan" => Some(Value::Float(f64::NAN)),
         "inf" => Some(Value::Float(f64::INFINITY)),
@@ -414,7 +424,7 @@ fn unescape_float(text: &Value) -> Option<Value> {
     }
 }
 
-fn unescape_table(members: Vec<(String, Value)>) -> Option<Value> {
+fn parse_tagged_table(members: Vec<(String, Value)>) -> Option<Value> {
     let mut table = Table::new();
     for (name, value) in members {
         table.insert(parse_typed_name(&name)?, value);
@@ -458,8 +468,7 @@ mod tests {
 
     #[test]
     fn payload_format_does_not_change() {
-        // Other programs read this format. `$plimsoll` marks a value that JSON can't represent. The names in such
-        // a table start with the type of the key, such as `i` for an integer.
+        // Other programs read this format. `$plimsoll` tags a value that plain JSON can't represent.
         let key = TableKey::from;
         for (value, payload) in [
             (Value::from(true), "true"),
@@ -477,6 +486,7 @@ mod tests {
             (Value::from(f64::NAN), r#"{"$plimsoll":"float","value":"nan"}"#),
             (Value::from(f64::NEG_INFINITY), r#"{"$plimsoll":"float","value":"-inf"}"#),
             (Value::from(vec![0xff, 0]), r#"{"$plimsoll":"bytes","hex":"ff00"}"#),
+            // Mixed keys get a type prefix: integer, float, boolean, string, or hexadecimal (x).
             (
                 table([
                     (1.into(), "a".into()),
@@ -493,7 +503,7 @@ mod tests {
                 ),
             ),
             (
-                table([(key(ESCAPE_NAME), "float".into()), (key("value"), "nan".into())]),
+                table([(key(TYPE_TAG), "float".into()), (key("value"), "nan".into())]),
                 r#"{"$plimsoll":"table","s:$plimsoll":"float","s:value":"nan"}"#,
             ),
         ] {
@@ -513,12 +523,15 @@ mod tests {
             (Value::from("a\0"), r#"{"$plimsoll": "bytes", "hex": "6100"}"#),
             (table([(1.into(), 1.into()), (2.into(), 0.5.into())]), "[1, 0.5]"),
             (table([(key("a"), 1.into()), (key("b"), 2.into())]), r#"{"a": 1, "b": 2}"#),
+            // The key "a\0" is written in hexadecimal.
             (table([(key("a\0"), 1.into())]), r#"{"$plimsoll": "table", "x:6100": 1}"#),
         ] {
             let json = encode_jsonb(&value).expect("within the limits");
             assert_eq!(std::str::from_utf8(&json), Ok(payload));
             assert_eq!(read(payload), value);
         }
+
+        // Without an exponent, each of these floats has over 300 digits, so the payload is too long.
         let tiny: Table = (1..60_000).map(|i| (i, 5e-324)).collect();
         let error = encode_jsonb(&tiny.into()).expect_err("too many digits");
         assert_eq!(error.detail("limit"), Some(&PAYLOAD_BYTES_MAX.into()));
@@ -608,7 +621,7 @@ mod tests {
     }
 
     fn any_key() -> impl Strategy<Value = TableKey> {
-        // Some strings look like the names of typed keys in JSON, such as `i:5`.
+        // Include strings that could be mistaken for the type tag, or for a typed key such as `i:5`.
         prop_oneof![
             any::<bool>().prop_map(TableKey::Boolean),
             (-2_i64..6).prop_map(TableKey::Integer),
@@ -628,7 +641,7 @@ mod tests {
             (-9_i32..9).prop_map(|i| Value::from(f64::from(i) / 2.0)),
             ".{0,8}".prop_map(Value::from),
             prop::collection::vec(any::<u8>(), 0..8).prop_map(Value::from),
-            // These strings also have a special meaning beside `$plimsoll`.
+            // Strings that also occur in tagged objects, such as `{"$plimsoll":"float","value":"nan"}`.
             prop::sample::select(vec!["nan", "table", "bytes", "ff"]).prop_map(Value::from),
         ];
         scalar.prop_recursive(5, 64, 8, |inner| {

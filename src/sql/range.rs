@@ -15,7 +15,7 @@ use crate::entry::ListQuery;
 /// Range of keys that a listing may return. The bounds are valid UTF-8 without NUL bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
-    /// Start of the range; never unbounded.
+    /// Start of the range, either `Included` or `Excluded`.
     pub start: Bound<String>,
     /// First key after the range, or None if the range has no upper bound.
     pub end: Option<String>,
@@ -24,23 +24,23 @@ pub struct KeyRange {
 impl KeyRange {
     /// Returns the range of a query, or None if no key can match the query.
     #[must_use]
-    pub fn of(query: &ListQuery) -> Option<Self> {
-        // A prefix or cursor may end within a character, but the database compares keys with text. So each bound
-        // becomes the smallest text that is not below it. No key contains a zero byte.
+    pub fn for_query(query: &ListQuery) -> Option<Self> {
+        // Keys never contain NUL, so a prefix with NUL matches nothing.
         if query.prefix.contains(&0) {
             return None;
         }
-        let is_resumed = !query.after.is_empty() && query.after >= query.prefix;
-        let start = if is_resumed {
-            after(&query.after)?
+        // Start at the cursor or at the prefix, whichever sorts later.
+        let cursor = &query.after;
+        let start = if !cursor.is_empty() && *cursor >= query.prefix {
+            bound_after_cursor(cursor)?
         } else {
-            Bound::Included(smallest_text_from(&query.prefix)?)
+            Bound::Included(round_up_to_text(&query.prefix)?)
         };
-        let end = end_of_prefix(&query.prefix).and_then(|bytes| smallest_text_from(&bytes));
+        let end = end_of_prefix(&query.prefix).and_then(|bytes| round_up_to_text(&bytes));
         Some(Self { start, end })
     }
 
-    /// Returns the start of the range as a text that belongs to the range.
+    /// Returns the start of the range as an inclusive bound.
     pub(super) fn included_start(&self) -> String {
         match &self.start {
             Bound::Included(start) => start.clone(),
@@ -50,22 +50,22 @@ impl KeyRange {
     }
 }
 
-/// Returns the smallest text above `text` that a key can contain. Keys have no NUL character.
+/// Returns the first possible key that sorts after `text`. Keys never contain NUL.
 pub(super) fn text_after(text: &str) -> String {
     format!("{text}\u{1}")
 }
 
 /// Returns the lower bound for keys after a cursor, or None if no key can follow the cursor.
-fn after(cursor: &[u8]) -> Option<Bound<String>> {
-    // Keys have no NUL byte, so no key lies between the part before the first NUL and the whole cursor.
+fn bound_after_cursor(cursor: &[u8]) -> Option<Bound<String>> {
+    // Keys never contain NUL, so cutting the cursor at its first NUL selects the same keys.
     let cursor = cursor.split(|byte| *byte == 0).next().unwrap_or_default();
     match std::str::from_utf8(cursor) {
         Ok(text) => Some(Bound::Excluded(text.to_owned())),
-        Err(_) => smallest_text_from(cursor).map(Bound::Included),
+        Err(_) => round_up_to_text(cursor).map(Bound::Included),
     }
 }
 
-/// Returns the smallest byte string above all strings with this prefix, or None if there is none.
+/// Returns the exclusive upper bound of all byte strings with this prefix, or None if unbounded.
 pub(super) fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut above = prefix[..=last].to_vec();
@@ -73,23 +73,23 @@ pub(super) fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(above)
 }
 
-/// Returns the smallest text that is not below the bytes in bytewise order, or None if there is none.
-fn smallest_text_from(bytes: &[u8]) -> Option<String> {
-    // The bytes may end within a character, but a database compares keys only with valid text.
+/// Returns the first valid UTF-8 string that sorts at or after `bytes`, or None if all sort before.
+fn round_up_to_text(bytes: &[u8]) -> Option<String> {
+    // Keep the valid start, and round up the invalid rest to one character.
     let chunk = bytes.utf8_chunks().next();
     let valid = chunk.map_or("", |chunk| chunk.valid());
     let rest = &bytes[valid.len()..];
     if rest.is_empty() {
         return Some(valid.to_owned());
     }
-    match smallest_char_from(rest) {
+    match round_up_to_char(rest) {
         Some(next) => Some(format!("{valid}{next}")),
         // No character is high enough, so the result must be above all texts that start with `valid`.
         None => text_above_prefix(valid),
     }
 }
 
-/// Returns the smallest text above all texts with this prefix, or None if there is none.
+/// Returns the exclusive upper bound of all texts with this prefix, or None if unbounded.
 fn text_above_prefix(text: &str) -> Option<String> {
     let mut above = text.to_owned();
     while let Some(last) = above.pop() {
@@ -101,22 +101,22 @@ fn text_above_prefix(text: &str) -> Option<String> {
     None
 }
 
-/// Returns the smallest character whose UTF-8 bytes are not below the given bytes.
-fn smallest_char_from(bytes: &[u8]) -> Option<char> {
-    // The bytes do not start with a complete character, but the bound of a key range needs one.
-    let is_below = |candidate: char| candidate.encode_utf8(&mut [0; 4]).as_bytes() < bytes;
-    // A binary search works, because the order of characters is the order of their UTF-8 bytes.
-    let char_at = |position| ('\0'..=char::MAX).nth(position);
+/// Returns the first character whose UTF-8 encoding sorts at or after `bytes`.
+fn round_up_to_char(bytes: &[u8]) -> Option<char> {
+    let sorts_before_bytes =
+        |candidate: char| candidate.encode_utf8(&mut [0; 4]).as_bytes() < bytes;
+    // Binary search over all characters, which sort in the same order as their UTF-8 encodings.
+    let nth_char = |position| ('\0'..=char::MAX).nth(position);
     let (mut low, mut high) = (0, char::MAX as usize);
     while low < high {
         let middle = low.midpoint(high);
-        if char_at(middle).is_some_and(is_below) {
+        if nth_char(middle).is_some_and(sorts_before_bytes) {
             low = middle + 1;
         } else {
             high = middle;
         }
     }
-    char_at(low)
+    nth_char(low)
 }
 
 #[cfg(test)]
@@ -126,39 +126,44 @@ mod tests {
     use super::*;
 
     fn range(prefix: &[u8], after: &[u8]) -> Option<(Bound<String>, Option<String>)> {
-        let range = KeyRange::of(&ListQuery::new().prefix(prefix).after(after))?;
+        let range = KeyRange::for_query(&ListQuery::new().prefix(prefix).after(after))?;
         Some((range.start, range.end))
     }
 
     #[test]
     fn key_range_bounds_are_valid_text() {
-        use Bound::{Excluded, Included};
-        // Prefix, cursor, and the start and end of the range, or None if no key can match. The byte 0xc3, for
-        // example, starts the characters from U+00C0 to U+00FF.
-        let text = str::to_owned;
-        for (prefix, after, expected) in [
-            (&b""[..], &b""[..], Some((Included(text("")), None))),
-            (b"a", b"", Some((Included(text("a")), Some(text("b"))))),
-            (b"a", b"ab", Some((Excluded(text("ab")), Some(text("b"))))),
-            (b"a", b"0", Some((Included(text("a")), Some(text("b"))))),
-            (b"a\x7f", b"", Some((Included(text("a\x7f")), Some(text("a\u{80}"))))),
-            (b"\xc3", b"", Some((Included(text("\u{c0}")), Some(text("\u{100}"))))),
-            (b"\xed", b"", Some((Included(text("\u{d000}")), Some(text("\u{e000}"))))),
-            ("\u{10ffff}".as_bytes(), b"", Some((Included(text("\u{10ffff}")), None))),
-            (b"\xff", b"", None),
-            (b"a\xff", b"", Some((Included(text("b")), Some(text("b"))))),
-            (b"a\0", b"", None),
-            (b"", b"a\0b", Some((Excluded(text("a")), None))),
-            (b"", b"a\xc3", Some((Included(text("a\u{c0}")), None))),
-            (b"", b"\xff", None),
-        ] {
-            assert_eq!(range(prefix, after), expected, "{prefix:x?} after {after:x?}");
-        }
+        let from = |start: &str| Bound::Included(start.to_owned());
+        let after = |start: &str| Bound::Excluded(start.to_owned());
+        let until = |end: &str| Some(end.to_owned());
+
+        // A prefix sets both bounds. The first and the last prefix have no upper bound.
+        assert_eq!(range(b"", b""), Some((from(""), None)));
+        assert_eq!(range(b"a", b""), Some((from("a"), until("b"))));
+        assert_eq!(range(b"a\x7f", b""), Some((from("a\x7f"), until("a\u{80}"))));
+        assert_eq!(range("\u{10ffff}".as_bytes(), b""), Some((from("\u{10ffff}"), None)));
+
+        // A cursor moves the start, unless the cursor sorts before the prefix.
+        assert_eq!(range(b"a", b"ab"), Some((after("ab"), until("b"))));
+        assert_eq!(range(b"a", b"0"), Some((from("a"), until("b"))));
+
+        // An incomplete character is rounded up: 0xc3 is the first byte of U+00C0 to U+00FF.
+        assert_eq!(range(b"\xc3", b""), Some((from("\u{c0}"), until("\u{100}"))));
+        assert_eq!(range(b"\xed", b""), Some((from("\u{d000}"), until("\u{e000}"))));
+        assert_eq!(range(b"", b"a\xc3"), Some((from("a\u{c0}"), None)));
+
+        // The byte 0xff sorts after all characters, so these ranges are empty.
+        assert_eq!(range(b"\xff", b""), None);
+        assert_eq!(range(b"a\xff", b""), Some((from("b"), until("b"))));
+        assert_eq!(range(b"", b"\xff"), None);
+
+        // Keys never contain NUL: a prefix with NUL matches nothing, and a cursor is cut at NUL.
+        assert_eq!(range(b"a\0", b""), None);
+        assert_eq!(range(b"", b"a\0b"), Some((after("a"), None)));
     }
 
     fn key() -> impl Strategy<Value = String> {
-        // The length of UTF-8 changes at these characters, so they test the order of keys.
-        let border = prop::sample::select(vec![
+        // A few letters, and the first and last characters of each UTF-8 length.
+        let character = prop::sample::select(vec![
             '\u{1}',
             'a',
             'b',
@@ -173,10 +178,10 @@ mod tests {
             '\u{10000}',
             '\u{10ffff}',
         ]);
-        prop::collection::vec(border, 1..4).prop_map(|chars| chars.into_iter().collect())
+        prop::collection::vec(character, 1..4).prop_map(|chars| chars.into_iter().collect())
     }
 
-    /// Generates a truncated key, sometimes followed by a NUL byte or an invalid byte.
+    /// Generates a prefix or cursor that may be invalid UTF-8: a key cut at any byte, plus a stray byte.
     fn bytes() -> impl Strategy<Value = Vec<u8>> {
         let tail = prop::sample::select(vec![&b""[..], b"\0", b"\x80", b"\xc3", b"\xff"]);
         (key(), 0..9_usize, tail).prop_map(|(key, length, tail)| {
@@ -195,12 +200,12 @@ mod tests {
             let expected = key.as_bytes().starts_with(&prefix)
                 && (after.is_empty() || key.as_bytes() > after.as_slice());
             let actual = range(&prefix, &after).is_some_and(|(start, end)| {
-                let is_started = match start {
+                let is_after_start = match start {
                     Bound::Included(start) => key >= start,
                     Bound::Excluded(start) => key > start,
                     Bound::Unbounded => true,
                 };
-                is_started && end.is_none_or(|end| key < end)
+                is_after_start && end.is_none_or(|end| key < end)
             });
             prop_assert_eq!(actual, expected);
         }

@@ -127,7 +127,7 @@ impl TableNames {
     pub fn check_without_schema(&self) -> Result<()> {
         match self.table.parts() {
             (None, _) => Ok(()),
-            (Some(schema), name) => Err(self.refuse(
+            (Some(schema), name) => Err(self.config_error(
                 FIELD_TABLE,
                 format!(
                     "{} has the schema {schema:?}, which SQLite lacks; write {name}",
@@ -166,18 +166,18 @@ impl TableNames {
             self.table
         ))
         .with_detail("field", FIELD_TABLE)
-        .with_detail(DDL, ddl)
+        .with_detail(DDL_DETAIL_KEY, ddl)
     }
 
     /// Checks that a store can use an existing table, and returns the table's limit for keys.
     ///
     /// # Errors
     /// `INVALID`, naming the configuration field, if the store can't use the table.
-    pub fn check_table(&self, found: &TableDescription) -> Result<KeyLimit> {
-        self.check_kind(found)?;
-        let key = self.column(found, FIELD_KEY, &self.key)?;
-        let payload = self.column(found, FIELD_PAYLOAD, &self.payload)?;
-        let expire = self.column(found, FIELD_EXPIRE, &self.expire)?;
+    pub fn check_table(&self, description: &TableDescription) -> Result<KeyLimit> {
+        self.check_kind(description)?;
+        let key = self.writable_column(description, FIELD_KEY, &self.key)?;
+        let payload = self.writable_column(description, FIELD_PAYLOAD, &self.payload)?;
+        let expire = self.writable_column(description, FIELD_EXPIRE, &self.expire)?;
         let key_chars_max = match key.holds {
             ColumnType::Text(length) => length,
             ColumnType::Untyped => None,
@@ -186,7 +186,7 @@ impl TableNames {
         // SQLite stores bytes in a column of any type, except in a STRICT table.
         let takes_bytes = match payload.holds {
             ColumnType::Bytes | ColumnType::Untyped => true,
-            ColumnType::Text(_) | ColumnType::Json => found.kind != RelationKind::StrictTable,
+            ColumnType::Text(_) | ColumnType::Json => description.kind != RelationKind::StrictTable,
             ColumnType::Integer | ColumnType::Other => false,
         };
         if !takes_bytes {
@@ -196,28 +196,29 @@ impl TableNames {
             return Err(self.wrong_type(FIELD_EXPIRE, expire, "Unix milliseconds: BIGINT"));
         }
         if expire.is_not_null {
-            return Err(self.refuse(
+            return Err(self.config_error(
                 FIELD_EXPIRE,
                 format!("column {} is NOT NULL, but entries without ttl need NULL", self.expire),
             ));
         }
-        self.check_key_index(found)?;
-        self.check_other_columns(found)?;
+        self.check_key_index(description)?;
+        self.check_other_columns(description)?;
         Ok(KeyLimit(key_chars_max))
     }
 
-    fn check_kind(&self, found: &TableDescription) -> Result<()> {
-        let kind = match found.kind {
+    fn check_kind(&self, description: &TableDescription) -> Result<()> {
+        let kind = match description.kind {
             RelationKind::Table | RelationKind::StrictTable => return Ok(()),
             RelationKind::View => "a view",
             RelationKind::Virtual => "a virtual or internal table",
         };
-        Err(self.refuse(FIELD_TABLE, format!("{} is {kind}, not an ordinary table", self.table)))
+        let reason = format!("{} is {kind}, not an ordinary table", self.table);
+        Err(self.config_error(FIELD_TABLE, reason))
     }
 
-    fn check_key_index(&self, found: &TableDescription) -> Result<()> {
-        if let Some(collation) = &found.key_collation {
-            return Err(self.refuse(
+    fn check_key_index(&self, description: &TableDescription) -> Result<()> {
+        if let Some(collation) = &description.key_collation {
+            return Err(self.config_error(
                 FIELD_KEY,
                 format!(
                     "the unique index of column {} has the collation {collation}, which may treat \
@@ -226,8 +227,8 @@ impl TableNames {
                 ),
             ));
         }
-        if !found.is_key_unique {
-            return Err(self.refuse(
+        if !description.is_key_unique {
+            return Err(self.config_error(
                 FIELD_KEY,
                 format!("column {} is neither PRIMARY KEY nor UNIQUE by itself", self.key),
             ));
@@ -235,17 +236,16 @@ impl TableNames {
         Ok(())
     }
 
-    fn check_other_columns(&self, found: &TableDescription) -> Result<()> {
-        // An insert omits the columns that the store does not use.
-        let is_ours =
-            |column: &str| self.columns().iter().any(|(_, name)| found.is_same_name(name, column));
-        let unfilled = found
-            .columns
-            .iter()
-            .find(|column| column.is_not_null && !column.has_default && !is_ours(&column.name));
-        match unfilled {
+    fn check_other_columns(&self, description: &TableDescription) -> Result<()> {
+        // The store's INSERT omits all other columns, so they must be nullable or have a default.
+        let is_store_column = |column: &str| {
+            self.columns().iter().any(|(_, name)| description.is_same_name(name, column))
+        };
+        let is_required = |column: &ColumnDescription| column.is_not_null && !column.has_default;
+        let mut columns = description.columns.iter();
+        match columns.find(|column| is_required(column) && !is_store_column(&column.name)) {
             None => Ok(()),
-            Some(column) => Err(self.refuse(
+            Some(column) => Err(self.config_error(
                 FIELD_TABLE,
                 format!(
                     "column {:?} of {} is NOT NULL without a DEFAULT, and the store has no value \
@@ -256,37 +256,39 @@ impl TableNames {
         }
     }
 
-    fn column<'a>(
+    fn writable_column<'a>(
         &self,
-        found: &'a TableDescription,
-        field: &'static str,
+        description: &'a TableDescription,
+        config_field: &'static str,
         name: &Identifier,
     ) -> Result<&'a ColumnDescription> {
-        let has_name = |column: &&ColumnDescription| found.is_same_name(name, &column.name);
-        let Some(column) = found.columns.iter().find(has_name) else {
-            let names: Vec<_> = found.columns.iter().map(|column| column.name.as_str()).collect();
-            return Err(self.refuse(
-                field,
+        let has_name = |column: &&ColumnDescription| description.is_same_name(name, &column.name);
+        let Some(column) = description.columns.iter().find(has_name) else {
+            let names: Vec<_> =
+                description.columns.iter().map(|column| column.name.as_str()).collect();
+            return Err(self.config_error(
+                config_field,
                 format!("{} has no column {name}; it has {}", self.table, names.join(", ")),
             ));
         };
         if column.is_generated {
-            return Err(self.refuse(field, format!("column {name} is generated: not writable")));
+            let reason = format!("column {name} is generated: not writable");
+            return Err(self.config_error(config_field, reason));
         }
         Ok(column)
     }
 
-    fn wrong_type(&self, field: &'static str, found: &ColumnDescription, wanted: &str) -> Error {
-        self.refuse(
+    fn wrong_type(&self, field: &'static str, column: &ColumnDescription, expected: &str) -> Error {
+        self.config_error(
             field,
             format!(
-                "column {:?} of {} is declared {:?}, which does not hold {wanted}",
-                found.name, self.table, found.declared_type
+                "column {:?} of {} is declared {:?}, which does not hold {expected}",
+                column.name, self.table, column.declared_type
             ),
         )
     }
 
-    fn refuse(&self, field: &'static str, reason: String) -> Error {
+    fn config_error(&self, field: &'static str, reason: String) -> Error {
         Error::invalid(format!("{field}: {reason}"))
             .with_detail("field", field)
             .with_detail("table", self.table.as_str())
@@ -305,7 +307,7 @@ impl TableDescription {
 }
 
 impl ColumnType {
-    /// Derives the kind of data from a declared type, by name parts that SQLite and PostgreSQL share.
+    /// Parses an SQL column type by keywords in its name, such as `INT` or `CHAR`.
     #[must_use]
     pub fn parse(declared: &str) -> Self {
         let upper = declared.to_ascii_uppercase();
@@ -374,16 +376,16 @@ pub(super) fn is_schema_mismatch(error: &Error) -> bool {
 
 /// Returns true if the error comes from [`TableNames::missing_table`].
 pub(super) fn is_missing_table(error: &Error) -> bool {
-    error.detail(DDL).is_some()
+    error.detail(DDL_DETAIL_KEY).is_some()
 }
 
-/// Error detail that contains the SQL for creating the table.
-const DDL: &str = "ddl";
+/// Key of the error detail that holds the `CREATE TABLE` statement for a missing table.
+const DDL_DETAIL_KEY: &str = "ddl";
 
 /// Value of the error detail `reason` if a statement does not match the table definition.
 const SCHEMA_MISMATCH: &str = "schema";
 
-/// Configuration fields that errors refer to.
+// Names of the configuration fields, for error messages.
 const FIELD_TABLE: &str = "table_name";
 const FIELD_KEY: &str = "id_column_name";
 const FIELD_PAYLOAD: &str = "payload_column_name";

@@ -10,7 +10,7 @@
 //! After the timeout, the statement is canceled. The server's response to the statement decides the
 //! result: the statement was either canceled, or completed just before.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -20,12 +20,12 @@ use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
 use super::connection::{Answer, Connection};
 use super::failure::Failure;
-use super::pool::Pool;
+use super::pool::{Lease, Pool};
 use super::scan::Scan;
 use crate::error::Result;
 use crate::sql::SqlClock;
 
-/// Work for one connection. If it succeeds, the next caller can use the connection.
+/// Statement or transaction that runs on one connection of the pool.
 #[derive(Debug)]
 pub(super) struct Query {
     work: Work,
@@ -42,14 +42,14 @@ enum Work {
 /// Value of a statement parameter.
 pub(super) type Parameter = Box<dyn ToSql + Sync + Send>;
 
-/// Sends the time at which the statement runs, or NULL to use the server's clock.
+/// Encodes the clock as a parameter: its current time, or NULL to make the server use its own clock.
 impl ToSql for SqlClock {
     fn to_sql(
         &self,
         column_type: &Type,
         buffer: &mut BytesMut,
     ) -> Result<IsNull, Box<dyn std::error::Error + Sync + Send>> {
-        self.bound_ms().to_sql(column_type, buffer)
+        self.time_override_ms().to_sql(column_type, buffer)
     }
 
     fn accepts(column_type: &Type) -> bool {
@@ -75,7 +75,7 @@ impl Query {
         Self { work: Work::Script(text.into()), is_write: true }
     }
 
-    /// Creates a query with a listing that checks the caller's rights for each key.
+    /// Creates a query that lists only the entries that the caller may read.
     pub(super) fn scan(scan: Scan) -> Self {
         Self { work: Work::Scan(scan), is_write: false }
     }
@@ -95,71 +95,72 @@ impl Query {
     }
 }
 
-/// Runs a query on a connection of the pool.
+/// Runs a query on a connection of the pool, and retries once if an idle connection was stale.
 pub(super) async fn run_query(pool: &Arc<Pool>, query: &Query) -> Result<Answer> {
-    // The server may have closed a pooled connection before the query started. The query then runs once more
-    // on a new connection, unless it is a write that may have had an effect.
     let to_error = |failure: Failure| failure.into_error(pool.options(), query.is_write);
-    let mut is_repeated = false;
+    let mut is_first_attempt = true;
     loop {
-        let mut lease = pool.lease().await.map_err(to_error)?;
-        let was_pooled = lease.is_pooled();
-        let connection = lease.start_statement();
-        let token = connection.cancel_token();
-        let (result, is_canceled) = with_timeout(pool, &token, query.run(connection)).await;
-        let failure = match result {
-            Ok(answer) => {
-                // A cancellation that arrives late would hit the next statement on this connection.
-                let is_reusable = !is_canceled;
-                lease.finish(is_reusable);
-                return Ok(answer);
-            }
+        let lease = pool.lease().await.map_err(to_error)?;
+        let was_idle = lease.was_idle();
+        let failure = match run_once(pool, lease, query).await {
+            Ok(answer) => return Ok(answer),
             Err(failure) => failure,
         };
-        // The transaction of a failed scan is still open.
-        let is_scan = matches!(query.work, Work::Scan(_));
-        let is_reusable = !is_canceled && !is_scan && failure.is_connection_usable();
-        lease.finish(is_reusable);
-        if failure.affects_other_connections() {
-            pool.forget_idle();
+
+        // The server may have closed the connection while it was idle. Retry if that is safe.
+        let should_retry = is_first_attempt && was_idle && failure.may_repeat(query.is_write);
+        // The other idle connections probably have the same problem.
+        if should_retry || failure.affects_other_connections() {
+            pool.close_idle();
         }
-        if is_repeated || !was_pooled || !failure.may_repeat(query.is_write) {
+        if !should_retry {
             return Err(to_error(failure));
         }
-        // The other idle connections are probably closed or outdated too.
-        pool.forget_idle();
-        is_repeated = true;
+        is_first_attempt = false;
     }
 }
 
-/// Waits for a statement, and cancels it after the timeout. Also returns true if it was canceled.
-async fn with_timeout<T>(
+/// Runs a query with the statement timeout, then returns the connection to the pool or closes it.
+async fn run_once(pool: &Pool, mut lease: Lease, query: &Query) -> Result<Answer, Failure> {
+    let connection = lease.start_statement();
+    let token = connection.cancel_token();
+    let (result, is_reusable) = {
+        let mut statement = pin!(query.run(connection));
+        match timeout(pool.options().statement_timeout, &mut statement).await {
+            Ok(Ok(answer)) => (Ok(answer), true),
+            Ok(Err(failure)) => {
+                let has_open_transaction = matches!(query.work, Work::Scan(_));
+                let is_reusable = !has_open_transaction && failure.is_connection_usable();
+                (Err(failure), is_reusable)
+            }
+            // Never reuse the connection: a late cancellation would hit its next statement.
+            Err(_timed_out) => (cancel_statement(pool, &token, statement).await, false),
+        }
+    };
+    lease.finish(is_reusable);
+    result
+}
+
+/// Cancels a running statement and returns its result, which may still be a success.
+async fn cancel_statement(
     pool: &Pool,
     token: &CancelToken,
-    statement: impl Future<Output = Result<T, Failure>>,
-) -> (Result<T, Failure>, bool) {
-    let options = pool.options();
-    let mut statement = pin!(statement);
-    if let Ok(result) = timeout(options.statement_timeout, &mut statement).await {
-        let is_canceled = false;
-        return (result, is_canceled);
-    }
-
-    // The server does not confirm a cancellation. The response to the statement shows whether it was canceled or
-    // completed just before, so go on waiting for it.
-    let cancel = async {
+    mut statement: Pin<&mut impl Future<Output = Result<Answer, Failure>>>,
+) -> Result<Answer, Failure> {
+    let send_cancellation = async {
         if let Ok(connector) = pool.connector() {
             connector.cancel(token).await;
         }
     };
+    // The server does not confirm a cancellation, so keep waiting for the statement's response.
     let response = async {
         tokio::select! {
             result = &mut statement => result,
-            () = cancel => statement.as_mut().await,
+            () = send_cancellation => statement.as_mut().await,
         }
     };
-    let result = timeout(options.connect_timeout, response).await;
-    let result = result.unwrap_or_else(|_| Err(Failure::no_response()));
-    let is_canceled = true;
-    (result.map_err(Failure::after_cancel), is_canceled)
+    match timeout(pool.options().connect_timeout, response).await {
+        Ok(result) => result.map_err(Failure::after_cancel),
+        Err(_timed_out) => Err(Failure::no_response()),
+    }
 }

@@ -58,25 +58,27 @@ impl Certificate {
         now: UnixTime,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> bool {
-        if !self.is_valid_at(now) || !self.may_serve() {
+        if !self.is_valid_at(now) || !self.may_be_tls_server() {
             return false;
         }
         if roots.iter().any(|root| root.der == self.der) {
             return true;
         }
-        // Follow the issuers up to one that the user trusts. `depth` is the number of issuers before it.
-        let sent: Vec<_> = intermediates.iter().filter_map(Self::new).collect();
+        // Follow the chain of issuers until a trusted root has signed the current certificate.
+        let intermediates: Vec<_> = intermediates.iter().filter_map(Self::new).collect();
         let mut current = self;
         for depth in 0..ISSUERS_MAX {
-            let is_issuer = |issuer: &&Self, is_root: bool| {
+            let has_issued_current = |issuer: &Self, is_root: bool| {
                 issuer.is_valid_at(now)
                     && issuer.may_issue(depth, is_root)
                     && current.is_signed_by(issuer, algorithms)
             };
-            if roots.iter().any(|root| is_issuer(&root, true)) {
+            let is_issuing_root = |root: &Self| has_issued_current(root, true);
+            let is_issuing_intermediate = |other: &&Self| has_issued_current(other, false);
+            if roots.iter().any(is_issuing_root) {
                 return true;
             }
-            let Some(issuer) = sent.iter().find(|issuer| is_issuer(issuer, false)) else {
+            let Some(issuer) = intermediates.iter().find(is_issuing_intermediate) else {
                 return false;
             };
             current = issuer;
@@ -85,23 +87,24 @@ impl Certificate {
     }
 
     /// Returns true if the certificate is valid for a host.
-    pub(super) fn is_for(&self, host: &ServerName<'_>) -> bool {
+    pub(super) fn is_valid_for_host(&self, host: &ServerName<'_>) -> bool {
         let der = CertificateDer::from(self.der.as_slice());
         if let Ok(parsed) = ParsedCertificate::try_from(&der)
             && verify_server_name(&parsed, host).is_ok()
         {
             return true;
         }
-        // Old certificates have only a common name. It counts if there is no alternative name of the host's type.
+        // Fall back to the common name, but only without alternative names of the same kind as the
+        // host (DNS name or IP address).
         let Ok(alternatives) = self.fields.tbs_certificate().get_extension::<SubjectAltName>()
         else {
             return false;
         };
-        let is_of_type = |name: &GeneralName| match host {
+        let is_same_kind_as_host = |name: &GeneralName| match host {
             ServerName::DnsName(_) => matches!(name, GeneralName::DnsName(_)),
             _ => matches!(name, GeneralName::IpAddress(_)),
         };
-        if alternatives.is_some_and(|(_, names)| names.0.iter().any(is_of_type)) {
+        if alternatives.is_some_and(|(_, names)| names.0.iter().any(is_same_kind_as_host)) {
             return false;
         }
         let common_name = self.fields.tbs_certificate().subject().common_name();
@@ -123,18 +126,13 @@ impl Certificate {
                 verify_tls13_signature_with_raw_key(message, &key, signature, algorithms).is_ok()
             });
         }
-        // For older versions, rustls has no such function, so try each algorithm of the scheme.
+        // Before TLS 1.3, rustls can't verify with a raw key. Try each algorithm of the signature scheme.
         let schemes = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
-        let key_algorithm = contents(&key.algorithm);
-        schemes.flat_map(|(_, algorithms)| algorithms.iter()).any(|algorithm| {
+        let key_algorithm = algorithm_id_bytes(&key.algorithm);
+        let public_key = key.subject_public_key.raw_bytes();
+        schemes.flat_map(|(_, candidates)| candidates.iter()).any(|algorithm| {
             algorithm.public_key_alg_id().as_ref() == key_algorithm
-                && algorithm
-                    .verify_signature(
-                        key.subject_public_key.raw_bytes(),
-                        message,
-                        signature.signature(),
-                    )
-                    .is_ok()
+                && algorithm.verify_signature(public_key, message, signature.signature()).is_ok()
         })
     }
 
@@ -146,7 +144,7 @@ impl Certificate {
     }
 
     /// Returns true if the extensions of the certificate allow its use by a TLS server.
-    fn may_serve(&self) -> bool {
+    fn may_be_tls_server(&self) -> bool {
         let usage = self.fields.tbs_certificate().get_extension::<ExtendedKeyUsage>();
         let is_server = |(_, usage): (bool, ExtendedKeyUsage)| {
             usage.0.iter().any(|id| [ID_KP_SERVER_AUTH, ANY_EXTENDED_KEY_USAGE].contains(id))
@@ -154,11 +152,12 @@ impl Certificate {
         self.has_known_extensions() && usage.is_ok_and(|usage| usage.is_none_or(is_server))
     }
 
-    /// Returns true if the certificate may issue others, with `depth` authorities below it.
+    /// Returns true if this certificate is an authority that may sign other certificates.
+    ///
+    /// `depth` is the number of intermediates between this certificate and the server's certificate.
     fn may_issue(&self, depth: u8, is_root: bool) -> bool {
         let fields = self.fields.tbs_certificate();
-        // A certificate of version 1 has no extensions, which could mark it as an authority. It counts as one
-        // only if the user trusts it.
+        // Without extensions (version 1), only a trusted root counts as an authority.
         if fields.extensions().is_none() {
             return is_root;
         }
@@ -168,7 +167,8 @@ impl Certificate {
             return false;
         };
         let is_authority = constraints.is_some_and(|(_, constraints)| {
-            constraints.ca && constraints.path_len_constraint.is_none_or(|most| depth <= most)
+            constraints.ca
+                && constraints.path_len_constraint.is_none_or(|depth_max| depth <= depth_max)
         });
         // This module can't check the names of hosts to which an authority is limited.
         let limits_hosts = fields.extensions().is_some_and(|extensions| {
@@ -193,32 +193,32 @@ impl Certificate {
     }
 
     fn is_signed_by(&self, issuer: &Self, algorithms: &WebPkiSupportedAlgorithms) -> bool {
-        let fields = self.fields.tbs_certificate();
-        // A certificate names its signature algorithm twice: inside and outside of the signed part.
-        if fields.issuer() != issuer.fields.tbs_certificate().subject()
-            || fields.signature() != self.fields.signature_algorithm()
-        {
+        let signed_part = self.fields.tbs_certificate();
+        let issuer_fields = issuer.fields.tbs_certificate();
+        if signed_part.issuer() != issuer_fields.subject() {
             return false;
         }
-        let key = issuer.fields.tbs_certificate().subject_public_key_info();
-        let (key_algorithm, signature_algorithm) =
-            (contents(&key.algorithm), contents(fields.signature()));
+        // A certificate names its signature algorithm twice: inside and outside of the signed part.
+        let signed_algorithm = signed_part.signature();
+        if signed_algorithm != self.fields.signature_algorithm() {
+            return false;
+        }
+
+        let key = issuer_fields.subject_public_key_info();
+        let key_algorithm = algorithm_id_bytes(&key.algorithm);
+        let signature_algorithm = algorithm_id_bytes(signed_algorithm);
+        let public_key = key.subject_public_key.raw_bytes();
+        let signature = self.fields.signature().raw_bytes();
         algorithms.all.iter().any(|algorithm| {
             algorithm.public_key_alg_id().as_ref() == key_algorithm
                 && algorithm.signature_alg_id().as_ref() == signature_algorithm
-                && algorithm
-                    .verify_signature(
-                        key.subject_public_key.raw_bytes(),
-                        &self.signed,
-                        self.fields.signature().raw_bytes(),
-                    )
-                    .is_ok()
+                && algorithm.verify_signature(public_key, &self.signed, signature).is_ok()
         })
     }
 }
 
 /// Encodes an algorithm identifier as rustls does: in DER, without the header of the sequence.
-fn contents(algorithm: &AlgorithmIdentifierOwned) -> Vec<u8> {
+fn algorithm_id_bytes(algorithm: &AlgorithmIdentifierOwned) -> Vec<u8> {
     let mut contents = Vec::new();
     match algorithm.encode_value(&mut contents) {
         Ok(()) => contents,

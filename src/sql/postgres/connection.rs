@@ -14,7 +14,7 @@ use tokio_postgres::config::SslMode as WireSslMode;
 use tokio_postgres::types::{FromSql, ToSql};
 use tokio_postgres::{CancelToken, Client, Config, Row, Statement};
 
-use super::failure::{Failure, concerns_encryption};
+use super::failure::{Failure, may_be_tls_mismatch};
 use super::options::{Address, PostgresOptions, SslMode};
 use super::report::Stage;
 use super::tls::Tls;
@@ -26,7 +26,7 @@ use crate::limits::POSTGRES_STATEMENTS_MAX;
 pub(super) struct Connector {
     config: Config,
     /// Configuration without TLS for [`SslMode::Prefer`], used if the server rejects an encrypted connection.
-    unencrypted: Option<Config>,
+    fallback_without_tls: Option<Config>,
     tls: Tls,
 }
 
@@ -64,30 +64,35 @@ impl Connector {
             }
         };
         // With `prefer`, a server that rejects an encrypted connection may accept one without TLS.
-        let unencrypted = (*ssl_mode == SslMode::Prefer).then(|| {
+        let fallback_without_tls = (*ssl_mode == SslMode::Prefer).then(|| {
             let mut config = config.clone();
             config.ssl_mode(WireSslMode::Disable);
             config
         });
-        Ok(Self { config, unencrypted, tls: Tls::new(ssl_mode)? })
+        Ok(Self { config, fallback_without_tls, tls: Tls::new(ssl_mode)? })
     }
 
     /// Opens a connection. Its background task runs on the current runtime.
     pub(super) async fn connect(&self) -> Result<Connection, Failure> {
-        let result = match (self.connect_by(&self.config).await, &self.unencrypted) {
-            (Err(error), Some(config)) if concerns_encryption(&error) => {
-                match self.connect_by(config).await {
-                    // The server requires TLS, so the first error shows the real problem.
-                    Err(second) if concerns_encryption(&second) => Err(error),
-                    result => result,
-                }
-            }
-            (result, _) => result,
+        let to_failure = |error| Failure::new(&error, Stage::Connecting);
+        let first_error = match self.connect_with(&self.config).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => error,
         };
-        result.map_err(|error| Failure::new(&error, Stage::Connecting))
+
+        // With `sslmode: prefer`, try again without TLS if TLS may have caused the error.
+        let fallback = match &self.fallback_without_tls {
+            Some(fallback) if may_be_tls_mismatch(&first_error) => fallback,
+            _ => return Err(to_failure(first_error)),
+        };
+        match self.connect_with(fallback).await {
+            // The server requires TLS, so the first error shows the real problem.
+            Err(error) if may_be_tls_mismatch(&error) => Err(to_failure(first_error)),
+            result => result.map_err(to_failure),
+        }
     }
 
-    async fn connect_by(&self, config: &Config) -> Result<Connection, tokio_postgres::Error> {
+    async fn connect_with(&self, config: &Config) -> Result<Connection, tokio_postgres::Error> {
         let (client, driver) = config.connect(self.tls.clone()).await?;
         Ok(Connection {
             client,
@@ -144,7 +149,7 @@ impl Connection {
         let started = self.client.query_raw(&statement, parameters.iter().copied()).await;
         let mut rows = match started {
             Ok(rows) => pin!(rows),
-            Err(error) => return Err(self.failure_from(&error, Stage::Sent).await),
+            Err(error) => return Err(self.classify_error(&error, Stage::Sent).await),
         };
         let mut answer = Answer { rows: Vec::new(), affected: 0 };
         while let Some(row) = rows.next().await {
@@ -152,8 +157,8 @@ impl Connection {
                 Ok(row) => answer.rows.push(row),
                 Err(error) => {
                     let is_complete = rows.rows_affected().is_some();
-                    let stage = if is_complete { Stage::Complete } else { Stage::Begun };
-                    return Err(self.failure_from(&error, stage).await);
+                    let stage = if is_complete { Stage::Complete } else { Stage::Responding };
+                    return Err(self.classify_error(&error, stage).await);
                 }
             }
         }
@@ -165,14 +170,14 @@ impl Connection {
     pub(super) async fn run_script(&mut self, text: &str) -> Result<Answer, Failure> {
         match self.client.batch_execute(text).await {
             Ok(()) => Ok(Answer { rows: Vec::new(), affected: 0 }),
-            Err(error) => Err(self.failure_from(&error, Stage::Complete).await),
+            Err(error) => Err(self.classify_error(&error, Stage::Complete).await),
         }
     }
 
     /// Cancels the running statement and closes the connection. Waits for a short time until both are done.
     pub(super) async fn cancel_and_close(self, connector: &Connector) {
         let token = self.client.cancel_token();
-        let _ = tokio::time::timeout(CLOSE_PATIENCE, connector.cancel(&token)).await;
+        let _ = tokio::time::timeout(CLOSE_STEP_TIMEOUT, connector.cancel(&token)).await;
         self.close().await;
     }
 
@@ -180,7 +185,7 @@ impl Connection {
     pub(super) async fn close(mut self) {
         drop(self.client);
         if let Some(mut driver) = self.driver.take()
-            && tokio::time::timeout(CLOSE_PATIENCE, &mut driver).await.is_err()
+            && tokio::time::timeout(CLOSE_STEP_TIMEOUT, &mut driver).await.is_err()
         {
             driver.abort();
         }
@@ -205,7 +210,7 @@ impl Connection {
         if let Some(statement) = self.statements.get(text) {
             return Ok(statement.clone());
         }
-        // The limit is rarely reached, and each statement is prepared again at its next use.
+        // The cache is rarely full, so clear it instead of tracking which statements are in use.
         if self.statements.len() >= POSTGRES_STATEMENTS_MAX {
             self.statements.clear();
         }
@@ -214,25 +219,25 @@ impl Connection {
                 self.statements.insert(Arc::clone(text), statement.clone());
                 Ok(statement)
             }
-            Err(error) => Err(self.failure_from(&error, Stage::Unsent).await),
+            Err(error) => Err(self.classify_error(&error, Stage::Unsent).await),
         }
     }
 
-    /// Converts an error to a failure.
-    async fn failure_from(&mut self, error: &tokio_postgres::Error, stage: Stage) -> Failure {
-        // If the error says only that the connection is closed, the background task returns the reason.
+    /// Returns the cause of a client library error, together with the progress of the statement.
+    async fn classify_error(&mut self, error: &tokio_postgres::Error, stage: Stage) -> Failure {
+        // "Connection closed" gives no reason. The task that drove the connection returns the reason.
         if error.is_closed()
             && let Some(driver) = self.driver.take()
-            && let Ok(Err(ending)) = driver.await
+            && let Ok(Err(reason)) = driver.await
         {
-            return Failure::ended(&ending, stage);
+            return Failure::ended(&reason, stage);
         }
         Failure::new(error, stage)
     }
 }
 
-/// Maximum wait for a cancellation, and then for the end of the connection, when it is closed.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout of each step of closing a connection: canceling its statement, and ending its task.
+const CLOSE_STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time without traffic after which the operating system checks whether the server still responds.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);

@@ -16,7 +16,7 @@ use crate::sql::schema::{
 };
 use crate::sql::{SqlClock, TableOptions};
 
-/// Names, SQL statements and limits of an open table. They are replaced when the table definition changes.
+/// Names, SQL statements and limits for one definition of a table.
 #[derive(Debug)]
 pub(super) struct TableInfo {
     pub(super) names: TableNames,
@@ -36,9 +36,10 @@ impl TableInfo {
     pub(super) fn new(options: &TableOptions, definition: &TableDefinition) -> Result<Self> {
         let names = options.names.clone();
         let key_limit = names.check_table(&definition.table)?;
-        let payload_type = definition
-            .payload_type
-            .ok_or_else(|| Error::internal("a payload column of no type that holds payloads"))?;
+        // `check_table` has already rejected the column types that can't hold payloads.
+        let Some(payload_type) = definition.payload_type else {
+            return Err(Error::internal("a payload column of no type that holds payloads"));
+        };
         Ok(Self {
             statements: Statements::new(&names, payload_type),
             payload_type,
@@ -50,7 +51,7 @@ impl TableInfo {
     }
 
     /// Returns true if another table has the same statements and the same limit for keys.
-    pub(super) fn is_like(&self, other: &Self) -> bool {
+    pub(super) fn has_same_statements_and_limit(&self, other: &Self) -> bool {
         self.statements == other.statements && self.key_limit == other.key_limit
     }
 
@@ -154,10 +155,7 @@ fn relation_kind(kind: &str) -> RelationKind {
     }
 }
 
-/// Returns the kind of data that a type holds, by the type's name in the catalog.
-///
-/// `char` is not accepted for keys, because PostgreSQL pads its values with spaces. Integers smaller than
-/// `int8` can't hold deadlines.
+/// Maps the name of a PostgreSQL type to the kind of data that it holds.
 fn to_column_type(base: &str, length: Option<i32>) -> ColumnType {
     match base {
         "varchar" => ColumnType::Text(length.and_then(|length| usize::try_from(length).ok())),
@@ -165,6 +163,7 @@ fn to_column_type(base: &str, length: Option<i32>) -> ColumnType {
         "bytea" => ColumnType::Bytes,
         "json" | "jsonb" => ColumnType::Json,
         "int8" => ColumnType::Integer,
+        // This includes `char`, which pads keys with spaces, and integers too small for Unix milliseconds.
         _ => ColumnType::Other,
     }
 }
@@ -179,10 +178,10 @@ fn to_payload_type(base: &str) -> Option<PayloadType> {
     }
 }
 
-/// Reads facts about the server and the table. Parameter: table name in quotes.
+/// SQL that describes the server and a table. Parameter: table name in quotes.
 ///
-/// Columns: server version, encoding, then the table's id, its kind, and true if commits to it are
-/// durable. The id is NULL if the table does not exist.
+/// Columns: server version, encoding, table id (NULL if the table does not exist), table kind,
+/// durability of commits.
 const RELATION: &str = "\
 SELECT CAST(current_setting('server_version_num') AS integer), \
     current_setting('server_encoding'), \
@@ -215,10 +214,10 @@ LEFT JOIN pg_catalog.pg_collation AS c ON c.oid = a.attcollation \
 WHERE a.attrelid = CAST($1 AS oid) AND a.attnum > 0 AND NOT a.attisdropped \
 ORDER BY a.attnum";
 
-/// Finds the unique indexes on the key column alone. Parameters: id of the table, name of the key column.
+/// SQL that lists the unique single-column indexes of the key, which an upsert needs.
 ///
-/// Returns one row for each index that an upsert can use to detect an existing key. The row contains the
-/// collation of the index if it may treat different texts as equal.
+/// Parameters: table id, name of the key column. Column: the collation of the index, or NULL if the
+/// collation never treats different texts as equal.
 const KEY_INDEXES: &str = "\
 SELECT CASE WHEN NOT c.collisdeterministic THEN CAST(c.collname AS text) END \
 FROM pg_catalog.pg_index AS i \

@@ -27,7 +27,7 @@ pub(super) struct Failure {
 
 #[derive(Clone, Debug)]
 enum Cause {
-    /// Plimsoll found the problem itself, for example an unexpected column type.
+    /// The engine has detected the problem itself, for example an unexpected column type.
     Engine(Error),
     /// The server, or a pooler in front of it, reported an error.
     Server(Report),
@@ -35,7 +35,7 @@ enum Cause {
     Lost(String),
     /// The server or the client library sent a message that the other side can't interpret.
     Protocol(String),
-    /// The server does not support TLS as configured.
+    /// The TLS handshake has failed, for example because the server's certificate is not trusted.
     Tls(String),
     /// The statement reached its timeout and was canceled.
     Canceled,
@@ -63,7 +63,7 @@ impl Failure {
     /// Creates a failure for a connection that ended during a statement, with the error that ended it.
     pub(super) fn ended(error: &tokio_postgres::Error, stage: Stage) -> Self {
         if error.as_db_error().is_none() {
-            return Self { cause: Cause::Lost(describe(error)), stage };
+            return Self { cause: Cause::Lost(source_message(error)), stage };
         }
         // The server sent this report while no statement was running, so it had not received this one.
         let stage = if stage == Stage::Sent { Stage::Unsent } else { stage };
@@ -93,10 +93,11 @@ impl Failure {
         match &self.cause {
             Cause::Engine(_) => true,
             Cause::Server(report) => {
-                // The server has become read-only, has forgotten a prepared statement, or has damaged data.
-                let category = ErrorCategory::of(&report.code);
-                let is_outdated = matches!(category, Bug | Corrupt | ReadOnly | StaleStatement);
-                !report.ends_connection && !is_outdated
+                // A new connection may reach a writable or healthy server, and prepares its statements again.
+                let category = ErrorCategory::from_code(&report.code);
+                let needs_new_connection =
+                    matches!(category, Bug | Corrupt | ReadOnly | StaleStatement);
+                !report.ends_connection && !needs_new_connection
             }
             Cause::Lost(_)
             | Cause::Protocol(_)
@@ -108,14 +109,15 @@ impl Failure {
 
     /// Returns true if the query may be repeated on a new connection.
     pub(super) fn may_repeat(&self, is_write: bool) -> bool {
-        // A new connection helps only if the old one caused the failure: the server closed it before the
-        // statement began, or its prepared statement no longer matches the table.
+        // A new connection helps only if the old connection caused the failure.
         let is_due_to_connection = match &self.cause {
+            // The server closed the connection before it began to respond to the statement.
             Cause::Server(report) if report.ends_connection => {
                 matches!(self.stage, Stage::Unsent | Stage::Sent)
             }
+            // The connection's prepared statement no longer matches the table.
             Cause::Server(report) => {
-                let category = ErrorCategory::of(&report.code);
+                let category = ErrorCategory::from_code(&report.code);
                 category == ErrorCategory::StaleStatement && self.stage == Stage::Sent
             }
             Cause::Lost(_) => true,
@@ -128,14 +130,13 @@ impl Failure {
         is_due_to_connection && (!is_write || self.proves_no_effect())
     }
 
-    /// Returns true if the other connections probably have the same problem.
-    ///
-    /// The server is down, or has become read-only.
+    /// Returns true if the server seems to be down or read-only, which affects all connections.
     pub(super) fn affects_other_connections(&self) -> bool {
         match &self.cause {
             Cause::Lost(_) | Cause::NoResponse => true,
             Cause::Server(report) => {
-                report.ends_connection || ErrorCategory::of(&report.code) == ErrorCategory::ReadOnly
+                report.ends_connection
+                    || ErrorCategory::from_code(&report.code) == ErrorCategory::ReadOnly
             }
             Cause::Engine(_) | Cause::Protocol(_) | Cause::Tls(_) | Cause::Canceled => false,
         }
@@ -150,7 +151,7 @@ impl Failure {
             Cause::Server(report) => {
                 let category = match report.ends_connection {
                     true => ErrorCategory::ServerDown,
-                    false => ErrorCategory::of(&report.code),
+                    false => ErrorCategory::from_code(&report.code),
                 };
                 server_error(category, report.code.code(), &report.message, database)
             }
@@ -190,18 +191,18 @@ impl Failure {
     }
 }
 
-/// Returns the message of the underlying error, or of the error itself if there is none.
-fn describe(error: &tokio_postgres::Error) -> String {
+/// Returns the message of the error's source, or its own message if it has no source.
+fn source_message(error: &tokio_postgres::Error) -> String {
     match error.source() {
         Some(source) => source.to_string(),
         None => error.to_string(),
     }
 }
 
-/// Returns true if the server may have rejected a connection only because it is or is not encrypted.
+/// Returns true if connecting may have failed because client and server disagree about TLS.
 ///
-/// Either the TLS handshake failed, or `pg_hba.conf` may accept this client only with or without TLS.
-pub(super) fn concerns_encryption(error: &tokio_postgres::Error) -> bool {
+/// Either the handshake failed, or the server's `pg_hba.conf` has no rule for this kind of connection.
+pub(super) fn may_be_tls_mismatch(error: &tokio_postgres::Error) -> bool {
     is_handshake(error) || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
 }
 
@@ -217,7 +218,7 @@ fn transport_cause(error: &tokio_postgres::Error) -> Cause {
     };
     let is_handshake = is_handshake(error);
     let Some(io) = source.downcast_ref::<io::Error>() else {
-        // Two cases remain: the server does not support TLS, or it asks for a password that is not configured.
+        // Without an IO error, either the server lacks TLS, or it asks for a password that is not configured.
         return match is_handshake {
             true => Cause::Tls(source.to_string()),
             false => Cause::Server(Report::refused_login(source.to_string())),
@@ -240,38 +241,38 @@ fn server_error(
     message: &str,
     database: &dyn std::fmt::Display,
 ) -> Error {
-    let said = format!("{message} (SQLSTATE {code})");
+    let reason = format!("{message} (SQLSTATE {code})");
     let error = match category {
         ErrorCategory::ServerDown | ErrorCategory::LacksResource => {
-            Error::unavailable(format!("{database} can't serve now: {said}"))
+            Error::unavailable(format!("{database} can't serve now: {reason}"))
         }
         ErrorCategory::Conflict => Error::unavailable(format!(
-            "{database}: the statement conflicted with another transaction: {said}; try again"
+            "{database}: the statement conflicted with another transaction: {reason}; try again"
         ))
         .with_detail("reason", "contended"),
         ErrorCategory::Canceled => {
-            Error::timeout(format!("{database} canceled the statement: {said}"))
+            Error::timeout(format!("{database} canceled the statement: {reason}"))
         }
         ErrorCategory::ReadOnly => Error::unavailable(format!(
-            "{database} can't be written: {said}; a standby accepts no writes until it is promoted"
+            "{database} can't be written: {reason}; a standby accepts no writes until it is promoted"
         ))
         .with_detail("reason", "read_only"),
-        ErrorCategory::WrongLogin => config_error("password", database, &said),
-        ErrorCategory::NoDatabase => config_error("database", database, &said),
+        ErrorCategory::WrongLogin => config_error("password", database, &reason),
+        ErrorCategory::NoDatabase => config_error("database", database, &reason),
         ErrorCategory::NoPrivilege => Error::new(
             ErrorKind::PermissionDenied,
-            format!("{database}: {said}; grant it to the role, or use another one"),
+            format!("{database}: {reason}; grant it to the role, or use another one"),
         ),
         ErrorCategory::InvalidRow => {
-            Error::invalid(format!("{database}: the table refuses the row: {said}"))
+            Error::invalid(format!("{database}: the table refuses the row: {reason}"))
         }
         ErrorCategory::TableMismatch | ErrorCategory::StaleStatement => {
-            schema_mismatch(format!("{database}: the statement does not fit its tables: {said}"))
+            schema_mismatch(format!("{database}: the statement does not fit its tables: {reason}"))
         }
         ErrorCategory::Corrupt => {
-            Error::internal(format!("{database} is damaged: {said}; restore it from a backup"))
+            Error::internal(format!("{database} is damaged: {reason}; restore it from a backup"))
         }
-        ErrorCategory::Bug => Error::internal(format!("{database}: {said}")),
+        ErrorCategory::Bug => Error::internal(format!("{database}: {reason}")),
     };
     error.with_detail("sqlstate", code)
 }
@@ -289,24 +290,28 @@ fn config_error(field: &str, database: &dyn std::fmt::Display, reason: &str) -> 
 
 #[cfg(test)]
 mod tests {
+    use super::super::report::codes::*;
     use super::*;
 
-    /// Returns a failure that PostgreSQL has reported.
-    fn reported_error(code: &str, stage: Stage) -> Failure {
-        let ends_connection = false;
-        Failure { cause: Cause::Server(Report::of_server(code, ends_connection)), stage }
+    const IS_WRITE: bool = true;
+    const IS_READ: bool = false;
+
+    /// Simulates an error from PostgreSQL that leaves the connection open.
+    fn ordinary_error(code: &str, stage: Stage) -> Failure {
+        Failure { cause: Cause::Server(Report::from_server(code)), stage }
     }
 
-    /// Returns a failure that PostgreSQL has reported before it closed the connection.
+    /// Simulates an error from PostgreSQL that ends the connection.
     fn fatal_error(code: &str, stage: Stage) -> Failure {
-        let ends_connection = true;
-        Failure { cause: Cause::Server(Report::of_server(code, ends_connection)), stage }
+        let mut report = Report::from_server(code);
+        report.ends_connection = true;
+        Failure { cause: Cause::Server(report), stage }
     }
 
     #[test]
     fn every_postgres_error_code_has_a_kind() {
         use ErrorKind::{Internal, Invalid, PermissionDenied, Timeout, Unavailable};
-        // Error kind, whether a retry may help, and PostgreSQL's codes: one of each class, and exceptions.
+        // Error kind, whether a retry may help, and SQLSTATE codes. "SHOP1" is a trigger's custom code.
         let table: &[(ErrorKind, bool, &[&str])] = &[
             (
                 Unavailable,
@@ -340,7 +345,8 @@ mod tests {
         ];
         for (kind, retryable, codes) in table {
             for code in *codes {
-                let error = reported_error(code, Stage::Begun).into_error(&"the database", true);
+                let error =
+                    ordinary_error(code, Stage::Responding).into_error(&"the database", IS_WRITE);
                 assert_eq!((error.kind(), error.retryable()), (*kind, *retryable), "{code}");
                 assert_eq!(error.detail("sqlstate"), Some(&(*code).into()));
                 assert_eq!(error.outcome(), None, "rolled back: {code}");
@@ -350,32 +356,32 @@ mod tests {
 
     #[test]
     fn outcome_of_a_failed_write_depends_on_its_progress() {
-        use Stage::{Begun, Complete, Connecting, Sent, Unsent};
+        use Stage::{Complete, Connecting, Responding, Sent, Unsent};
         let lost = Cause::Lost("gone".to_owned());
-        let shutdown = fatal_error("57P01", Sent).cause;
-        let result_unknown = reported_error("40003", Sent).cause;
-        let other_server_lost = reported_error("08006", Sent).cause;
+        let shutdown = fatal_error(ADMIN_SHUTDOWN, Sent).cause;
+        let result_unknown = ordinary_error(COMPLETION_UNKNOWN, Sent).cause;
+        let other_server_lost = ordinary_error(CONNECTION_FAILURE, Sent).cause;
         // The stages at which a write certainly had no effect, and those at which it may have been applied.
         for (cause, without_effect, maybe_applied) in [
-            (lost, &[Connecting, Unsent][..], &[Sent, Begun, Complete][..]),
+            (lost, &[Connecting, Unsent][..], &[Sent, Responding, Complete][..]),
             (Cause::NoResponse, &[], &[Sent]),
-            (shutdown, &[Unsent, Sent, Begun], &[Complete]),
-            (result_unknown, &[Unsent], &[Sent, Begun, Complete]),
-            (other_server_lost, &[Connecting, Unsent], &[Sent, Begun, Complete]),
+            (shutdown, &[Unsent, Sent, Responding], &[Complete]),
+            (result_unknown, &[Unsent], &[Sent, Responding, Complete]),
+            (other_server_lost, &[Connecting, Unsent], &[Sent, Responding, Complete]),
         ] {
             let error_at = |stage: &Stage, is_write| {
                 let failure = Failure { cause: cause.clone(), stage: *stage };
                 failure.into_error(&"the database", is_write)
             };
             for stage in without_effect {
-                let error = error_at(stage, true);
+                let error = error_at(stage, IS_WRITE);
                 assert_eq!((error.outcome(), error.retryable()), (None, true), "{stage:?}");
             }
             for stage in maybe_applied {
-                let error = error_at(stage, true);
+                let error = error_at(stage, IS_WRITE);
                 assert_eq!(error.outcome(), Some(Outcome::Unknown), "{stage:?}: {error}");
                 assert!(!error.retryable());
-                let read = error_at(stage, false);
+                let read = error_at(stage, IS_READ);
                 assert_eq!((read.outcome(), read.retryable()), (None, true), "a read");
             }
         }
@@ -383,46 +389,54 @@ mod tests {
 
     #[test]
     fn only_writes_without_any_effect_are_retried() {
-        use Stage::{Begun, Complete, Sent, Unsent};
+        const RESULT_TYPE_CHANGED: &str = "0A000";
+        const UNKNOWN_PREPARED_STATEMENT: &str = "26000";
         let lost = |stage| Failure { cause: Cause::Lost(String::new()), stage };
-        // Each failure, and whether a read and a write may be repeated after it.
-        for (failure, read, write) in [
-            // The server closes the connection, because it shuts down.
-            (fatal_error("57P01", Unsent), true, true),
-            (fatal_error("57P01", Sent), true, true),
-            (fatal_error("57P01", Begun), false, false),
-            (fatal_error("57P01", Complete), false, false),
-            // The prepared statement no longer matches the table, or is gone.
-            (reported_error("0A000", Sent), true, true),
-            (reported_error("0A000", Unsent), false, false),
-            (reported_error("26000", Sent), true, true),
-            // The statement conflicts with another transaction.
-            (reported_error("40001", Begun), false, false),
-            (lost(Unsent), true, true),
-            (lost(Sent), true, false),
-            (lost(Complete), true, false),
-            (Failure::no_response(), false, false),
-            (Error::invalid("no").into(), false, false),
+
+        // The connection was stale, and the statement certainly had no effect.
+        for failure in [
+            fatal_error(ADMIN_SHUTDOWN, Stage::Unsent),
+            fatal_error(ADMIN_SHUTDOWN, Stage::Sent),
+            ordinary_error(RESULT_TYPE_CHANGED, Stage::Sent),
+            ordinary_error(UNKNOWN_PREPARED_STATEMENT, Stage::Sent),
+            lost(Stage::Unsent),
         ] {
-            assert_eq!(failure.may_repeat(false), read, "{failure:?}");
-            assert_eq!(failure.may_repeat(true), write, "{failure:?}");
+            assert!(failure.may_repeat(IS_READ) && failure.may_repeat(IS_WRITE), "{failure:?}");
+        }
+
+        // The connection was lost after sending, so a write may have been applied.
+        for failure in [lost(Stage::Sent), lost(Stage::Complete)] {
+            assert!(failure.may_repeat(IS_READ) && !failure.may_repeat(IS_WRITE), "{failure:?}");
+        }
+
+        // A stale connection was not the cause.
+        for failure in [
+            fatal_error(ADMIN_SHUTDOWN, Stage::Responding),
+            fatal_error(ADMIN_SHUTDOWN, Stage::Complete),
+            ordinary_error(RESULT_TYPE_CHANGED, Stage::Unsent),
+            ordinary_error(SERIALIZATION_FAILURE, Stage::Responding),
+            Failure::no_response(),
+            Error::invalid("no").into(),
+        ] {
+            assert!(!failure.may_repeat(IS_READ) && !failure.may_repeat(IS_WRITE), "{failure:?}");
         }
     }
 
     #[test]
-    fn report_that_ends_a_connection_concerns_the_whole_server() {
+    fn fatal_error_counts_as_a_server_outage() {
         // If PostgreSQL ends the connection, the server counts as down, whatever the code is.
-        for code in ["57P01", "XX000", "23505"] {
-            let failure = fatal_error(code, Stage::Begun);
+        for code in [ADMIN_SHUTDOWN, INTERNAL_ERROR, DUPLICATE_KEY] {
+            let failure = fatal_error(code, Stage::Responding);
             assert!(!failure.is_connection_usable(), "{code}");
             assert!(failure.affects_other_connections(), "{code}");
-            let error = fatal_error(code, Stage::Complete).into_error(&"the database", true);
+            let error = fatal_error(code, Stage::Complete).into_error(&"the database", IS_WRITE);
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{code}");
             assert_eq!(error.outcome(), Some(Outcome::Unknown), "{code}");
         }
 
-        // 23505 is a duplicate key. After 25006 (read-only), another connection may accept writes.
-        assert!(reported_error("23505", Stage::Begun).is_connection_usable());
-        assert!(!reported_error("25006", Stage::Begun).is_connection_usable());
+        // An ordinary error keeps the connection, unless the server has become read-only.
+        let read_only = SqlState::READ_ONLY_SQL_TRANSACTION.code();
+        assert!(ordinary_error(DUPLICATE_KEY, Stage::Responding).is_connection_usable());
+        assert!(!ordinary_error(read_only, Stage::Responding).is_connection_usable());
     }
 }

@@ -92,7 +92,8 @@ impl PostgresDatabase {
         self.run(async move {
             let lease = pool.lease().await;
             let lease = lease.map_err(|failure| failure.into_error(pool.options(), false))?;
-            lease.finish(true);
+            let is_reusable = true;
+            lease.finish(is_reusable);
             Ok(())
         })
         .await
@@ -147,16 +148,17 @@ impl PostgresDatabase {
     }
 
     async fn create_table(&self, names: &TableNames) -> Result<()> {
-        let created = self.run_query(Query::script(names.ddl(Dialect::Postgres))).await;
-        let (schema, _) = names.table.parts();
-        match (created, schema) {
-            // The script refers to no other existing object, so only the schema can be missing.
-            (Err(error), Some(schema)) if is_schema_mismatch(&error) => Err(Error::invalid(
-                format!("table_name: {}; create the schema {schema:?}", error.message()),
-            )
-            .with_detail("field", "table_name")),
-            (created, _) => created.map(drop),
+        let Err(error) = self.run_query(Query::script(names.ddl(Dialect::Postgres))).await else {
+            return Ok(());
+        };
+        // The only existing object that CREATE TABLE refers to is the schema in the table name.
+        if let (Some(schema), _) = names.table.parts()
+            && is_schema_mismatch(&error)
+        {
+            let message = format!("table_name: {}; create the schema {schema:?}", error.message());
+            return Err(Error::invalid(message).with_detail("field", "table_name"));
         }
+        Err(error)
     }
 
     /// Returns the error for a missing table.
@@ -197,17 +199,17 @@ impl PostgresDatabase {
     ) -> Result<T> {
         // Each call holds a permit until its work ends, which limits the number of calls.
         let permit = Arc::clone(&self.call_permits).try_acquire_owned();
-        let permit = permit.map_err(|_| self.overloaded())?;
+        let permit = permit.map_err(|_| self.overloaded_error())?;
         let work = async move {
             let _permit = permit;
             work.await
         };
 
-        // Without a result, the thread has ended, because the database was closed or because of a bug.
         match self.background.run(work).await? {
             Some(result) => result,
-            None if self.background.is_stopped() => Err(self.pool.closed()),
-            None => Err(self.unanswered()),
+            None if self.background.is_stopped() => Err(self.pool.closed_error()),
+            // The background thread has dropped the work although the database is open: a bug.
+            None => Err(self.thread_ended_error()),
         }
     }
 
@@ -215,7 +217,7 @@ impl PostgresDatabase {
         names.missing_table(Dialect::Postgres, &self.pool.options().to_string())
     }
 
-    fn overloaded(&self) -> Error {
+    fn overloaded_error(&self) -> Error {
         Error::unavailable(format!(
             "{POSTGRES_ACCESSES_MAX} calls wait for {} or run already; try again",
             self.pool.options()
@@ -224,7 +226,7 @@ impl PostgresDatabase {
     }
 
     /// Returns the error for a call whose result is unknown because the background thread has ended.
-    fn unanswered(&self) -> Error {
+    fn thread_ended_error(&self) -> Error {
         Error::internal(format!("an access to {} has ended without an answer", self.pool.options()))
             .with_outcome(Outcome::Unknown)
     }
@@ -236,7 +238,7 @@ impl fmt::Debug for PostgresDatabase {
     }
 }
 
-/// Open table of a store in a PostgreSQL database.
+/// Handle to a store's table in a PostgreSQL database.
 #[derive(Debug)]
 pub struct PostgresTable {
     database: Arc<PostgresDatabase>,
@@ -254,18 +256,18 @@ impl PostgresTable {
     }
 
     pub(super) async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        let read = |table: &TableInfo| {
-            Ok(Query::read(table.statements.entry.clone(), key_and_time(table, key)?))
+        let build_query = |table: &TableInfo| {
+            Ok(Query::read(table.statements.entry.clone(), key_and_clock(table, key)?))
         };
-        let (table, answer) = self.run_query(read).await?;
+        let (table, answer) = self.run_query(build_query).await?;
         rows::to_entry(&table, key, &answer.rows)
     }
 
     pub(super) async fn has(&self, key: &Key) -> Result<bool> {
-        let read = |table: &TableInfo| {
-            Ok(Query::read(table.statements.has.clone(), key_and_time(table, key)?))
+        let build_query = |table: &TableInfo| {
+            Ok(Query::read(table.statements.has.clone(), key_and_clock(table, key)?))
         };
-        let (_, answer) = self.run_query(read).await?;
+        let (_, answer) = self.run_query(build_query).await?;
         Ok(!answer.rows.is_empty())
     }
 
@@ -275,7 +277,7 @@ impl PostgresTable {
         value: &Value,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
-        let write = |table: &TableInfo| {
+        let build_query = |table: &TableInfo| {
             table.check_key(key)?;
             let payload = to_parameter(value, table.payload_type)?;
             let mut parameters: Vec<Parameter> = vec![Box::new(key.to_string()), payload];
@@ -284,10 +286,11 @@ impl PostgresTable {
             };
             let ttl_ms = i64::try_from(ttl.as_ms()).expect("at most TTL_MS_MAX");
             parameters.push(Box::new(ttl_ms));
+            // The clock becomes the current time when the statement is sent.
             parameters.push(Box::new(table.clock.clone()));
             Ok(Query::write(table.statements.upsert_ttl.clone(), parameters))
         };
-        let (table, answer) = self.run_query(write).await?;
+        let (table, answer) = self.run_query(build_query).await?;
         if answer.affected == 0 {
             return Err(Error::invalid(format!(
                 "the table refuses the row: a trigger of {} suppresses it",
@@ -302,30 +305,32 @@ impl PostgresTable {
     }
 
     pub(super) async fn delete(&self, key: &Key) -> Result<bool> {
-        let write = |table: &TableInfo| {
-            Ok(Query::write(table.statements.delete.clone(), key_and_time(table, key)?))
+        let build_query = |table: &TableInfo| {
+            Ok(Query::write(table.statements.delete.clone(), key_and_clock(table, key)?))
         };
-        let (_, answer) = self.run_query(write).await?;
+        let (_, answer) = self.run_query(build_query).await?;
         Ok(answer.affected > 0)
     }
 
     pub(super) async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        let Some(range) = KeyRange::of(query) else {
+        let Some(range) = KeyRange::for_query(query) else {
             return Ok(Page::default());
         };
-        let read = |table: &TableInfo| Ok(rows::list(table, &range, query.items_max(), rights));
-        let (table, answer) = self.run_query(read).await?;
+        let build_query =
+            |table: &TableInfo| Ok(rows::list(table, &range, query.items_max(), rights));
+        let (table, answer) = self.run_query(build_query).await?;
         rows::to_page(&table, query, &answer.rows)
     }
 
-    pub(super) fn stop_sweeping(&self) {
+    pub(super) fn stop_cleanup(&self) {
         self.cleanup.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
     /// Starts a task that deletes expired rows at an interval, in batches, until the table is dropped.
     fn start_cleanup(&self, interval: Duration) -> Result<()> {
         let (stop, mut stopped) = oneshot::channel();
-        let (pool, info) = (Arc::clone(&self.database.pool), Arc::clone(&self.info));
+        let pool = Arc::clone(&self.database.pool);
+        let info = Arc::clone(&self.info);
         self.database.background.spawn(async move {
             loop {
                 tokio::select! {
@@ -347,13 +352,13 @@ impl PostgresTable {
         Ok(())
     }
 
-    /// Runs the query that `to_query` creates for the table.
+    /// Runs the query that `build_query` creates for the table.
     async fn run_query(
         &self,
-        to_query: impl Fn(&TableInfo) -> Result<Query>,
+        build_query: impl Fn(&TableInfo) -> Result<Query>,
     ) -> Result<(Arc<TableInfo>, Answer)> {
         let table = self.info();
-        let error = match self.database.run_query(to_query(&table)?).await {
+        let error = match self.database.run_query(build_query(&table)?).await {
             Ok(answer) => return Ok((table, answer)),
             Err(error) if is_schema_mismatch(&error) => error,
             Err(error) => return Err(error),
@@ -364,12 +369,12 @@ impl PostgresTable {
         let Some(current) = self.database.read_table(&self.options).await? else {
             return Err(self.database.missing_table(&self.options.names));
         };
-        if current.is_like(&table) {
+        if current.has_same_statements_and_limit(&table) {
             return Err(error);
         }
         let current = Arc::new(current);
         *self.info.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&current);
-        let answer = self.database.run_query(to_query(&current)?).await?;
+        let answer = self.database.run_query(build_query(&current)?).await?;
         Ok((current, answer))
     }
 
@@ -384,16 +389,16 @@ fn current(info: &RwLock<Arc<TableInfo>>) -> Arc<TableInfo> {
 
 /// Deletes a batch of expired rows and returns true if there may be more.
 ///
-/// Errors are ignored here, because calls of the store meet and report the same problems.
+/// Ignores errors, because no caller waits for the result. The next cleanup tries again.
 async fn delete_expired_batch(pool: &Arc<Pool>, table: &TableInfo) -> bool {
-    let most = i64::try_from(REMOVALS_MAX).expect("small");
-    let parameters: Vec<Parameter> = vec![Box::new(table.clock.clone()), Box::new(most)];
+    let rows_max = i64::try_from(REMOVALS_MAX).expect("small");
+    let parameters: Vec<Parameter> = vec![Box::new(table.clock.clone()), Box::new(rows_max)];
     let delete = Query::write(table.statements.delete_expired.clone(), parameters);
-    run_query(pool, &delete).await.is_ok_and(|answer| answer.affected == most.unsigned_abs())
+    run_query(pool, &delete).await.is_ok_and(|answer| answer.affected == rows_max.unsigned_abs())
 }
 
 /// Returns the parameters of a statement for one key: the key and the current time.
-fn key_and_time(table: &TableInfo, key: &Key) -> Result<Vec<Parameter>> {
+fn key_and_clock(table: &TableInfo, key: &Key) -> Result<Vec<Parameter>> {
     table.check_key(key)?;
     let parameters: Vec<Parameter> = vec![Box::new(key.to_string()), Box::new(table.clock.clone())];
     Ok(parameters)

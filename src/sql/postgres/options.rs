@@ -78,23 +78,32 @@ impl PostgresOptions {
         if self.host.starts_with('/') {
             return Address::Socket(PathBuf::from(&self.host));
         }
-        // In a URL, the folder `/run` is written as `%2Frun`. The client library decodes it.
-        let is_encoded = self.host.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("%2F"));
-        let url = is_encoded.then(|| format!("postgresql://{}", self.host).parse().ok());
-        let config: Option<Config> = url.flatten();
-        match config.as_ref().map(Config::get_hosts) {
-            #[cfg(unix)]
-            Some([Host::Unix(folder)]) => Address::Socket(folder.clone()),
-            _ => Address::Network(&self.host),
+        match decode_socket_folder(&self.host) {
+            Some(folder) => Address::Socket(folder),
+            None => Address::Network(&self.host),
         }
     }
 
-    /// Reduces values that are over their limits to the limits. The pool gets at least one connection.
-    pub(super) fn within_limits(mut self) -> Self {
+    /// Clamps the pool size and the timeouts to their allowed ranges.
+    pub(super) fn clamp_to_limits(mut self) -> Self {
         self.pool.max_open = self.pool.max_open.clamp(1, POSTGRES_CONNECTIONS_MAX);
         self.connect_timeout = self.connect_timeout.min(TIMEOUT_MAX);
         self.statement_timeout = self.statement_timeout.min(TIMEOUT_MAX);
         self
+    }
+}
+
+/// Decodes a percent-encoded socket folder, such as `%2Frun` for `/run`. Returns None for other hosts.
+fn decode_socket_folder(host: &str) -> Option<PathBuf> {
+    if !host.get(..3)?.eq_ignore_ascii_case("%2F") {
+        return None;
+    }
+    // Let the URL parser of the client library do the decoding.
+    let config: Config = format!("postgresql://{host}").parse().ok()?;
+    match config.get_hosts() {
+        #[cfg(unix)]
+        [Host::Unix(folder)] => Some(folder.clone()),
+        _ => None,
     }
 }
 
@@ -180,7 +189,7 @@ pub struct PoolOptions {
     pub max_lifetime: Option<Duration>,
 }
 
-/// Ten connections, which all stay open when unused, for at most an hour.
+/// Keeps up to ten connections open, and replaces each connection after an hour.
 impl Default for PoolOptions {
     fn default() -> Self {
         Self { max_open: 10, max_idle: 10, max_lifetime: Some(Duration::from_secs(60 * 60)) }
@@ -195,8 +204,8 @@ mod tests {
     fn debug_output_does_not_contain_the_password() {
         let password = Some(Password::new("hunter2"));
         let options = PostgresOptions { password, ..PostgresOptions::new("db", "app", "me") };
-        let shown = format!("{options} {options:?} {options:#?}");
-        assert!(!shown.contains("hunter2"), "{shown}");
+        let output = format!("{options} {options:?} {options:#?}");
+        assert!(!output.contains("hunter2"), "{output}");
     }
 
     #[cfg(unix)]
@@ -220,8 +229,8 @@ mod tests {
         let (connect_timeout, statement_timeout) = (Duration::MAX, Duration::MAX);
         let options = PostgresOptions::new("db", "app", "me");
         let options = PostgresOptions { pool, connect_timeout, statement_timeout, ..options };
-        let cut = options.within_limits();
-        assert_eq!((cut.pool.max_open, cut.connect_timeout), (1, TIMEOUT_MAX));
-        assert_eq!(cut.statement_timeout, TIMEOUT_MAX);
+        let clamped = options.clamp_to_limits();
+        assert_eq!((clamped.pool.max_open, clamped.connect_timeout), (1, TIMEOUT_MAX));
+        assert_eq!(clamped.statement_timeout, TIMEOUT_MAX);
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(options: PostgresOptions) -> Arc<Self> {
-        let options = options.within_limits();
+        let options = options.clamp_to_limits();
         Arc::new(Self {
             connector: OnceLock::new(),
             permits: Arc::new(Semaphore::new(options.pool.max_open)),
@@ -54,25 +54,26 @@ impl Pool {
     pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, Failure> {
         let deadline = Instant::now() + self.options.connect_timeout;
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
-        let permit = permit.map_err(|_| self.exhausted())?.expect("the semaphore is never closed");
+        let permit =
+            permit.map_err(|_| self.exhausted_error())?.expect("the semaphore is never closed");
         if self.is_closed.load(Ordering::Acquire) {
-            return Err(self.closed().into());
+            return Err(self.closed_error().into());
         }
         let idle = self.take_idle();
-        let is_pooled = idle.is_some();
+        let was_idle = idle.is_some();
         let connection = match idle {
             Some(connection) => connection,
             None => match timeout_at(deadline, self.connector()?.connect()).await {
                 Ok(connected) => connected?,
-                Err(_) => return Err(self.connect_timeout().into()),
+                Err(_) => return Err(self.connect_timeout_error().into()),
             },
         };
         Ok(Lease {
             pool: Arc::clone(self),
             connection: Some(connection),
             permit: Some(permit),
-            is_pooled,
-            is_running: false,
+            was_idle,
+            is_statement_running: false,
         })
     }
 
@@ -89,7 +90,7 @@ impl Pool {
     }
 
     /// Closes the idle connections, because a failure suggests that they no longer work.
-    pub(super) fn forget_idle(&self) {
+    pub(super) fn close_idle(&self) {
         self.idle().clear();
     }
 
@@ -107,22 +108,23 @@ impl Pool {
     }
 
     /// Returns the error for calls after the database was closed.
-    pub(super) fn closed(&self) -> Error {
+    pub(super) fn closed_error(&self) -> Error {
         Error::unavailable(format!("{} is closed", self.options)).with_retryable(false)
     }
 
     fn take_idle(&self) -> Option<Connection> {
         let mut idle = self.idle();
         let max_lifetime = self.options.pool.max_lifetime;
-        let is_young =
+        let is_within_lifetime =
             |connection: &Connection| max_lifetime.is_none_or(|max| connection.age() < max);
-        std::iter::from_fn(|| idle.pop()).find(|c| !c.is_closed() && is_young(c))
+        std::iter::from_fn(|| idle.pop()).find(|c| !c.is_closed() && is_within_lifetime(c))
     }
 
+    /// Keeps a connection for the next call. Returns the connection if the caller has to close it.
     fn give_back(&self, connection: Connection) -> Option<Connection> {
         let mut idle = self.idle();
-        let is_wanted = !connection.is_closed() && idle.len() < self.options.pool.max_idle;
-        if is_wanted {
+        let should_keep = !connection.is_closed() && idle.len() < self.options.pool.max_idle;
+        if should_keep {
             idle.push(connection);
             return None;
         }
@@ -133,7 +135,7 @@ impl Pool {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn exhausted(&self) -> Failure {
+    fn exhausted_error(&self) -> Failure {
         let max_open = self.options.pool.max_open;
         Error::unavailable(format!(
             "all {max_open} connections to {} were in use for {:?}; try again, or raise \
@@ -144,7 +146,7 @@ impl Pool {
         .into()
     }
 
-    fn connect_timeout(&self) -> Error {
+    fn connect_timeout_error(&self) -> Error {
         Error::unavailable(format!(
             "{} did not take the connection within {:?}; check that the server runs, and that \
              host and port are correct",
@@ -159,26 +161,26 @@ pub(super) struct Lease {
     /// The connection, or None after it returned to the pool.
     connection: Option<Connection>,
     permit: Option<OwnedSemaphorePermit>,
-    is_pooled: bool,
+    was_idle: bool,
     /// True if a statement may be running.
-    is_running: bool,
+    is_statement_running: bool,
 }
 
 impl Lease {
     /// Returns the connection for running a statement.
     pub(super) fn start_statement(&mut self) -> &mut Connection {
-        self.is_running = true;
+        self.is_statement_running = true;
         self.connection.as_mut().expect("put back only by finish")
     }
 
-    /// Returns true if the connection was already open before this lease.
-    pub(super) fn is_pooled(&self) -> bool {
-        self.is_pooled
+    /// Returns true if the connection was taken from the idle ones instead of newly opened.
+    pub(super) fn was_idle(&self) -> bool {
+        self.was_idle
     }
 
-    /// Ends the lease after its statement has ended. Closes the connection unless `is_reusable` is true.
+    /// Returns the connection to the pool if `is_reusable` is true, and closes it otherwise.
     pub(super) fn finish(mut self, is_reusable: bool) {
-        self.is_running = false;
+        self.is_statement_running = false;
         if is_reusable && let Some(connection) = self.connection.take() {
             self.connection = self.pool.give_back(connection);
         }
@@ -190,13 +192,16 @@ impl Drop for Lease {
         let Some(connection) = self.connection.take() else {
             return;
         };
-        let (pool, permit, is_running) =
-            (Arc::clone(&self.pool), self.permit.take(), self.is_running);
+        let pool = Arc::clone(&self.pool);
+        let permit = self.permit.take();
+        let is_statement_running = self.is_statement_running;
         // Without a runtime, the background thread is stopping, which also closes the connection.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 match pool.connector() {
-                    Ok(connector) if is_running => connection.cancel_and_close(connector).await,
+                    Ok(connector) if is_statement_running => {
+                        connection.cancel_and_close(connector).await
+                    }
                     _ => connection.close().await,
                 }
                 drop(permit);

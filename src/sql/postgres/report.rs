@@ -25,7 +25,7 @@ pub(super) enum Stage {
     /// The statement had been sent, and the server had not responded.
     Sent,
     /// The server had started to respond to the statement.
-    Begun,
+    Responding,
     /// The server had reported the statement as complete, so the commit may have happened.
     Complete,
 }
@@ -35,29 +35,32 @@ pub(super) enum Stage {
 pub(super) struct Report {
     pub(super) code: SqlState,
     pub(super) message: String,
-    /// True if the connection ends with this report.
+    /// True if the error has ended an established connection.
     pub(super) ends_connection: bool,
     /// True if the report comes from PostgreSQL, not from a pooler.
     is_from_server: bool,
 }
 
 impl Report {
-    /// Creates a report from an error that the client library received at a stage of the statement.
+    /// Interprets an error message from PostgreSQL, or from a connection pooler such as PgBouncer.
     pub(super) fn new(error: &DbError, stage: Stage) -> Self {
-        // Only PostgreSQL sends a severity that can be parsed, not a pooler in front of it. Errors in a row or a
-        // table also come from PostgreSQL, because a pooler just forwards them.
+        // Connection poolers omit the parsed severity, even in errors that they forward from PostgreSQL.
         let severity = error.parsed_severity();
-        let is_forwarded = error.severity() == "ERROR" && concerns_statement(error.code());
-        let is_from_server = severity.is_some() || is_forwarded;
-
-        // Every report ends a connection that is being established, and its code gives the reason.
-        let is_error = severity.map_or(is_forwarded, |severity| severity == Severity::Error);
-        let ends_connection = stage != Stage::Connecting && !is_error;
-        let (code, message) = (error.code().clone(), error.message().to_owned());
-        Self { code, message, ends_connection, is_from_server }
+        let is_forwarded = error.severity() == "ERROR" && is_statement_error(error.code());
+        let is_fatal = match severity {
+            Some(severity) => severity != Severity::Error,
+            None => !is_forwarded,
+        };
+        let was_connected = stage != Stage::Connecting;
+        Self {
+            code: error.code().clone(),
+            message: error.message().to_owned(),
+            ends_connection: was_connected && is_fatal,
+            is_from_server: severity.is_some() || is_forwarded,
+        }
     }
 
-    /// Creates the report for a login that the client library rejects before the server does.
+    /// Creates a login error that the client library has detected itself, such as a missing password.
     pub(super) fn refused_login(message: String) -> Self {
         Self {
             code: SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
@@ -67,18 +70,23 @@ impl Report {
         }
     }
 
-    /// Creates a report from PostgreSQL with a given code.
+    /// Creates an error from PostgreSQL that leaves the connection open.
     #[cfg(test)]
-    pub(super) fn of_server(code: &str, ends_connection: bool) -> Self {
+    pub(super) fn from_server(code: &str) -> Self {
         let message = "the reason".to_owned();
-        Self { code: SqlState::from_code(code), message, ends_connection, is_from_server: true }
+        Self {
+            code: SqlState::from_code(code),
+            message,
+            ends_connection: false,
+            is_from_server: true,
+        }
     }
 
-    /// Returns true if the report proves that a sent statement had no effect.
+    /// Returns true if this error proves that the failed statement has written nothing.
     pub(super) fn proves_no_effect(&self, stage: Stage) -> bool {
         let code = self.code.code();
         if !self.is_from_server {
-            return self.is_about_waiting();
+            return self.is_pooler_rejection_before_forwarding();
         }
         let may_have_committed = self.ends_connection && stage == Stage::Complete;
         // PostgreSQL has lost its connection to another server, such as that of a foreign partition.
@@ -86,22 +94,22 @@ impl Report {
         !(may_have_committed || is_unsure)
     }
 
-    /// Returns true if a pooler sends this report only to clients that have no server connection yet.
-    fn is_about_waiting(&self) -> bool {
+    /// Returns true if a connection pooler has rejected the client before forwarding its statement.
+    fn is_pooler_rejection_before_forwarding(&self) -> bool {
         let is_login = match self.code.code() {
             "3D000" | "53300" | "57P03" => true,
             code => code.starts_with("28"),
         };
-        is_login || WAITING_MESSAGES.iter().any(|start| self.message.starts_with(start))
+        is_login || POOLER_WAITING_MESSAGES.iter().any(|start| self.message.starts_with(start))
     }
 }
 
-/// Returns true if the code is about a statement or its data, which poolers do not check.
-fn concerns_statement(code: &SqlState) -> bool {
+/// Returns true for errors in a statement or its data. Only PostgreSQL itself detects these errors.
+fn is_statement_error(code: &SqlState) -> bool {
     use ErrorCategory::{
         Conflict, InvalidRow, NoPrivilege, ReadOnly, StaleStatement, TableMismatch,
     };
-    let kind = ErrorCategory::of(code);
+    let kind = ErrorCategory::from_code(code);
     matches!(kind, Conflict | InvalidRow | NoPrivilege | ReadOnly | StaleStatement | TableMismatch)
 }
 
@@ -138,30 +146,40 @@ pub(super) enum ErrorCategory {
 
 impl ErrorCategory {
     /// Returns the category of a code.
-    pub(super) fn of(code: &SqlState) -> Self {
-        // PostgreSQL's manual lists the codes. The first two characters are the class of a code.
+    pub(super) fn from_code(code: &SqlState) -> Self {
+        // The first two characters are the class of a code; see "Error Codes" in PostgreSQL's manual.
         let class = code.code().get(..2).unwrap_or_default();
         match (class, code.code()) {
-            // These codes differ from the rest of their class.
+            // Unknown completion, idle transaction timeout, transaction timeout.
             (_, "40003" | "25P03" | "25P04") => Self::ServerDown,
             (_, "25006") => Self::ReadOnly,
             (_, "40002") => Self::InvalidRow,
             (_, "42501") => Self::NoPrivilege,
+            // Lock not available.
             (_, "55P03") => Self::Conflict,
             (_, "57014") => Self::Canceled,
             (_, "XX001" | "XX002") => Self::Corrupt,
 
+            // Connection exception, operator intervention.
             ("08" | "57", _) => Self::ServerDown,
+            // Resources, object state, system, configuration file, foreign data wrapper.
             ("53" | "55" | "58" | "F0" | "HV", _) => Self::LacksResource,
+            // Transaction rollback, snapshot too old.
             ("40" | "72", _) => Self::Conflict,
+            // Invalid authorization, invalid role.
             ("28" | "0P", _) => Self::WrongLogin,
             ("3D", _) => Self::NoDatabase,
+            // Invalid grantor, dependent privileges.
             ("0L" | "2B", _) => Self::NoPrivilege,
+            // Unsupported feature (a changed result type), unknown prepared statement.
             ("0A" | "26", _) => Self::StaleStatement,
+            // Unknown schema, syntax error or unknown name.
             ("3F" | "42", _) => Self::TableMismatch,
+            // Codes that are no errors, and misuse of transactions, cursors or savepoints.
             ("00" | "01" | "02" | "03" | "0B" | "0F" | "0Z" | "24" | "25" | "34" | "3B", _) => {
                 Self::Bug
             }
+            // Internal error.
             ("XX", _) => Self::Bug,
             // The other classes concern the data. Triggers can also raise codes of their own.
             _ => Self::InvalidRow,
@@ -169,43 +187,54 @@ impl ErrorCategory {
     }
 }
 
-/// Beginnings of PgBouncer's messages to clients that have no server connection.
-///
-/// The message "query timeout", with a space, is about a running statement and is not in this list.
-const WAITING_MESSAGES: [&str; 3] =
+/// Prefixes of the errors that PgBouncer sends only to clients without a server connection.
+const POOLER_WAITING_MESSAGES: [&str; 3] =
     ["client_idle_timeout", "query_wait_timeout", "server login has been failing"];
+
+/// SQLSTATE codes for tests.
+#[cfg(test)]
+pub(super) mod codes {
+    pub(in super::super) const ADMIN_SHUTDOWN: &str = "57P01";
+    pub(in super::super) const COMPLETION_UNKNOWN: &str = "40003";
+    pub(in super::super) const CONNECTION_FAILURE: &str = "08006";
+    pub(in super::super) const DUPLICATE_KEY: &str = "23505";
+    pub(in super::super) const INTERNAL_ERROR: &str = "XX000";
+    pub(in super::super) const SERIALIZATION_FAILURE: &str = "40001";
+}
 
 #[cfg(test)]
 mod tests {
+    use super::codes::*;
     use super::*;
 
     #[test]
-    fn server_report_proves_no_effect_until_the_statement_is_complete() {
-        use Stage::{Begun, Complete, Sent};
-        for (code, ends_connection, stage, expected) in [
-            // PostgreSQL has rolled the statement back, and the connection stays open.
-            ("23505", false, Sent, true),
-            ("23505", false, Complete, true),
-            ("40001", false, Complete, true),
-            ("57014", false, Complete, true),
-            // PostgreSQL closes the connection. It can commit only after the statement is complete.
-            ("57P01", true, Sent, true),
-            ("57P01", true, Begun, true),
-            ("57P01", true, Complete, false),
-            ("XX000", true, Complete, false),
-            // PostgreSQL does not know the result, or has lost its connection to another server.
-            ("40003", false, Begun, false),
-            ("08006", false, Begun, false),
-            ("08P01", true, Sent, false),
-        ] {
-            let report = Report::of_server(code, ends_connection);
-            assert_eq!(report.proves_no_effect(stage), expected, "{code} {stage:?}");
+    fn server_error_proves_no_effect_unless_a_commit_is_possible() {
+        const QUERY_CANCELED: &str = "57014";
+        const PROTOCOL_VIOLATION: &str = "08P01";
+        let error = |code| Report::from_server(code);
+        let fatal = |code| Report { ends_connection: true, ..error(code) };
+
+        // After an ordinary error, PostgreSQL has rolled the statement back.
+        assert!(error(DUPLICATE_KEY).proves_no_effect(Stage::Sent));
+        for code in [DUPLICATE_KEY, SERIALIZATION_FAILURE, QUERY_CANCELED] {
+            assert!(error(code).proves_no_effect(Stage::Complete), "{code}");
         }
+
+        // A fatal error may follow a commit, but only once the statement is complete.
+        assert!(fatal(ADMIN_SHUTDOWN).proves_no_effect(Stage::Sent));
+        assert!(fatal(ADMIN_SHUTDOWN).proves_no_effect(Stage::Responding));
+        assert!(!fatal(ADMIN_SHUTDOWN).proves_no_effect(Stage::Complete));
+        assert!(!fatal(INTERNAL_ERROR).proves_no_effect(Stage::Complete));
+
+        // PostgreSQL does not know the result, or has lost its connection to another server.
+        assert!(!error(COMPLETION_UNKNOWN).proves_no_effect(Stage::Responding));
+        assert!(!error(CONNECTION_FAILURE).proves_no_effect(Stage::Responding));
+        assert!(!fatal(PROTOCOL_VIOLATION).proves_no_effect(Stage::Sent));
     }
 
     #[test]
-    fn pooler_report_proves_no_effect_only_for_a_waiting_client() {
-        // A pooler connects clients to the server. It can lose the server after a commit.
+    fn pooler_error_proves_no_effect_only_before_forwarding() {
+        // A connection pooler, such as PgBouncer, can lose the server after a commit.
         for (code, message, expected) in [
             ("08P01", "server conn crashed?", false),
             ("08P01", "query timeout", false),
@@ -222,9 +251,12 @@ mod tests {
             ("28P01", "password authentication failed for user \"app\"", true),
             ("3D000", "database \"app\" does not exist", true),
         ] {
-            let ends_connection = true;
-            let server = Report::of_server(code, ends_connection);
-            let report = Report { message: message.to_owned(), is_from_server: false, ..server };
+            let report = Report {
+                code: SqlState::from_code(code),
+                message: message.to_owned(),
+                ends_connection: true,
+                is_from_server: false,
+            };
             assert_eq!(report.proves_no_effect(Stage::Sent), expected, "{code} {message}");
         }
     }

@@ -28,11 +28,11 @@ pub(super) fn to_entry(table: &TableInfo, key: &Key, rows: &[Row]) -> Result<Opt
 pub(super) fn list(table: &TableInfo, range: &KeyRange, limit: usize, rights: &Rights) -> Query {
     // One additional row shows whether there are more entries.
     let rows_max = limit + 1;
-    // The server does not know which keys the caller may read. A scan first reads the keys and checks them.
+    // PostgreSQL does not know the caller's rights. A `Scan` filters the keys before it reads the rows.
     if rights.are_restricted() {
         return Query::scan(Scan {
-            keys: table.statements.keys(range),
-            page: Arc::clone(&table.statements.page),
+            list_keys_sql: table.statements.list_keys.for_range(range),
+            read_entries_sql: Arc::clone(&table.statements.entries_by_keys),
             clock: table.clock.clone(),
             range: range.clone(),
             rows_max,
@@ -50,26 +50,30 @@ pub(super) fn list(table: &TableInfo, range: &KeyRange, limit: usize, rights: &R
     if let Some(end) = &range.end {
         parameters.push(Box::new(end.clone()));
     }
-    Query::read(table.statements.list(range), parameters)
+    Query::read(table.statements.list_entries.for_range(range), parameters)
 }
 
-/// Builds a page from the received rows. The server may have found more rows than it has sent.
+/// Builds a page from the rows of a listing.
 pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Result<Page> {
+    const KEY_COLUMN: usize = 0;
+    const PAYLOAD_COLUMN: usize = 1;
+    const MATCH_COUNT_COLUMN: usize = 4;
+
     let mut page = Page::default();
-    let (mut bytes, mut rows_read, mut rows_found) = (0, 0, 0_i64);
+    let mut page_bytes = 0;
+    let mut match_count = 0_i64;
     for row in rows {
-        // The last column is the same in every row: the number of rows that the server has found.
-        rows_found = column(row, 4)?;
-        if page.items.len() >= query.items_max() || bytes >= PAGE_BYTES_MAX {
+        // Every row carries the number of matches, including those cut off by the size limit.
+        match_count = column(row, MATCH_COUNT_COLUMN)?;
+        if page.items.len() >= query.items_max() || page_bytes >= PAGE_BYTES_MAX {
             break;
         }
-        rows_read += 1;
-        let key = Key::new(column(row, 0)?)?;
-        let entry = entry_at(table, key, row, 1)?;
-        bytes += entry.key.as_str().len() + row::encoded_length(&table.names, &entry)?;
+        let key = Key::new(column(row, KEY_COLUMN)?)?;
+        let entry = entry_at(table, key, row, PAYLOAD_COLUMN)?;
+        page_bytes += entry.key.as_str().len() + row::encoded_length(&table.names, &entry)?;
         page.items.push(entry);
     }
-    page.has_more = rows_found > rows_read;
+    page.has_more = usize::try_from(match_count).is_ok_and(|count| count > page.items.len());
     page.cursor = page.items.last().map_or_else(String::new, |last| last.key.to_string());
     Ok(page)
 }
@@ -84,7 +88,7 @@ pub(super) fn to_deadline(ms: Option<i64>) -> Option<UnixMillis> {
 fn entry_at(table: &TableInfo, key: Key, row: &Row, index: usize) -> Result<Entry> {
     let value = match read_payload(table.payload_type, row, index)? {
         Some(payload) => payload::decode(payload),
-        None => Err(unread(column(row, index + 1)?)),
+        None => Err(missing_payload_error(column(row, index + 1)?)),
     };
     let deadline = to_deadline(column(row, index + 2)?);
     row::to_entry(&table.names, key, value, Ok(deadline))
@@ -99,8 +103,8 @@ fn read_payload(payload_type: PayloadType, row: &Row, index: usize) -> Result<Op
     }
 }
 
-/// Returns the reason why the server has not sent a payload: it is NULL or too long.
-fn unread(length: Option<i32>) -> Error {
+/// Returns the error for a row without a payload: the payload is NULL, or was too long to fetch.
+fn missing_payload_error(length: Option<i32>) -> Error {
     match length {
         None => Error::internal("the payload is NULL, which is no value"),
         Some(length) => Error::internal(format!(

@@ -19,7 +19,10 @@ pub(super) struct Background(Mutex<State>);
 enum State {
     Idle,
     /// The thread is running, and ends when the sender is dropped.
-    Running(Handle, #[expect(dead_code, reason = "only its end counts")] oneshot::Sender<()>),
+    Running(
+        Handle,
+        #[expect(dead_code, reason = "dropping the sender stops the thread")] oneshot::Sender<()>,
+    ),
     Closed,
 }
 

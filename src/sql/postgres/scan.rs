@@ -10,28 +10,28 @@ use std::sync::Arc;
 
 use super::connection::{Answer, Connection, column};
 use super::failure::Failure;
-use super::statements::{PAGE_PAYLOADS_BYTES_MAX, clock};
+use super::statements::{PAGE_PAYLOADS_BYTES_MAX, select_now};
 use crate::error::{Error, Result};
 use crate::policy::Rights;
 use crate::sql::SqlClock;
 use crate::sql::range::{KeyRange, text_after};
 
-/// Listing for a caller with restricted rights.
+/// Scan of a key range that skips the keys which the caller may not read.
 #[derive(Debug)]
 pub(super) struct Scan {
-    /// Statement that reads a batch of keys.
-    pub(super) keys: Arc<str>,
-    /// Statement that reads the rows of the page.
-    pub(super) page: Arc<str>,
+    /// SQL that lists a batch of keys.
+    pub(super) list_keys_sql: Arc<str>,
+    /// SQL that reads the entries of given keys.
+    pub(super) read_entries_sql: Arc<str>,
     pub(super) clock: SqlClock,
     pub(super) range: KeyRange,
-    /// Maximum number of rows. The last one only shows that there are more entries.
+    /// Maximum number of rows: the page size, plus one row to detect whether more entries follow.
     pub(super) rows_max: usize,
     pub(super) rights: Rights,
 }
 
 impl Scan {
-    /// Runs the scan and returns rows with the same columns as an unrestricted listing.
+    /// Runs the scan in one read-only transaction and returns the rows of the page.
     pub(super) async fn run(&self, connection: &mut Connection) -> Result<Answer, Failure> {
         connection.run_script(BEGIN).await?;
         let answer = self.read(connection).await?;
@@ -41,25 +41,31 @@ impl Scan {
 
     async fn read(&self, connection: &mut Connection) -> Result<Answer, Failure> {
         // The time is read once, so that both steps treat the same entries as expired.
-        let answer = connection.query(&clock().into(), &[&self.clock]).await?;
+        let answer = connection.query(&select_now().into(), &[&self.clock]).await?;
         let row = answer.rows.first().ok_or_else(|| Error::internal("the server has no clock"))?;
         let now: i64 = column(row, 0)?;
-        let keys = self.keys(connection, now).await?;
+        let keys = self.find_readable_keys(connection, now).await?;
         let rows_max = i64::try_from(self.rows_max).expect("at most PAGE_ITEMS_MAX and one");
         let bytes_max = i64::try_from(PAGE_PAYLOADS_BYTES_MAX).expect("small");
-        connection.query(&self.page, &[&now, &keys, &rows_max, &bytes_max]).await
+        connection.query(&self.read_entries_sql, &[&now, &keys, &rows_max, &bytes_max]).await
     }
 
-    /// Returns the keys of the page, all of which the caller may read.
-    async fn keys(&self, connection: &mut Connection, now: i64) -> Result<Vec<String>, Failure> {
+    /// Returns the first `rows_max` keys of the range that the caller may read.
+    async fn find_readable_keys(
+        &self,
+        connection: &mut Connection,
+        now: i64,
+    ) -> Result<Vec<String>, Failure> {
         let batch_max = i64::try_from(BATCH_KEYS).expect("small");
         let mut readable = Vec::new();
         let mut start = self.range.included_start();
         loop {
             // The statement for a range with an end has one more parameter.
             let batch = match &self.range.end {
-                Some(end) => connection.query(&self.keys, &[&now, &start, &batch_max, end]).await?,
-                None => connection.query(&self.keys, &[&now, &start, &batch_max]).await?,
+                Some(end) => {
+                    connection.query(&self.list_keys_sql, &[&now, &start, &batch_max, end]).await?
+                }
+                None => connection.query(&self.list_keys_sql, &[&now, &start, &batch_max]).await?,
             };
             for row in &batch.rows {
                 let key: &str = column(row, 0)?;
@@ -70,11 +76,12 @@ impl Scan {
                     return Ok(readable);
                 }
             }
-            // A smaller batch is the last one.
-            let Some(last) = batch.rows.get(BATCH_KEYS - 1) else {
+            if batch.rows.len() < BATCH_KEYS {
                 return Ok(readable);
-            };
-            start = text_after(column(last, 0)?);
+            }
+            // The batch was full, so continue after its last key.
+            let last_key = column(&batch.rows[BATCH_KEYS - 1], 0)?;
+            start = text_after(last_key);
         }
     }
 }

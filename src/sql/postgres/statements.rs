@@ -17,9 +17,9 @@ use crate::limits::{KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::sql::range::KeyRange;
 use crate::sql::schema::TableNames;
 
-/// Number of JSON payload bytes after which the server sends no further rows of a page.
+/// Maximum size of the JSON payloads that the server sends for one page, exceeded by one row at most.
 ///
-/// A page that is full by the encoded size of its entries has about this much JSON.
+/// A full page, measured in the binary encoding, has about this much JSON.
 pub(super) const PAGE_PAYLOADS_BYTES_MAX: usize = 2 * PAGE_BYTES_MAX;
 
 /// Type of the payload column.
@@ -38,101 +38,112 @@ pub(super) enum PayloadType {
 /// SQL texts of the statements. Each connection prepares a text once and caches the result.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Statements {
-    /// Reads an entry. Parameters: key, current time.
+    /// SQL that reads an entry. Parameters: key, current time.
     /// Columns: payload (NULL if it is too long), payload length, deadline.
     pub(super) entry: Arc<str>,
-    /// Returns one row if the key is present. Parameters: key, current time.
+    /// SQL that returns one row if the key is present. Parameters: key, current time.
     pub(super) has: Arc<str>,
-    /// Writes an entry that does not expire. Parameters: key, payload.
+    /// SQL that writes an entry that does not expire. Parameters: key, payload.
     pub(super) upsert: Arc<str>,
-    /// Writes an entry that expires, and returns its deadline.
+    /// SQL that writes an entry that expires, and returns its deadline.
     /// Parameters: key, payload, time to live in milliseconds, current time.
     pub(super) upsert_ttl: Arc<str>,
-    /// Deletes an entry that has not expired. Parameters: key, current time.
+    /// SQL that deletes an entry that has not expired. Parameters: key, current time.
     pub(super) delete: Arc<str>,
-    /// Deletes expired rows. Parameters: current time, maximum number of rows.
+    /// SQL that deletes expired rows. Parameters: current time, maximum number of rows.
     pub(super) delete_expired: Arc<str>,
-    /// List entries in key order, from a start: first without an end, then up to an end.
+    /// SQL that lists the entries of a range in key order.
+    ///
     /// Parameters: current time, start, maximum number of rows, maximum payload bytes, end.
     /// Columns: key, payload (NULL if it is too long), payload length, deadline, and the number of rows
     /// found before the limit on bytes was applied.
-    list: [Arc<str>; 2],
-    /// List only keys, in order, from a start: first without an end, then up to an end.
+    pub(super) list_entries: RangeStatement,
+    /// SQL that lists the keys of a range in order.
     /// Parameters: current time, start, maximum number of rows, end.
-    keys: [Arc<str>; 2],
-    /// Lists the entries of given keys. Parameter 2 is the array of keys; the other parameters and the
-    /// columns are those of `list`.
-    pub(super) page: Arc<str>,
+    pub(super) list_keys: RangeStatement,
+    /// SQL that reads the entries of given keys, with the same columns as `list_entries`.
+    /// Parameters: current time, array of keys, maximum number of rows, maximum payload bytes.
+    pub(super) entries_by_keys: Arc<str>,
+}
+
+/// SQL of a statement over a key range, in one variant with an end parameter and one without.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct RangeStatement {
+    without_end: Arc<str>,
+    with_end: Arc<str>,
+}
+
+impl RangeStatement {
+    /// Builds both variants. `select` turns a condition on the key into a statement.
+    fn new(names: &TableNames, end_parameter: &str, select: impl Fn(&str) -> String) -> Self {
+        let key = &names.key;
+        let from_start = format!("{key} {BYTEWISE} >= CAST($2 AS text)");
+        let before_end = format!("{key} {BYTEWISE} < CAST({end_parameter} AS text)");
+        Self {
+            without_end: select(&from_start).into(),
+            with_end: select(&format!("{from_start} AND {before_end}")).into(),
+        }
+    }
+
+    pub(super) fn for_range(&self, range: &KeyRange) -> Arc<str> {
+        Arc::clone(if range.end.is_some() { &self.with_end } else { &self.without_end })
+    }
 }
 
 impl Statements {
     pub(super) fn new(names: &TableNames, payload_type: PayloadType) -> Self {
-        // The fields of `Statements` list the parameters. `now_ms(2)` is the time in parameter 2, or the server's
-        // clock if that is NULL.
         let TableNames { table, key, payload, expire } = names;
-        let is_live = |now: &str| format!("({expire} IS NULL OR {expire} > {now})");
-        let has_key = format!("{key} = CAST($1 AS text)");
-        let (read, size) = (payload_type.read(names), payload_type.size(names));
+
+        // Statements that find one row take the key as $1 and the current time as $2.
+        let now = now_ms("$2");
+        let live_row = format!(
+            "FROM {table} WHERE {key} = CAST($1 AS text) \
+             AND ({expire} IS NULL OR {expire} > {now})"
+        );
+        let size = payload_type.size_sql(names);
+        let read_payload = payload_type.read_sql(names);
+        let payload_if_small =
+            format!("CASE WHEN {size} <= {PAYLOAD_BYTES_MAX} THEN {read_payload} END");
+
+        // An upsert with a time to live takes the milliseconds as $3 and the current time as $4.
+        let deadline = format!("CAST($3 AS bigint) + {}", now_ms("$4"));
+        let new_payload = payload_type.parameter_sql();
         let upsert = |deadline: &str| {
             format!(
                 "INSERT INTO {table} ({key}, {payload}, {expire}) \
-                 VALUES (CAST($1 AS text), {}, {deadline}) ON CONFLICT ({key}) DO UPDATE \
-                 SET {payload} = excluded.{payload}, {expire} = {deadline}",
-                payload_type.parameter()
+                 VALUES (CAST($1 AS text), {new_payload}, {deadline}) ON CONFLICT ({key}) DO UPDATE \
+                 SET {payload} = excluded.{payload}, {expire} = {deadline}"
             )
         };
-        let deadline = format!("CAST($3 AS bigint) + {}", now_ms(4));
+
+        let entries_where = |condition: &str| select_entries(names, payload_type, condition);
+        let keys_where = |condition: &str| select_keys(names, condition);
         Self {
-            entry: format!(
-                "SELECT CASE WHEN {size} <= {PAYLOAD_BYTES_MAX} THEN {read} END, {size}, {expire} \
-                 FROM {table} WHERE {has_key} AND {}",
-                is_live(&now_ms(2))
-            )
-            .into(),
-            has: format!("SELECT 1 FROM {table} WHERE {has_key} AND {}", is_live(&now_ms(2)))
-                .into(),
+            entry: format!("SELECT {payload_if_small}, {size}, {expire} {live_row}").into(),
+            has: format!("SELECT 1 {live_row}").into(),
             upsert: upsert("NULL").into(),
             upsert_ttl: format!("{} RETURNING {expire}", upsert(&deadline)).into(),
-            delete: format!("DELETE FROM {table} WHERE {has_key} AND {}", is_live(&now_ms(2)))
-                .into(),
-            delete_expired: format!(
-                "DELETE FROM {table} WHERE {key} = ANY (ARRAY(SELECT {key} FROM {table} \
-                 WHERE {expire} <= (SELECT {now}) AND {key} IS NOT NULL \
-                 LIMIT CAST($2 AS bigint) FOR UPDATE SKIP LOCKED)) AND {expire} <= (SELECT {now})",
-                now = now_ms(1)
-            )
-            .into(),
-            // The first statement is for a range without an end, the second for a range with an end.
-            list: [None, Some("$5")]
-                .map(|end| list(names, payload_type, &in_range(names, end)).into()),
-            keys: [None, Some("$4")].map(|end| keys(names, &in_range(names, end)).into()),
-            page: list(names, payload_type, &format!("{key} = ANY (CAST($2 AS text[]))")).into(),
+            delete: format!("DELETE {live_row}").into(),
+            delete_expired: delete_expired(names).into(),
+            list_entries: RangeStatement::new(names, "$5", entries_where),
+            list_keys: RangeStatement::new(names, "$4", keys_where),
+            entries_by_keys: entries_where(&format!("{key} = ANY (CAST($2 AS text[]))")).into(),
         }
-    }
-
-    /// Returns the statement that lists the entries of a range.
-    pub(super) fn list(&self, range: &KeyRange) -> Arc<str> {
-        Arc::clone(&self.list[usize::from(range.end.is_some())])
-    }
-
-    /// Returns the statement that lists only the keys of a range.
-    pub(super) fn keys(&self, range: &KeyRange) -> Arc<str> {
-        Arc::clone(&self.keys[usize::from(range.end.is_some())])
     }
 }
 
-/// Returns the SQL condition that a key is not below parameter 2, and below the parameter `end` if there
-/// is one.
-fn in_range(TableNames { key, .. }: &TableNames, end: Option<&str>) -> String {
-    let from_start = format!("{key} {BYTEWISE} >= CAST($2 AS text)");
-    match end {
-        Some(end) => format!("{from_start} AND {key} {BYTEWISE} < CAST({end} AS text)"),
-        None => from_start,
-    }
+/// Returns the SQL that deletes a batch of expired rows, and skips rows that are locked.
+fn delete_expired(TableNames { table, key, expire, .. }: &TableNames) -> String {
+    let is_expired = format!("{expire} <= (SELECT {})", now_ms("$1"));
+    format!(
+        "DELETE FROM {table} WHERE {key} = ANY (ARRAY(SELECT {key} FROM {table} \
+         WHERE {is_expired} AND {key} IS NOT NULL \
+         LIMIT CAST($2 AS bigint) FOR UPDATE SKIP LOCKED)) AND {is_expired}"
+    )
 }
 
 /// Returns the SQL that lists the keys of all entries that match a condition.
-fn keys(names: &TableNames, condition: &str) -> String {
+fn select_keys(names: &TableNames, condition: &str) -> String {
     let TableNames { table, key, .. } = names;
     format!(
         "SELECT CAST({key} AS text) FROM {table} WHERE {} \
@@ -146,51 +157,58 @@ fn is_listed(TableNames { key, expire, .. }: &TableNames, condition: &str) -> St
     format!(
         "{condition} AND octet_length({key}) BETWEEN 1 AND {KEY_BYTES_MAX} \
          AND ({expire} IS NULL OR {expire} > (SELECT {}))",
-        now_ms(1)
+        now_ms("$1")
     )
 }
 
-/// Returns the SQL that reads the server's clock, or returns parameter 1 if it is not NULL.
-pub(super) fn clock() -> String {
-    format!("SELECT {}", now_ms(1))
+/// Returns the SQL that selects the current time: the value of `$1`, or else the server's clock.
+pub(super) fn select_now() -> String {
+    format!("SELECT {}", now_ms("$1"))
 }
 
 /// Returns the SQL that lists entries up to a maximum number of rows and of payload bytes.
-fn list(names: &TableNames, payload_type: PayloadType, condition: &str) -> String {
-    // The innermost query selects at most $3 rows in key order. The middle query adds up the payload bytes
-    // before each row. The outer query stops when these have reached $4 bytes.
+fn select_entries(names: &TableNames, payload_type: PayloadType, condition: &str) -> String {
     let TableNames { table, key, expire, .. } = names;
-    let (read, size) = (payload_type.read(names), payload_type.size(names));
+    let payload = payload_type.read_sql(names);
+    let size = payload_type.size_sql(names);
+    let is_listed = is_listed(names, condition);
+
+    // Select the first $3 rows in key order.
+    let page = format!(
+        "SELECT CAST({key} AS text) AS found_key, {payload} AS found_payload, {size} AS found_size, \
+         {expire} AS found_deadline FROM {table} WHERE {is_listed} \
+         ORDER BY {key} {BYTEWISE} LIMIT CAST($3 AS bigint)"
+    );
+    // Add to each row the number of rows, and the total payload size of the preceding rows.
+    let measured = format!(
+        "SELECT *, count(*) OVER () AS found_rows, coalesce(sum(found_size) OVER (\
+         ORDER BY found_key {BYTEWISE} ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) \
+         AS bytes_before FROM ({page}) AS page"
+    );
+    // Stop after $4 payload bytes, and replace an oversized payload by NULL.
     format!(
         "SELECT found_key, CASE WHEN found_size <= {PAYLOAD_BYTES_MAX} THEN found_payload END, \
-         found_size, found_deadline, found_rows FROM (\
-         SELECT *, count(*) OVER () AS found_rows, coalesce(sum(found_size) OVER (\
-         ORDER BY found_key {BYTEWISE} ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) \
-         AS bytes_before FROM (\
-         SELECT CAST({key} AS text) AS found_key, {read} AS found_payload, {size} AS found_size, \
-         {expire} AS found_deadline FROM {table} WHERE {} \
-         ORDER BY {key} {BYTEWISE} LIMIT CAST($3 AS bigint)) AS page) AS measured \
-         WHERE bytes_before < CAST($4 AS bigint) ORDER BY found_key {BYTEWISE}",
-        is_listed(names, condition)
+         found_size, found_deadline, found_rows FROM ({measured}) AS measured \
+         WHERE bytes_before < CAST($4 AS bigint) ORDER BY found_key {BYTEWISE}"
     )
 }
 
 impl PayloadType {
     /// Returns the SQL that reads the payload: `bytea` as bytes, all other types as text.
-    fn read(self, TableNames { payload, .. }: &TableNames) -> String {
+    fn read_sql(self, TableNames { payload, .. }: &TableNames) -> String {
         match self {
             Self::Bytes => payload.to_string(),
             Self::Text | Self::Json | Self::Jsonb => format!("CAST({payload} AS text)"),
         }
     }
 
-    /// Returns the SQL for the number of bytes in the payload as it is read.
-    fn size(self, names: &TableNames) -> String {
-        format!("octet_length({})", self.read(names))
+    /// Returns the SQL for the size of the payload in bytes.
+    fn size_sql(self, names: &TableNames) -> String {
+        format!("octet_length({})", self.read_sql(names))
     }
 
-    /// Returns the SQL that converts parameter 2 to the type of the payload column.
-    const fn parameter(self) -> &'static str {
+    /// Returns the SQL that casts an upsert's payload (`$2`) to the type of the payload column.
+    const fn parameter_sql(self) -> &'static str {
         match self {
             Self::Bytes => "CAST($2 AS bytea)",
             Self::Text => "CAST($2 AS text)",
@@ -200,14 +218,14 @@ impl PayloadType {
     }
 }
 
-/// Collation for sorting keys.
+/// SQL clause that compares keys by their bytes.
 const BYTEWISE: &str = "COLLATE \"C\"";
 
 /// Returns SQL for the current time in Unix milliseconds, rounded down: the parameter, or the server's
 /// clock if the parameter is NULL.
-fn now_ms(parameter: usize) -> String {
+fn now_ms(parameter: &str) -> String {
     format!(
-        "coalesce(CAST(${parameter} AS bigint), \
+        "coalesce(CAST({parameter} AS bigint), \
          CAST(floor(extract(epoch FROM clock_timestamp()) * 1000) AS bigint))"
     )
 }

@@ -39,10 +39,8 @@ pub(super) struct Tls {
 }
 
 /// Returns the cryptographic algorithms of the `ring` library.
-///
-/// Later versions of rustls mark them as deprecated, because they do not resist quantum computers.
-#[allow(deprecated)]
-fn ciphers() -> Arc<CryptoProvider> {
+#[allow(deprecated, reason = "later versions of rustls deprecate ring as not quantum-resistant")]
+fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
@@ -52,7 +50,7 @@ impl Tls {
     /// # Errors
     /// `INVALID`, naming the configuration field, if the file can't be used.
     pub(super) fn new(mode: &SslMode) -> Result<Self> {
-        let provider = ciphers();
+        let provider = crypto_provider();
         let algorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -91,14 +89,16 @@ impl Roots {
         let mut certificates = Vec::new();
         for certificate in CertificateDer::pem_slice_iter(&trim_lines(&file)) {
             let certificate = certificate.map_err(|error| unusable(&error))?;
-            // The module's own check needs the certificates in another form.
-            certificates.extend(Certificate::new(&certificate));
+            // Keep a parsed copy for the fallback check by libpq's rules.
+            if let Some(parsed) = Certificate::new(&certificate) {
+                certificates.push(parsed);
+            }
             store.add(certificate).map_err(|error| unusable(&error))?;
         }
         if store.is_empty() {
             return Err(unusable(&"it has no certificate"));
         }
-        let provider = ciphers();
+        let provider = crypto_provider();
         let rustls = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider);
         Ok(Self { rustls: rustls.build().map_err(|error| unusable(&error))?, certificates })
     }
@@ -160,7 +160,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, TlsError> {
-        // Without trusted certificates, the mode accepts every server.
+        // The modes `prefer` and `require` have no trusted certificates and accept every server.
         let Some(roots) = &self.roots else {
             return Ok(ServerCertVerified::assertion());
         };
@@ -175,25 +175,27 @@ impl ServerCertVerifier for Verifier {
             return Err(error);
         };
         // rustls checks the host last, so an error about the host means that everything else is valid.
-        let is_about_host = matches!(
+        let is_only_host_wrong = matches!(
             error,
             TlsError::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
             )
         );
-        let is_trusted = is_about_host
+        let is_trusted = is_only_host_wrong
             || parsed.is_trusted(intermediates, &roots.certificates, now, &self.algorithms);
         if !is_trusted {
             return Err(error);
         }
-        if !self.checks_host || parsed.is_for(host) {
+        if !self.checks_host || parsed.is_valid_for_host(host) {
             return Ok(ServerCertVerified::assertion());
         }
-        if is_about_host {
+
+        // The certificate is for another host. Prefer the error of rustls, which lists the valid names.
+        if is_only_host_wrong {
             return Err(error);
         }
-        let (expected, presented) = (host.to_owned(), Vec::new());
-        Err(CertificateError::NotValidForNameContext { expected, presented }.into())
+        let expected = host.to_owned();
+        Err(CertificateError::NotValidForNameContext { expected, presented: Vec::new() }.into())
     }
 
     fn verify_tls12_signature(

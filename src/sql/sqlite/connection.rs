@@ -8,7 +8,7 @@
 //!
 //! To read a file that uses a write-ahead log, SQLite needs two more files in the same folder. A process
 //! can't create them without write permission or on a full disk. While no other process writes, such a
-//! process reads the database without locks, as a file that does not change ([`FileState`]).
+//! process reads the database without locks, as a file that does not change ([`FileFingerprint`]).
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -32,32 +32,26 @@ pub(super) enum Purpose {
     Create,
 }
 
-/// State of a database file that is read without locks, because this process can't create them.
-///
-/// The result of a read is valid only if the file still has the same state afterwards.
+/// Size and modification time of a database file, to detect changes during a read without locks.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct FileState {
+pub(super) struct FileFingerprint {
     path: PathBuf,
     length: u64,
     modified: Option<SystemTime>,
 }
 
-impl FileState {
-    /// Returns true if the file still has this state.
+impl FileFingerprint {
+    /// Returns true if the file has not changed since this fingerprint was taken.
     pub(super) fn is_unchanged(&self) -> bool {
         Self::current(&self.path).as_ref() == Some(self)
     }
 
-    /// Returns the current state of a file, or None if the file has unfinished changes.
+    /// Returns the fingerprint of a database file, or None if a write to the file is in progress.
     fn current(file: &Path) -> Option<Self> {
-        // This process can read the file only without locks. It therefore compares the state of the file before and
-        // after a read, to find out whether another process has changed the file in between.
-        //
-        // Unfinished changes are in a `-wal` or `-journal` file. They belong to a process that is writing, or that
-        // was killed while it was writing.
-        let is_missing_or_empty = |ending| {
+        // A log or journal with content belongs to a process that is writing, or was killed while writing.
+        let is_missing_or_empty = |suffix| {
             let mut path = file.as_os_str().to_owned();
-            path.push(ending);
+            path.push(suffix);
             match std::fs::metadata(path) {
                 // A failed read on a full disk can leave an empty file.
                 Ok(metadata) => metadata.len() == 0,
@@ -102,24 +96,25 @@ impl Opener {
 
     /// Opens a connection for reading, even if this process can't write to the folder.
     ///
-    /// If the connection reads the file without locks, also returns the state of the file.
-    pub(super) fn open_to_read(&self) -> Result<(Connection, Option<FileState>), Failure> {
+    /// In that case the connection takes no locks, and comes with a fingerprint to detect other writers.
+    pub(super) fn open_to_read(&self) -> Result<(Connection, Option<FileFingerprint>), Failure> {
         let connection = self.open(Purpose::Read)?;
-        // The first read shows whether SQLite can create the files that it needs beside the database.
+        // The first read makes SQLite create the `-wal` and `-shm` files, which it needs for locking.
         let attempt =
             connection.pragma_query_value(None, "schema_version", |row| row.get::<_, i64>(0));
-        let is_refused = attempt.is_err_and(|error| Failure::from(error).lacks_shared_files());
-        if is_refused
+        let cannot_lock =
+            attempt.is_err_and(|error| Failure::from(error).cannot_create_wal_files());
+        if cannot_lock
             && let SqliteFile::Path(path) = &self.file
-            && let Some(state) = FileState::current(&absolute(path)?)
+            && let Some(fingerprint) = FileFingerprint::current(&absolute(path)?)
         {
-            // Without these files, SQLite can't lock the database. While no process writes, it needs no locks.
+            // No process is writing, so open the file as immutable, which needs no locks.
             let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
                 | OpenFlags::SQLITE_OPEN_NO_MUTEX
                 | OpenFlags::SQLITE_OPEN_URI;
-            let connection = Connection::open_with_flags(immutable_uri(&state.path), flags)?;
+            let connection = Connection::open_with_flags(immutable_uri(&fingerprint.path), flags)?;
             self.configure(&connection, Purpose::Read)?;
-            return Ok((connection, Some(state)));
+            return Ok((connection, Some(fingerprint)));
         }
         Ok((connection, None))
     }
@@ -140,14 +135,14 @@ impl Opener {
     pub(super) fn is_file_missing(&self) -> bool {
         match &self.file {
             SqliteFile::Memory => false,
-            SqliteFile::Path(path) => matches!(path.try_exists(), Ok(false)),
+            SqliteFile::Path(path) => is_missing(path),
         }
     }
 
-    /// Creates the folder of the file if its parent folder exists.
+    /// Creates the folder that holds the database file, but no folders above it.
     ///
-    /// Never creates several levels of folders, because a typing error in the path would leave them behind.
-    pub(super) fn make_folder(&self) -> Result<(), Error> {
+    /// A typing error in the path would otherwise leave several levels of folders behind.
+    pub(super) fn create_folder(&self) -> Result<(), Error> {
         let SqliteFile::Path(path) = &self.file else {
             return Ok(());
         };
@@ -158,11 +153,10 @@ impl Opener {
         match folder_builder().create(folder) {
             // Another process has created the folder in the meantime.
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(()),
-            Err(error) => Err(Error::invalid(format!(
-                "file: the folder {} can't be made: {error}; make it, or correct the path",
+            Err(error) => Err(path_error(format!(
+                "the folder {} can't be made: {error}; make it, or correct the path",
                 folder.display()
-            ))
-            .with_detail("field", "file")),
+            ))),
             Ok(()) => Ok(()),
         }
     }
@@ -170,29 +164,34 @@ impl Opener {
     /// Checks the path before the file is opened for a table, to report mistakes in the configuration.
     ///
     /// # Errors
-    /// `INVALID` if the path is a folder, if its folder is missing, or if the file is missing and
-    /// `may_be_missing` is false. If an existing file can't be opened, the error comes from opening it.
-    pub(super) fn check_path(&self, may_be_missing: bool) -> Result<(), Error> {
+    /// `INVALID` if the path is a folder, or if its folder is missing.
+    pub(super) fn check_path(&self) -> Result<(), Error> {
         let SqliteFile::Path(path) = &self.file else {
             return Ok(());
         };
         let path = absolute(path)?;
+        if path.is_dir() {
+            return Err(path_error(format!("{} is a folder, not a database file", path.display())));
+        }
         let folder = path.parent().unwrap_or(&path);
-        let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
-        let mistake = if path.is_dir() {
-            format!("{} is a folder, not a database file", path.display())
-        } else if is_missing(folder) {
+        if is_missing(folder) {
             let folder = folder.display();
-            format!("the folder {folder} does not exist: create it, or correct the path")
-        } else if is_missing(&path) && !may_be_missing {
-            let path = path.display();
-            format!(
-                "the database file {path} does not exist: correct the path, or set create_table: true"
-            )
-        } else {
-            return Ok(());
-        };
-        Err(Error::invalid(format!("file: {mistake}")).with_detail("field", "file"))
+            return Err(path_error(format!(
+                "the folder {folder} does not exist: create it, or correct the path"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns `INVALID` if the database is a file that does not exist.
+    pub(super) fn check_file_exists(&self) -> Result<(), Error> {
+        match &self.file {
+            SqliteFile::Path(path) if is_missing(path) => Err(path_error(format!(
+                "the database file {} does not exist: correct the path, or set create_table: true",
+                absolute(path)?.display()
+            ))),
+            SqliteFile::Path(_) | SqliteFile::Memory => Ok(()),
+        }
     }
 
     fn open_file(&self, path: &Path, purpose: Purpose) -> Result<Connection, Failure> {
@@ -205,7 +204,7 @@ impl Opener {
                 OpenFlags::SQLITE_OPEN_CREATE
             }
         };
-        // Despite this flag, SQLite opens the file read-only if the process may not write to it.
+        // Despite READ_WRITE, SQLite opens the file read-only if the process may not write to it.
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX | create;
         Ok(Connection::open_with_flags(absolute, flags)?)
     }
@@ -221,7 +220,7 @@ impl Opener {
         if self.is_in_memory() {
             return Ok(());
         }
-        // A read that meets a lock fails at once. It then waits on another thread (see `readers`).
+        // Reads must not block the calling thread. `Readers` retries a locked read on a blocking thread.
         if purpose == Purpose::Read {
             connection.busy_timeout(Duration::ZERO)?;
             connection.pragma_update(None, "query_only", true)?;
@@ -237,9 +236,9 @@ impl Opener {
             Synchronous::Normal => "NORMAL",
         };
         connection.pragma_update(None, "synchronous", synchronous)?;
-        let reaches_platter = self.synchronous == Synchronous::Full;
-        connection.pragma_update(None, "fullfsync", reaches_platter)?;
-        connection.pragma_update(None, "checkpoint_fullfsync", reaches_platter)?;
+        let flushes_drive_cache = self.synchronous == Synchronous::Full;
+        connection.pragma_update(None, "fullfsync", flushes_drive_cache)?;
+        connection.pragma_update(None, "checkpoint_fullfsync", flushes_drive_cache)?;
         Ok(())
     }
 }
@@ -261,13 +260,22 @@ fn immutable_uri(path: &Path) -> String {
 /// Returns the absolute path, so that SQLite does not interpret special names such as `:memory:`.
 fn absolute(path: &Path) -> Result<PathBuf, Error> {
     std::path::absolute(path).map_err(|error| {
-        Error::invalid(format!("file: {:?} is no path of a database: {error}", path.display()))
-            .with_detail("field", "file")
+        path_error(format!("{:?} is no path of a database: {error}", path.display()))
     })
 }
 
-/// Creates a missing database file that only its owner can access. SQLite gives the files beside the
-/// database the same mode.
+fn is_missing(path: &Path) -> bool {
+    matches!(path.try_exists(), Ok(false))
+}
+
+/// Returns the error for a mistake in the configuration field `file`.
+fn path_error(mistake: String) -> Error {
+    Error::invalid(format!("file: {mistake}")).with_detail("field", "file")
+}
+
+/// Creates the database file, unless it exists, with access only for its owner.
+///
+/// SQLite gives the journal and the write-ahead log the same permissions.
 fn create_file(path: &Path) {
     let mut options = file_options();
     #[cfg(unix)]
@@ -309,10 +317,12 @@ mod tests {
         connection.pragma_query_value(None, name, |row| row.get(0).map(text)).expect("answers")
     }
 
-    /// SQLite reports `synchronous` as a number: 1 is NORMAL, 3 is EXTRA.
     #[test]
     fn connection_has_the_settings_of_its_purpose() {
-        for (synchronous, number) in [(Synchronous::Full, "3"), (Synchronous::Normal, "1")] {
+        // SQLite reports the `synchronous` setting as a number.
+        const EXTRA: &str = "3";
+        const NORMAL: &str = "1";
+        for (synchronous, number) in [(Synchronous::Full, EXTRA), (Synchronous::Normal, NORMAL)] {
             let folder = tempfile::tempdir().expect("a folder");
             let file = SqliteFile::Path(folder.path().join("new.db"));
             let opener = Opener::new(SqliteOptions {
@@ -334,11 +344,11 @@ mod tests {
         }
     }
 
-    /// Paths that SQLite would interpret specially count as names of files, which are missing here.
     #[test]
     fn special_sqlite_paths_count_as_file_names() {
         for path in [":memory:", "file::memory:", "file:x?mode=memory"] {
             let opener = Opener::new(SqliteOptions::new(SqliteFile::Path(path.into())));
+            // No file has this name, so opening fails instead of creating an in-memory database.
             let failure = opener.open(Purpose::Write).expect_err(path);
             let error = failure.into_error("the database");
             assert!(error.message().contains("can't be opened"), "{path}: {error}");

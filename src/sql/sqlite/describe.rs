@@ -35,14 +35,17 @@ pub(super) fn describe(
         )?
         .query_map([table], |row| column(row, kind))?
         .collect::<Result<Vec<_>, _>>()?;
+
+    // There is one collation for each unique index on the key column.
+    let collations = unique_key_index_collations(connection, names)?;
+    let is_key_unique = !collations.is_empty();
     // Every collation except BINARY treats some different keys as equal.
-    let collations = key_index_collations(connection, names)?;
     let is_binary = |collation: &String| collation.eq_ignore_ascii_case("BINARY");
     let other_collation = collations.iter().find(|collation| !is_binary(collation));
     Ok(Some(TableDescription {
         kind,
         columns,
-        is_key_unique: !collations.is_empty(),
+        is_key_unique,
         key_collation: other_collation.cloned(),
         folds_case: true,
     }))
@@ -74,8 +77,9 @@ fn relation_kind(kind: &str, is_strict: bool) -> RelationKind {
 fn column(row: &Row<'_>, kind: RelationKind) -> rusqlite::Result<ColumnDescription> {
     let declared_type: String = row.get("type")?;
     let is_primary_key = row.get::<_, i64>("pk")? > 0;
-    // SQLite computes hidden columns. It also fills an omitted `INTEGER PRIMARY KEY`.
+    // The pragma reports generated columns as hidden.
     let is_generated = row.get::<_, i64>("hidden")? != 0;
+    // SQLite fills an omitted `INTEGER PRIMARY KEY` with the row id.
     let is_rowid = is_primary_key && declared_type.eq_ignore_ascii_case("INTEGER");
     // Only STRICT tables have the type ANY. Elsewhere SQLite treats the name as a numeric type.
     let is_any = kind == RelationKind::StrictTable && declared_type.eq_ignore_ascii_case("ANY");
@@ -90,11 +94,12 @@ fn column(row: &Row<'_>, kind: RelationKind) -> rusqlite::Result<ColumnDescripti
 }
 
 /// Returns the collation of each unique index that covers only the key column.
-fn key_index_collations(
+fn unique_key_index_collations(
     connection: &Connection,
     names: &TableNames,
 ) -> Result<Vec<String>, Failure> {
-    // The collation of such an index decides which keys count as equal in a write.
+    // Group the index columns by index. `count(*) = 1` keeps the indexes with a single column, so
+    // `min` just returns the name and collation of that column.
     let collations = connection
         .prepare(
             "SELECT min(part.coll) \

@@ -17,7 +17,7 @@ pub(super) enum Failure {
     Sqlite(rusqlite::Error),
     /// Another thread of this process uses the only connection.
     InUse,
-    /// Plimsoll found the problem itself, for example a payload that is not a valid value.
+    /// The engine has detected the problem itself, for example a payload that is not a valid value.
     Engine(Error),
 }
 
@@ -43,10 +43,8 @@ impl Failure {
         }
     }
 
-    /// Returns true if SQLite can't create the files that readers of a write-ahead log share.
-    ///
-    /// The process lacks the permission, or the disk is full.
-    pub(super) fn lacks_shared_files(&self) -> bool {
+    /// Returns true if SQLite can't create the write-ahead log's files, for lack of permission or space.
+    pub(super) fn cannot_create_wal_files(&self) -> bool {
         let Self::Sqlite(error) = self else { return false };
         let (category, code) = categorize(error);
         matches!(category, ErrorCategory::ReadOnly | ErrorCategory::CannotOpen)
@@ -65,9 +63,7 @@ impl Failure {
         }
     }
 
-    /// Returns true if the connection can still be used.
-    ///
-    /// Otherwise it must be closed. The next connection then starts with the current content of the file.
+    /// Returns true if the connection can still be used, or false if it must be closed.
     pub(super) fn is_connection_usable(&self) -> bool {
         let is_full =
             |error: &rusqlite::Error| error.sqlite_error_code() == Some(ErrorCode::DiskFull);
@@ -97,6 +93,7 @@ impl Failure {
         if is_outcome_unknown {
             error.with_outcome(Outcome::Unknown)
         } else {
+            // Nothing was written, unless the error already has another outcome.
             error.or_outcome(Outcome::None)
         }
     }
@@ -194,8 +191,9 @@ fn locked(database: &str, reason: impl std::fmt::Display) -> Error {
 /// Returns true if a commit that failed with this error may still be applied.
 fn may_be_committed(error: &rusqlite::Error) -> bool {
     match categorize(error).0 {
-        // The commit did not get the lock or could not write its pages, so SQLite rolled it back.
+        // SQLite has rejected the commit and rolled it back.
         ErrorCategory::Locked | ErrorCategory::ReadOnly | ErrorCategory::InvalidRow => false,
+        // A full disk leaves the commit incomplete. An IO error may come after the last write.
         ErrorCategory::LacksResource => error.sqlite_error_code() != Some(ErrorCode::DiskFull),
         ErrorCategory::CannotOpen
         | ErrorCategory::TableMismatch
@@ -204,7 +202,7 @@ fn may_be_committed(error: &rusqlite::Error) -> bool {
     }
 }
 
-/// Extended error codes for failures to create or read the file with the index of a write-ahead log.
+/// Extended error codes for failed access to the shared-memory (`-shm`) file of a write-ahead log.
 const SHARED_MEMORY_FAILURES: [i32; 4] = [
     ffi::SQLITE_IOERR_SHMOPEN,
     ffi::SQLITE_IOERR_SHMSIZE,
@@ -255,8 +253,10 @@ mod tests {
                 || Failure::Sqlite(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
             let error = failure().into_error("the database");
             assert_eq!((error.kind(), error.retryable()), (kind, retryable), "{code}");
-            assert_eq!(error.outcome(), None, "{code}");
+            assert!(error.outcome().is_none(), "{code}");
             assert_eq!(error.detail("sqlite_code"), Some(&code.into()));
+
+            // At a commit, the error gets an outcome. An unknown outcome is never retryable.
             let error = failure().into_commit_error("the database");
             assert_eq!(error.outcome(), Some(commit_outcome), "{code} at a commit");
             assert!(!error.retryable() || commit_outcome == NOT_WRITTEN);

@@ -16,10 +16,13 @@ use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::sql::payload;
 use crate::value::Value;
 
-/// Appends a space to JSON text that SQLite would mistake for JSONB.
+/// Appends a space to JSON text if SQLite would otherwise mistake the text for binary JSONB.
 pub(super) fn pad_if_ambiguous(mut text: Vec<u8>) -> Vec<u8> {
-    // JSON text starts with a byte below 0xC0. In such a header, the high four bits are the length.
-    if text.first().is_some_and(|header| text.len() == 1 + usize::from(header >> 4)) {
+    // SQLite assumes JSONB if the high four bits of the first byte equal the length of the rest.
+    // One more byte breaks this match.
+    let looks_like_jsonb =
+        text.first().is_some_and(|first| usize::from(first >> 4) == text.len() - 1);
+    if looks_like_jsonb {
         text.push(b' ');
     }
     text
@@ -40,9 +43,11 @@ pub(super) fn decode(connection: &Connection, payload: &[u8]) -> Result<Value> {
 fn jsonb_to_text(connection: &Connection, bytes: &[u8]) -> Option<String> {
     const ARRAY: u8 = 11;
     const OBJECT: u8 = 12;
+    // The low four bits of the first byte are the JSONB type.
     let header = *bytes.first()?;
-    // A plain word can look like a short JSONB scalar: "whatever" looks like the text "hatever".
-    let may_be_word = header.is_ascii_graphic() && !matches!(header & 0x0f, ARRAY | OBJECT);
+    let is_container = matches!(header & 0x0f, ARRAY | OBJECT);
+    // Plain text can be a valid JSONB scalar by accident, with its first letter as the header.
+    let may_be_word = header.is_ascii_graphic() && !is_container;
     if may_be_word || bytes.len() > PAYLOAD_BYTES_MAX {
         return None;
     }

@@ -36,7 +36,7 @@ use self::connection::Opener;
 use self::failure::Failure;
 use self::readers::{Readers, run_blocking};
 use self::statements::TableInfo;
-use self::writer::{Job, Request, Write, Written};
+use self::writer::{CleanupGuard, Job, Request, Write, Written};
 use super::schema::{Dialect, KeyLimit, TableNames, is_schema_mismatch};
 use super::{TableOptions, payload};
 use crate::clock::UnixMillis;
@@ -57,7 +57,7 @@ pub enum SqliteFile {
     Memory,
 }
 
-/// Durability that a commit waits for.
+/// SQLite's `synchronous` setting, which decides whether a commit waits for the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Synchronous {
     /// A commit waits until its data is on disk.
@@ -72,7 +72,7 @@ pub enum Synchronous {
 pub struct SqliteOptions {
     /// Location of the database.
     pub file: SqliteFile,
-    /// Durability that a commit waits for.
+    /// Setting that decides whether a commit waits for the disk.
     pub synchronous: Synchronous,
     /// Maximum time that a call waits for locks of other programs.
     pub busy_timeout: Duration,
@@ -124,8 +124,7 @@ impl SqliteDatabase {
         if self.opener().is_file_missing() {
             return Ok(());
         }
-        let may_be_missing = true;
-        self.opener().check_path(may_be_missing)?;
+        self.opener().check_path()?;
         // Any read shows whether the file is locked, damaged or no database.
         let read = |connection: &Connection| {
             let version = connection.pragma_query_value(None, "schema_version", |row| row.get(0));
@@ -153,7 +152,7 @@ impl SqliteDatabase {
         !self.opener().is_in_memory() && self.opener().synchronous == Synchronous::Full
     }
 
-    /// Returns `NORMAL` if a database file uses [`Synchronous::Normal`], or None.
+    /// Returns the name of the `synchronous` setting if it is less durable than the default, or None.
     #[must_use]
     pub fn weaker_synchronous(&self) -> Option<&'static str> {
         match self.opener().synchronous {
@@ -167,9 +166,9 @@ impl SqliteDatabase {
         self.opener().is_file_missing()
     }
 
-    /// Creates the folder of the file if its parent folder exists.
+    /// Creates the folder that holds the database file, but no folders above it.
     pub(super) fn create_folder(&self) -> Result<()> {
-        self.opener().make_folder()
+        self.opener().create_folder()
     }
 
     /// Opens a table; see [`Database::open_table`](super::Database::open_table).
@@ -179,53 +178,61 @@ impl SqliteDatabase {
     ) -> Result<SqliteTable> {
         let TableOptions { names, cleanup_interval, create_table, clock } = options;
         names.check()?;
-        self.opener().check_path(*create_table)?;
-        let key_limit = match self.read_table(names).await? {
+        self.opener().check_path()?;
+        if !create_table {
+            self.opener().check_file_exists()?;
+        }
+        let key_limit = match self.check_table(names).await? {
             Some(key_limit) => key_limit,
             None if *create_table => {
                 self.create(names.ddl(Dialect::Sqlite)).await?;
-                self.read_table(names).await?.ok_or_else(|| self.missing_table(names))?
+                self.check_table(names).await?.ok_or_else(|| self.missing_table(names))?
             }
             None => return Err(self.missing_table(names)),
         };
         let info = Arc::new(TableInfo::new(names.clone(), key_limit, clock.clone()));
-        // The writer deletes expired rows until this reference is dropped.
-        let cleanup = Arc::new(());
+
+        // The writer deletes expired rows for as long as the table holds this guard.
+        let guard = Arc::new(CleanupGuard);
         if let Some(interval) = cleanup_interval.filter(|interval| !interval.is_zero()) {
-            let open_table = Arc::downgrade(&cleanup);
-            self.request(Request::Cleanup { table: Arc::clone(&info), interval, open_table })?;
+            let table = Arc::clone(&info);
+            self.send_to_writer(Request::Cleanup {
+                table,
+                interval,
+                guard: Arc::downgrade(&guard),
+            })?;
         }
-        Ok(SqliteTable { database: Arc::clone(self), info, cleanup: Mutex::new(Some(cleanup)) })
+        Ok(SqliteTable { database: Arc::clone(self), info, cleanup_guard: Mutex::new(Some(guard)) })
     }
 
-    /// Checks a table and returns its limit for keys, or None if the table does not exist.
-    async fn read_table(&self, names: &TableNames) -> Result<Option<KeyLimit>> {
+    /// Checks that a store can use a table. Returns the maximum key length, or None if the table is missing.
+    async fn check_table(&self, names: &TableNames) -> Result<Option<KeyLimit>> {
         if self.opener().is_file_missing() {
             return Ok(None);
         }
-        let wanted = names.clone();
-        let read = move |connection: &_| describe::describe(connection, &wanted);
-        let found = self.readers.read_blocking(read).await?;
-        found.map(|found| names.check_table(&found)).transpose()
+        let owned_names = names.clone();
+        let read = move |connection: &_| describe::describe(connection, &owned_names);
+        let description = self.readers.read_blocking(read).await?;
+        description.map(|description| names.check_table(&description)).transpose()
     }
 
     /// Runs the SQL that creates a table, and creates a missing database file.
     async fn create(&self, ddl: String) -> Result<()> {
         let (reply, answer) = oneshot::channel();
-        self.request(Request::Create { ddl, reply })?;
-        answer.await.unwrap_or_else(|_| Err(self.unanswered()))
+        self.send_to_writer(Request::Create { ddl, reply })?;
+        answer.await.unwrap_or_else(|_| Err(self.writer_ended_error()))
     }
 
     async fn write(&self, write: Write) -> Result<Written> {
         let permit = Arc::clone(&self.write_permits).acquire_owned();
         let permit = permit.await.expect("the semaphore is never closed");
         let (reply, answer) = oneshot::channel();
-        self.request(Request::Write(Job { write, reply, permit }))?;
-        answer.await.unwrap_or_else(|_| Err(self.unanswered()))
+        self.send_to_writer(Request::Write(Job { write, reply, permit }))?;
+        answer.await.unwrap_or_else(|_| Err(self.writer_ended_error()))
     }
 
     /// Sends a request to the writer thread, and starts the thread if necessary.
-    fn request(&self, request: Request) -> Result<()> {
+    fn send_to_writer(&self, request: Request) -> Result<()> {
         let mut state = self.writer_state();
         if let WriterState::Idle = *state {
             let (requests, thread) = writer::start(Arc::clone(&self.readers))?;
@@ -233,9 +240,9 @@ impl SqliteDatabase {
         }
         match &*state {
             WriterState::Running(requests, _) => {
-                requests.send(request).map_err(|_| self.readers.closed())
+                requests.send(request).map_err(|_| self.readers.closed_error())
             }
-            WriterState::Idle | WriterState::Closed => Err(self.readers.closed()),
+            WriterState::Idle | WriterState::Closed => Err(self.readers.closed_error()),
         }
     }
 
@@ -252,19 +259,19 @@ impl SqliteDatabase {
     }
 
     /// Returns the error for a write whose result is unknown because the writer thread has ended.
-    fn unanswered(&self) -> Error {
+    fn writer_ended_error(&self) -> Error {
         Error::internal(format!("the writer of {} has ended", self.opener().name()))
             .with_outcome(Outcome::Unknown)
     }
 }
 
-/// Open table of a store in an SQLite database.
+/// Handle to a store's table in an SQLite database.
 #[derive(Debug)]
 pub struct SqliteTable {
     database: Arc<SqliteDatabase>,
     info: Arc<TableInfo>,
-    /// Keeps the periodic deletion of expired rows running. The writer stops it when this is dropped.
-    cleanup: Mutex<Option<Arc<()>>>,
+    /// Guard that keeps the periodic deletion of expired rows running, or None after a stop.
+    cleanup_guard: Mutex<Option<Arc<CleanupGuard>>>,
 }
 
 impl SqliteTable {
@@ -290,53 +297,56 @@ impl SqliteTable {
         let table = Arc::clone(&self.info);
         let write = writer::upsert(table, key.clone(), payload::encode(value)?, ttl);
         let written = self.database.write(write).await;
-        Ok(self.explain_mismatch(written).await?.deadline)
+        Ok(self.explain_schema_change(written).await?.deadline)
     }
 
     pub(super) async fn delete(&self, key: &Key) -> Result<bool> {
         self.check_key(key)?;
         let write = writer::delete(Arc::clone(&self.info), key.clone());
         let written = self.database.write(write).await;
-        Ok(self.explain_mismatch(written).await?.was_deleted)
+        Ok(self.explain_schema_change(written).await?.was_deleted)
     }
 
     pub(super) async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        let (table, query, rights) = (Arc::clone(&self.info), query.clone(), rights.clone());
+        let table = Arc::clone(&self.info);
+        let query = query.clone();
+        let rights = rights.clone();
         let read = move |connection: &_| reader::list(connection, &table, &query, &rights);
-        self.explain_mismatch(self.database.readers.read_blocking(read).await).await
+        self.explain_schema_change(self.database.readers.read_blocking(read).await).await
     }
 
-    pub(super) fn stop_sweeping(&self) {
-        self.cleanup.lock().unwrap_or_else(PoisonError::into_inner).take();
+    pub(super) fn stop_cleanup(&self) {
+        self.cleanup_guard.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// Reads the row of a key with a function of the module `reader`.
+    /// Checks the length of a key, then runs `read` for the key on a read connection.
     async fn read<T: Send + 'static>(
         &self,
         key: &Key,
         read: fn(&Connection, &TableInfo, &Key) -> Result<T, Failure>,
     ) -> Result<T> {
         self.check_key(key)?;
-        let (table, key) = (Arc::clone(&self.info), key.clone());
+        let table = Arc::clone(&self.info);
+        let key = key.clone();
         let read = move |connection: &_| read(connection, &table, &key);
-        self.explain_mismatch(self.database.readers.read_now(read).await).await
+        self.explain_schema_change(self.database.readers.read_inline(read).await).await
     }
 
     fn check_key(&self, key: &Key) -> Result<()> {
         self.info.key_limit.check(key.as_str(), &self.info.names)
     }
 
-    /// If a statement no longer matches the table, replaces its error by one that explains the mismatch.
-    async fn explain_mismatch<T>(&self, result: Result<T>) -> Result<T> {
+    /// If a statement has failed because the table was altered, returns an error that names the change.
+    async fn explain_schema_change<T>(&self, result: Result<T>) -> Result<T> {
         let error = match result {
             Err(error) if is_schema_mismatch(&error) => error,
             result => return result,
         };
-        // The table has changed. Checking its definition again shows the problem.
-        Err(match self.database.read_table(&self.info.names).await {
-            Ok(Some(_)) => error,
-            Ok(None) => self.database.missing_table(&self.info.names),
-            Err(mismatch) => mismatch,
-        })
+        match self.database.check_table(&self.info.names).await {
+            // The table is still usable, so there is no better explanation.
+            Ok(Some(_)) => Err(error),
+            Ok(None) => Err(self.database.missing_table(&self.info.names)),
+            Err(reason) => Err(reason),
+        }
     }
 }

@@ -50,21 +50,26 @@ impl NamespaceKey {
         Self { namespace: namespace.to_vec(), key: key.to_vec() }
     }
 
-    /// Returns the namespace as text and as a BLOB, then the key as text and as a BLOB.
-    fn as_text_and_blob(&self) -> [Name<'_>; 4] {
+    /// Returns the parameters that match this key however it is stored: namespace and key as text and BLOB.
+    fn as_text_and_blob(&self) -> [SqlBytes<'_>; 4] {
         let Self { namespace, key } = self;
-        [Name::Text(namespace), Name::Blob(namespace), Name::Text(key), Name::Blob(key)]
+        [
+            SqlBytes::Text(namespace),
+            SqlBytes::Blob(namespace),
+            SqlBytes::Text(key),
+            SqlBytes::Blob(key),
+        ]
     }
 }
 
-/// Namespace or key in one of its two forms.
+/// Bytes that are passed to SQLite as text or as a BLOB. SQLite never treats the two as equal.
 #[derive(Clone, Copy)]
-enum Name<'a> {
+enum SqlBytes<'a> {
     Text(&'a [u8]),
     Blob(&'a [u8]),
 }
 
-impl ToSql for Name<'_> {
+impl ToSql for SqlBytes<'_> {
     fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
         Ok(ToSqlOutput::Borrowed(match self {
             Self::Text(bytes) => ValueRef::Text(bytes),
@@ -83,7 +88,7 @@ pub(super) fn read(
     let [namespace, namespace_blob, key, key_blob] = key.as_text_and_blob();
     let mut statement = connection.prepare_cached(READ)?;
     let record = statement
-        .query_row((namespace, namespace_blob, key, key_blob, seconds(now)), |row| {
+        .query_row((namespace, namespace_blob, key, key_blob, whole_seconds(now)), |row| {
             Ok(Record {
                 value: to_bytes(row, 0)?.unwrap_or_default(),
                 metadata: to_bytes(row, 1)?,
@@ -102,17 +107,19 @@ pub(super) fn write(
     now: UnixMillis,
 ) -> Result<(), Failure> {
     let [namespace, namespace_blob, key, key_blob] = key.as_text_and_blob();
-    let metadata = record.metadata.as_deref().map(Name::Text);
+    let metadata = record.metadata.as_deref().map(SqlBytes::Text);
     let parameters = (namespace, key, &record.value[..], metadata, record.expiration);
     connection.prepare_cached(WRITE)?.execute(parameters)?;
 
-    // Other programs may have stored the entry with BLOBs, which never equal text in SQLite. Delete these rows.
+    // Delete duplicates in which another program has stored the namespace or the key as a BLOB.
     let parameters = (namespace, namespace_blob, key, key_blob);
     connection.prepare_cached(REMOVE_BLOBS)?.execute(parameters)?;
 
     // Each write of an entry that expires also deletes a few expired ones.
     if record.expiration.is_some() {
-        connection.prepare_cached(DELETE_EXPIRED)?.execute((seconds(now), ROWS_SWEPT))?;
+        connection
+            .prepare_cached(DELETE_EXPIRED)?
+            .execute((whole_seconds(now), EXPIRY_SAMPLE_ROWS))?;
     }
     Ok(())
 }
@@ -130,56 +137,55 @@ pub(super) fn scan(
     range: &Range,
     now: UnixMillis,
 ) -> Result<Batch, Failure> {
-    // Other programs may have stored the namespace or keys as BLOBs, which SQLite sorts separately from text. So
-    // there are four lists of rows to merge.
+    let start = inclusive_start(range);
     let end = end_of_prefix(&range.prefix);
-    let mut start = range.prefix.to_vec();
-    if let Some(after) = &range.after
-        && *after >= range.prefix
-    {
-        // The smallest byte string above a name is the name followed by a zero byte.
-        start.clear();
-        start.extend_from_slice(after);
-        start.push(0);
-    }
-    let (mut rows, mut more_after) = (Vec::new(), None::<Bytes>);
-    for namespace in [Name::Text(namespace), Name::Blob(namespace)] {
-        let text_end = match &end {
-            Some(end) => Name::Text(end),
-            // SQLite sorts every text before every BLOB.
-            None => Name::Blob(&[]),
-        };
-        let texts = (Name::Text(&start), Some(text_end));
-        let blobs = (Name::Blob(&start), end.as_deref().map(Name::Blob));
-        for (start, end) in [texts, blobs] {
-            let batch = scan_list(connection, namespace, start, end, range.rows_max, now)?;
-            more_after = [more_after, batch.more_after].into_iter().flatten().min();
+    // SQLite sorts every text before every BLOB, so an empty BLOB is above all text keys.
+    let text_end = end.as_deref().map_or(SqlBytes::Blob(&[]), SqlBytes::Text);
+    let text_keys = (SqlBytes::Text(&start), Some(text_end));
+    let blob_keys = (SqlBytes::Blob(&start), end.as_deref().map(SqlBytes::Blob));
+
+    // Other programs may store namespaces and keys as BLOBs. Scan each combination, text first.
+    let mut rows = Vec::new();
+    let mut cutoff = None;
+    for namespace in [SqlBytes::Text(namespace), SqlBytes::Blob(namespace)] {
+        for (from, to) in [text_keys, blob_keys] {
+            let batch = scan_one_type(connection, namespace, from, to, range.rows_max, now)?;
+            cutoff = [cutoff, batch.more_after].into_iter().flatten().min();
             rows.extend(batch.rows);
         }
     }
-    // If one list reached its limit, its later rows are missing. The next batch returns them.
-    rows.retain(|row| more_after.as_ref().is_none_or(|last| row.name <= *last));
-    // The sort is stable and texts were read first, so the text form of a name remains.
+
+    // The rows are complete only up to the first key at which a batch was cut off.
+    rows.retain(|row| cutoff.as_ref().is_none_or(|cutoff| row.name <= *cutoff));
+    // The sort is stable, so the text row of a key stays in front of its duplicates.
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     rows.dedup_by(|later, earlier| later.name == earlier.name);
-    Ok(Batch { rows, more_after })
+    Ok(Batch { rows, more_after: cutoff })
 }
 
-/// Returns the rows of a range whose namespace and key have the types of the arguments, text or BLOB.
-fn scan_list(
+/// Returns the first possible key of a range.
+fn inclusive_start(range: &Range) -> Vec<u8> {
+    match &range.after {
+        // The successor of a byte string is the same string followed by a zero byte.
+        Some(cursor) if *cursor >= range.prefix => [&cursor[..], &[0]].concat(),
+        _ => range.prefix.to_vec(),
+    }
+}
+
+/// Returns a batch of rows from `start` to `end`. Text arguments match only text, and BLOBs only BLOBs.
+fn scan_one_type(
     connection: &Connection,
-    namespace: Name<'_>,
-    start: Name<'_>,
-    end: Option<Name<'_>>,
+    namespace: SqlBytes<'_>,
+    start: SqlBytes<'_>,
+    end: Option<SqlBytes<'_>>,
     rows_max: usize,
     now: UnixMillis,
 ) -> Result<Batch, Failure> {
-    // SQLite finds only rows whose namespace and key are text or BLOB like these parameters.
-    let sql = if end.is_some() { SCAN_TO } else { SCAN };
+    let sql = if end.is_some() { SCAN_WITH_END } else { SCAN };
     let mut statement = connection.prepare_cached(sql)?;
     statement.raw_bind_parameter(1, namespace)?;
     statement.raw_bind_parameter(2, start)?;
-    statement.raw_bind_parameter(3, seconds(now))?;
+    statement.raw_bind_parameter(3, whole_seconds(now))?;
     if let Some(end) = end {
         statement.raw_bind_parameter(4, end)?;
     }
@@ -203,34 +209,32 @@ fn scan_list(
 ///
 /// # Errors
 /// `INVALID` if the file has only other tables, or if its table `kv` can't be used.
-pub(super) fn check(connection: &Connection, database: &str) -> Result<bool, Failure> {
+pub(super) fn has_usable_table(connection: &Connection, database: &str) -> Result<bool, Failure> {
     check_encoding(connection)?;
-    let kind: Option<(String, bool)> = connection
+    // The column `wr` is true for a table WITHOUT ROWID.
+    let kind_and_without_rowid: Option<(String, bool)> = connection
         .query_row(
             "SELECT type, wr FROM pragma_table_list('kv') WHERE schema = 'main'",
             [],
             |row| Ok((row.get(0)?, row.get(1)?)),
         )
         .optional()?;
-    let problem = match kind {
+    let problem = match kind_and_without_rowid {
         None => {
-            let others =
-                "SELECT count(*) FROM sqlite_schema WHERE name NOT LIKE 'sqlite!_%' ESCAPE '!'";
-            if connection.query_row(others, [], |row| row.get::<_, i64>(0))? == 0 {
+            let count = |sql| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
+            if count(COUNT_USER_OBJECTS)? == 0 {
                 // The database is empty, so the first write can create the table.
                 return Ok(false);
             }
             // Another process may have created the table since the first query.
-            let is_there = "SELECT count(*) FROM sqlite_schema \
-                            WHERE name = 'kv' AND type IN ('table', 'view')";
-            if connection.query_row(is_there, [], |row| row.get::<_, i64>(0))? > 0 {
-                return check(connection, database);
+            if count(COUNT_KV_TABLES)? > 0 {
+                return has_usable_table(connection, database);
             }
             Some("it has other tables, but no table kv".to_owned())
         }
         Some((kind, _)) if kind != "table" => Some(format!("its kv is a {kind}, not a table")),
         Some((_, true)) => Some("its table kv is WITHOUT ROWID".to_owned()),
-        Some((_, false)) => wrong_columns(connection)?,
+        Some((_, false)) => find_column_problem(connection)?,
     };
     match problem {
         None => Ok(true),
@@ -244,41 +248,46 @@ pub(super) fn check(connection: &Connection, database: &str) -> Result<bool, Fai
 }
 
 /// Returns the problem with the columns or the primary key of the table, or None.
-fn wrong_columns(connection: &Connection) -> Result<Option<String>, Failure> {
+fn find_column_problem(connection: &Connection) -> Result<Option<String>, Failure> {
+    struct Column {
+        name: String,
+        declared_type: String,
+        is_required: bool,
+    }
     let columns = connection
-        .prepare(
-            "SELECT lower(name), upper(type), \
-             \"notnull\" AND dflt_value IS NULL AND hidden = 0 FROM pragma_table_xinfo('kv')",
-        )?
+        .prepare(LIST_COLUMNS)?
         .query_map([], |row| {
-            Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?, row.get::<_, bool>(2)?))
+            Ok(Column { name: row.get(0)?, declared_type: row.get(1)?, is_required: row.get(2)? })
         })?
         .collect::<Result<Vec<_>, _>>()?;
-    for (name, declared) in COLUMNS {
-        match columns.iter().find(|(column, _, _)| column == name) {
-            None => return Ok(Some(format!("its table kv has no column {name}"))),
-            Some((_, actual, _)) if actual != declared => {
-                return Ok(Some(format!(
-                    "the column {name} of its table kv is {actual:?}, not {declared}"
-                )));
-            }
-            Some(_) => {}
+
+    for (name, expected) in COLUMNS {
+        let Some(column) = columns.iter().find(|column| column.name == name) else {
+            return Ok(Some(format!("its table kv has no column {name}")));
+        };
+        let actual = &column.declared_type;
+        if actual != expected {
+            return Ok(Some(format!(
+                "the column {name} of its table kv is {actual:?}, not {expected}"
+            )));
         }
     }
-    let is_ours = |name: &str| COLUMNS.iter().any(|(column, _)| *column == name);
-    if let Some((name, ..)) = columns.iter().find(|(name, _, must)| *must && !is_ours(name)) {
-        return Ok(Some(format!("the column {name} of its table kv must be given a value")));
+
+    // An INSERT omits additional columns, so they must be optional.
+    for Column { name, is_required, .. } in &columns {
+        let is_additional = COLUMNS.iter().all(|(expected, _)| expected != name);
+        if is_additional && *is_required {
+            return Ok(Some(format!("the column {name} of its table kv must be given a value")));
+        }
     }
+
     let is_unique: bool = connection.query_row(UNIQUE, [], |row| row.get(0))?;
     let problem = "its table kv has no PRIMARY KEY (namespace, key)";
     Ok((!is_unique).then(|| problem.to_owned()))
 }
 
-/// Returns the time in whole seconds, rounded down, for comparison with expirations.
-///
-/// An expiration in whole seconds is greater than this number exactly until it is reached. An expiration
-/// with a fraction counts as the next second.
-fn seconds(now: UnixMillis) -> i64 {
+/// Returns the time in Unix seconds, rounded down so that no entry expires early.
+fn whole_seconds(now: UnixMillis) -> i64 {
     i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX)
 }
 
@@ -299,6 +308,18 @@ fn to_expiration(value: ValueRef<'_>) -> Option<i64> {
     }
 }
 
+const COUNT_USER_OBJECTS: &str =
+    "SELECT count(*) FROM sqlite_schema WHERE name NOT LIKE 'sqlite!_%' ESCAPE '!'";
+
+const COUNT_KV_TABLES: &str =
+    "SELECT count(*) FROM sqlite_schema WHERE name = 'kv' AND type IN ('table', 'view')";
+
+/// SQL that lists the columns of `kv`: name, type, and true if an `INSERT` must give a value.
+const LIST_COLUMNS: &str = "\
+SELECT lower(name), upper(type), \"notnull\" AND dflt_value IS NULL AND hidden = 0 \
+FROM pragma_table_xinfo('kv')";
+
+/// Names and types of the columns that the table `kv` must have.
 const COLUMNS: [(&str, &str); 5] = [
     ("namespace", "TEXT"),
     ("key", "TEXT"),
@@ -317,7 +338,7 @@ SELECT EXISTS (
         AND min(part.coll) = 'BINARY' AND max(part.coll) = 'BINARY'
 )";
 
-/// Reads a record. Parameters: both forms of the namespace, both forms of the key, current time.
+/// SQL that reads a record. Parameters: namespace as text and BLOB, key as text and BLOB, current time.
 const READ: &str = "\
 SELECT CAST(value AS BLOB), CAST(metadata AS BLOB), expiration FROM kv
 WHERE namespace IN (?1, ?2) AND key IN (?3, ?4) AND (expiration IS NULL OR expiration > ?5)
@@ -328,8 +349,8 @@ const SCAN: &str = "\
 SELECT key, CAST(metadata AS BLOB), expiration FROM kv
 WHERE namespace = ?1 AND key >= ?2 AND (expiration IS NULL OR expiration > ?3) ORDER BY key";
 
-/// Lists rows between two keys. Parameters: those of [`SCAN`], then the end, which is excluded.
-const SCAN_TO: &str = "\
+/// SQL that lists the rows of a key range. Parameters: namespace, start, current time, exclusive end.
+const SCAN_WITH_END: &str = "\
 SELECT key, CAST(metadata AS BLOB), expiration FROM kv
 WHERE namespace = ?1 AND key >= ?2 AND key < ?4 AND (expiration IS NULL OR expiration > ?3)
 ORDER BY key";
@@ -339,11 +360,11 @@ INSERT INTO kv (namespace, key, value, metadata, expiration) VALUES (?1, ?2, ?3,
 ON CONFLICT (namespace, key) DO UPDATE
 SET value = excluded.value, metadata = excluded.metadata, expiration = excluded.expiration";
 
-/// Deletes a record. Parameters: both forms of the namespace, both forms of the key.
+/// SQL that deletes a record. Parameters: namespace as text and BLOB, key as text and BLOB.
 const REMOVE: &str = "DELETE FROM kv WHERE namespace IN (?1, ?2) AND key IN (?3, ?4)";
 
-/// Deletes the rows of a record except the one whose namespace and key are both text.
-/// Parameters: those of [`REMOVE`].
+/// SQL that deletes duplicates of a record in which another program has stored a BLOB instead of text.
+/// Parameters: namespace as text and BLOB, key as text and BLOB.
 const REMOVE_BLOBS: &str = "\
 DELETE FROM kv WHERE namespace IN (?1, ?2) AND key IN (?3, ?4)
 AND (typeof(namespace) = 'blob' OR typeof(key) = 'blob')";
@@ -357,6 +378,7 @@ DELETE FROM kv WHERE expiration <= ?1 AND rowid IN (
     ORDER BY rowid LIMIT ?2
 )";
 
-/// Number of rows that a write checks for expiry. It checks more rows than it adds, so the deletion keeps
-/// up with any rate of writes.
-const ROWS_SWEPT: i64 = 16;
+/// Number of rows that a write of an expiring entry checks for expiry.
+///
+/// A write adds only one row, so the deletion keeps up with any rate of writes.
+const EXPIRY_SAMPLE_ROWS: i64 = 16;

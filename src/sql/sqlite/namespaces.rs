@@ -33,17 +33,17 @@ use crate::kv_api::{Backend, BackendFuture, Batch, Range, Record};
 use crate::private_files::folder_builder;
 use crate::sql::schema::is_schema_mismatch;
 
-/// Namespaces in an SQLite file.
+/// Backend of the Lua `KV` API that keeps all namespaces in one SQLite file.
 #[derive(Debug)]
 pub struct SqliteNamespaces {
     database: Arc<SqliteDatabase>,
     path: PathBuf,
-    /// True if the file is known to contain the table. An error resets this flag.
-    is_table_known: AtomicBool,
+    /// True if the table `kv` was found usable, and no call has failed since.
+    is_table_verified: AtomicBool,
 }
 
 impl SqliteNamespaces {
-    /// Creates a handle to the namespaces in a file. The file is opened at first use.
+    /// Creates a `KV` backend for an SQLite file. The file is opened at first use.
     ///
     /// A call waits up to five seconds for locks of other programs.
     #[must_use]
@@ -58,29 +58,27 @@ impl SqliteNamespaces {
         let file = SqliteFile::Path(path.clone());
         let database =
             SqliteDatabase::open(SqliteOptions { busy_timeout, ..SqliteOptions::new(file) });
-        Arc::new(Self { database, path, is_table_known: AtomicBool::new(false) })
+        Arc::new(Self { database, path, is_table_verified: AtomicBool::new(false) })
     }
 
     /// Returns true if the file and its table exist.
     async fn has_table(&self) -> Result<bool> {
-        if self.is_table_known.load(Ordering::Acquire) {
+        if self.is_table_verified.load(Ordering::Acquire) {
             return Ok(true);
         }
         if self.database.opener().is_file_missing() {
             return Ok(false);
         }
-        let may_be_missing = true;
-        self.database.opener().check_path(may_be_missing)?;
-        // The result is kept until an error occurs, so most calls need no check.
-        let has_table = self.check().await?;
-        self.is_table_known.store(has_table, Ordering::Release);
+        self.database.opener().check_path()?;
+        let has_table = self.verify_table().await?;
+        self.is_table_verified.store(has_table, Ordering::Release);
         Ok(has_table)
     }
 
-    /// Returns true if the file contains the table. A table with another schema is an error.
-    async fn check(&self) -> Result<bool> {
+    /// Returns true if the file has the table `kv`. Fails if the table has the wrong columns.
+    async fn verify_table(&self) -> Result<bool> {
         let name = self.database.opener().name();
-        let check = move |connection: &_| rows::check(connection, &name);
+        let check = move |connection: &_| rows::has_usable_table(connection, &name);
         self.database.readers.read_blocking(check).await
     }
 
@@ -89,7 +87,7 @@ impl SqliteNamespaces {
             return Ok(());
         }
         let path = self.path.clone();
-        run_blocking(move || make_folders_of(&path)).await??;
+        run_blocking(move || create_data_dir(&path)).await??;
         self.database.create(rows::DDL.to_owned()).await?;
         self.has_table().await.map(drop)
     }
@@ -100,19 +98,19 @@ impl SqliteNamespaces {
     ) -> Result<()> {
         let write = Box::new(move |connection: &_| write(connection).map(|()| Written::default()));
         let written = self.database.write(write).await.map(drop);
-        self.explain_mismatch(written).await
+        self.explain_schema_change(written).await
     }
 
-    /// If a statement no longer matches the table, replaces its error by one that explains the mismatch.
+    /// If a statement has failed because the table was altered, returns an error that names the change.
     ///
     /// After any error, the next call checks the file again, because it may have been deleted or replaced.
-    async fn explain_mismatch<T>(&self, result: Result<T>) -> Result<T> {
+    async fn explain_schema_change<T>(&self, result: Result<T>) -> Result<T> {
         let Err(error) = &result else {
             return result;
         };
-        self.is_table_known.store(false, Ordering::Release);
+        self.is_table_verified.store(false, Ordering::Release);
         if is_schema_mismatch(error) {
-            self.check().await?;
+            self.verify_table().await?;
         }
         result
     }
@@ -128,7 +126,7 @@ impl SqliteNamespaces {
         }
         let key = NamespaceKey::new(namespace, key);
         let read = move |connection: &_| rows::read(connection, &key, now);
-        self.explain_mismatch(self.database.readers.read_now(read).await).await
+        self.explain_schema_change(self.database.readers.read_inline(read).await).await
     }
 
     async fn scan_rows(&self, namespace: &[u8], range: &Range, now: UnixMillis) -> Result<Batch> {
@@ -137,7 +135,7 @@ impl SqliteNamespaces {
         }
         let (namespace, range) = (namespace.to_vec(), range.clone());
         let scan = move |connection: &_| rows::scan(connection, &namespace, &range, now);
-        self.explain_mismatch(self.database.readers.read_blocking(scan).await).await
+        self.explain_schema_change(self.database.readers.read_blocking(scan).await).await
     }
 }
 
@@ -189,8 +187,8 @@ impl Backend for SqliteNamespaces {
     }
 }
 
-fn make_folders_of(file: &std::path::Path) -> Result<()> {
-    let Some(folder) = file.parent() else {
+fn create_data_dir(database_file: &std::path::Path) -> Result<()> {
+    let Some(folder) = database_file.parent() else {
         return Ok(());
     };
     folder_builder().recursive(true).create(folder).map_err(|error| {

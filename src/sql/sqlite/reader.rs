@@ -25,30 +25,22 @@ pub(super) fn entry(
     key: &Key,
 ) -> Result<Option<Entry>, Failure> {
     let mut statement = connection.prepare_cached(&table.statements.entry)?;
-    // Without a time, the statement uses SQLite's clock.
-    let now = table.clock.bound_ms();
-    let mut rows = statement.query((key.as_str(), now))?;
-    match rows.next()? {
-        None => Ok(None),
-        Some(row) => {
-            let value = to_value(connection, row.get_ref(0)?);
-            let deadline = to_deadline(row.get_ref(1)?);
-            Ok(Some(row::to_entry(&table.names, key.clone(), value, deadline)?))
-        }
-    }
+    let mut rows = statement.query((key.as_str(), table.clock.time_override_ms()))?;
+    let Some(row) = rows.next()? else {
+        return Ok(None);
+    };
+    let value = to_value(connection, row.get_ref(0)?);
+    let deadline = to_deadline(row.get_ref(1)?);
+    Ok(Some(row::to_entry(&table.names, key.clone(), value, deadline)?))
 }
 
 /// Returns true if the key is present and has not expired.
 pub(super) fn has(connection: &Connection, table: &TableInfo, key: &Key) -> Result<bool, Failure> {
     let mut statement = connection.prepare_cached(&table.statements.has)?;
-    Ok(statement.exists((key.as_str(), table.clock.bound_ms()))?)
+    Ok(statement.exists((key.as_str(), table.clock.time_override_ms()))?)
 }
 
-/// Returns one page of entries.
-///
-/// The page skips rows with invalid keys and entries that the caller may not read. When the page is
-/// full, the search continues up to the next entry to determine `has_more`, but does not read its
-/// payload.
+/// Returns one page of entries. Skips rows with invalid keys, and entries that the caller may not read.
 pub(super) fn list(
     connection: &Connection,
     table: &TableInfo,
@@ -56,14 +48,14 @@ pub(super) fn list(
     rights: &Rights,
 ) -> Result<Page, Failure> {
     let mut page = Page::default();
-    let Some(range) = KeyRange::of(query) else {
+    let Some(range) = KeyRange::for_query(query) else {
         return Ok(page);
     };
     let start = range.included_start();
     // SQLite sorts every text before every BLOB, so an empty BLOB is above all keys.
     let end = range.end.map_or(SqlValue::Blob(Vec::new()), SqlValue::Text);
     let mut statement = connection.prepare_cached(&table.statements.list)?;
-    let mut rows = statement.query((table.clock.bound_ms(), start, end))?;
+    let mut rows = statement.query((table.clock.time_override_ms(), start, end))?;
     let mut bytes = 0;
     while let Some(row) = rows.next()? {
         let key = to_key(table, row.get_ref(0)?).filter(|key| rights.may_read(key.as_str()));

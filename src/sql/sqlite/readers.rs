@@ -20,7 +20,7 @@ use std::time::Duration;
 use rusqlite::Connection;
 use tokio::sync::Semaphore;
 
-use super::connection::{FileState, Opener, Purpose};
+use super::connection::{FileFingerprint, Opener, Purpose};
 use super::failure::Failure;
 use crate::error::{Error, Result};
 use crate::limits::SQLITE_BLOCKING_READS_MAX;
@@ -40,11 +40,11 @@ pub(super) struct Readers {
     opener: Opener,
     /// Slots for idle connections.
     ///
-    /// Each thread tries its own slot first, because the pages of that connection are in its core's cache.
+    /// Each thread prefers one slot, so that it reuses a connection that is warm in its CPU cache.
     idle: [Mutex<Option<Reader>>; SQLITE_BLOCKING_READS_MAX],
     /// Only connection of an in-memory database.
     memory: Mutex<Option<Connection>>,
-    /// Number of times that the writer has opened a connection.
+    /// Counter that grows whenever the writer opens the file, which may have been replaced.
     generation: AtomicU64,
     is_closed: AtomicBool,
     /// Limits the number of reads that may wait for locks.
@@ -55,9 +55,9 @@ pub(super) struct Readers {
 #[derive(Debug)]
 struct Reader {
     connection: Connection,
-    /// State of the file before the read if the connection reads it without locks, or None.
-    unlocked_file: Option<FileState>,
-    /// Number of times that the writer had opened a connection before this one was opened.
+    /// Fingerprint of the file, if the connection takes no locks and must detect other writers itself.
+    fingerprint: Option<FileFingerprint>,
+    /// Value of [`Readers::generation`] when the connection was opened. An older value means outdated.
     generation: u64,
 }
 
@@ -77,8 +77,8 @@ impl Readers {
         &self.opener
     }
 
-    /// Reads on the calling thread, or on a blocking thread if the database is locked.
-    pub(super) async fn read_now<T, F>(self: &Arc<Self>, read: F) -> Result<T>
+    /// Reads on the calling thread. If the database is locked, retries on a blocking thread.
+    pub(super) async fn read_inline<T, F>(self: &Arc<Self>, read: F) -> Result<T>
     where
         T: Send + 'static,
         F: Fn(&Connection) -> Result<T, Failure> + Send + 'static,
@@ -106,14 +106,14 @@ impl Readers {
         .await?
     }
 
-    /// Runs a write on the only connection of an in-memory database.
-    pub(super) fn with_memory<T, E>(
+    /// Runs a function with exclusive access to the only connection of an in-memory database.
+    pub(super) fn with_memory_connection<T, E>(
         &self,
         write: impl FnOnce(&Connection) -> Result<T, E>,
-        not_opened: impl FnOnce(Failure) -> E,
+        to_open_error: impl FnOnce(Failure) -> E,
     ) -> Result<T, E> {
         let mut memory = lock(&self.memory);
-        write(self.opened(&mut memory).map_err(not_opened)?)
+        write(self.open_memory_once(&mut memory).map_err(to_open_error)?)
     }
 
     /// Records that the writer has opened a connection, so that readers stop using older ones.
@@ -131,7 +131,7 @@ impl Readers {
     }
 
     /// Returns the error for calls after the database was closed.
-    pub(super) fn closed(&self) -> Error {
+    pub(super) fn closed_error(&self) -> Error {
         Error::unavailable(format!("{} is closed", self.opener.name())).with_retryable(false)
     }
 
@@ -139,49 +139,72 @@ impl Readers {
         failure.into_error(&self.opener.name())
     }
 
-    /// Runs a read on an idle connection, or on a new one.
+    /// Runs a read on the current thread.
     fn run<T>(
         &self,
         wait: Wait,
         read: &impl Fn(&Connection) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         if self.is_closed.load(Ordering::Acquire) {
-            return Err(self.closed().into());
+            return Err(self.closed_error().into());
         }
-        // An in-memory database has only one connection. A mutex takes the place of SQLite's locks.
         if self.opener.is_in_memory() {
-            let mut memory = match wait {
-                Wait::BusyTimeout => lock(&self.memory),
-                Wait::Never => match self.memory.try_lock() {
-                    Ok(memory) => memory,
-                    Err(TryLockError::Poisoned(poison)) => poison.into_inner(),
-                    Err(TryLockError::WouldBlock) => return Err(Failure::InUse),
-                },
-            };
-            return read(self.opened(&mut memory)?);
+            self.read_memory(wait, read)
+        } else {
+            self.read_file(wait, read)
         }
-        for _ in 0..UNLOCKED_TRIES {
-            let reader = self.take()?;
-            let busy_timeout = self.opener.busy_timeout;
-            let result = read_with_timeout(&reader.connection, wait, busy_timeout, read);
-            // If this process can't lock the file, the result is valid only if the file has not changed.
-            if let Some(state_before) = &reader.unlocked_file {
-                if state_before.is_unchanged() {
+    }
+
+    /// Runs a read on the only connection of an in-memory database. A mutex replaces SQLite's locks.
+    fn read_memory<T>(
+        &self,
+        wait: Wait,
+        read: &impl Fn(&Connection) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut memory = match wait {
+            Wait::BusyTimeout => lock(&self.memory),
+            Wait::Never => match self.memory.try_lock() {
+                Ok(memory) => memory,
+                Err(TryLockError::Poisoned(poison)) => poison.into_inner(),
+                Err(TryLockError::WouldBlock) => return Err(Failure::InUse),
+            },
+        };
+        read(self.open_memory_once(&mut memory)?)
+    }
+
+    /// Runs a read on an idle connection to the database file, or on a new one.
+    fn read_file<T>(
+        &self,
+        wait: Wait,
+        read: &impl Fn(&Connection) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        for _ in 0..UNLOCKED_ATTEMPTS_MAX {
+            let reader = self.take_reader()?;
+            let result =
+                read_with_timeout(&reader.connection, wait, self.opener.busy_timeout, read);
+            match &reader.fingerprint {
+                // The read was protected by SQLite's locks.
+                None => {
+                    let is_broken =
+                        result.as_ref().is_err_and(|error| !error.is_connection_usable());
+                    if !is_broken {
+                        self.give_back(reader);
+                    }
                     return result;
                 }
-                // Another process has written to the file, so the result may be inconsistent. That process may also
-                // have created the files that a read with locks needs.
-                continue;
+                // A read without locks is valid only if the file has not changed. Otherwise, retry.
+                Some(fingerprint) if fingerprint.is_unchanged() => return result,
+                Some(_) => {}
             }
-            if result.as_ref().err().is_none_or(Failure::is_connection_usable) {
-                self.give_back(reader);
-            }
-            return result;
         }
         Err(Failure::InUse)
     }
 
-    fn opened<'a>(&self, memory: &'a mut Option<Connection>) -> Result<&'a Connection, Failure> {
+    /// Returns the connection of an in-memory database, and opens it at first use.
+    fn open_memory_once<'a>(
+        &self,
+        memory: &'a mut Option<Connection>,
+    ) -> Result<&'a Connection, Failure> {
         let connection = match memory.take() {
             Some(connection) => connection,
             None => self.opener.open(Purpose::Create)?,
@@ -189,23 +212,22 @@ impl Readers {
         Ok(memory.insert(connection))
     }
 
-    /// Takes an idle connection that is not outdated, or opens a new one.
-    fn take(&self) -> Result<Reader, Failure> {
+    /// Takes an idle connection of the current generation, or opens a new one.
+    fn take_reader(&self) -> Result<Reader, Failure> {
         let generation = self.generation.load(Ordering::Acquire);
         let mut idle = self.slots().filter_map(|slot| lock(slot).take());
         if let Some(reader) = idle.find(|reader| reader.generation == generation) {
             return Ok(reader);
         }
-        let (connection, unlocked_file) = self.opener.open_to_read()?;
-        Ok(Reader { connection, unlocked_file, generation })
+        let (connection, fingerprint) = self.opener.open_to_read()?;
+        Ok(Reader { connection, fingerprint, generation })
     }
 
     /// Keeps a connection for the next read if a slot is free.
     fn give_back(&self, reader: Reader) {
-        // If the writer has opened a new connection since then, this one may belong to a replaced file.
-        if reader.generation != self.generation.load(Ordering::Acquire)
-            || self.is_closed.load(Ordering::Acquire)
-        {
+        // A connection of an older generation may refer to a file that has been replaced.
+        let is_outdated = reader.generation != self.generation.load(Ordering::Acquire);
+        if is_outdated || self.is_closed.load(Ordering::Acquire) {
             return;
         }
         for slot in self.slots() {
@@ -229,7 +251,7 @@ impl Readers {
 }
 
 /// Maximum number of attempts to read a file without locks while other processes change it.
-const UNLOCKED_TRIES: u32 = 20;
+const UNLOCKED_ATTEMPTS_MAX: u32 = 20;
 
 /// Runs a function on a blocking thread, or on the calling thread outside a tokio runtime.
 pub(super) async fn run_blocking<T: Send + 'static>(
@@ -247,13 +269,14 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     }
 }
 
-/// Reads from a connection and waits for locks as requested.
+/// Runs a read. With [`Wait::BusyTimeout`], the read waits up to `timeout` for locks.
 fn read_with_timeout<T>(
     connection: &Connection,
     wait: Wait,
     timeout: Duration,
     read: impl FnOnce(&Connection) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
+    // Read connections have a busy timeout of zero, so raise it only for this read.
     if wait == Wait::Never {
         return read(connection);
     }

@@ -29,30 +29,35 @@ impl TableInfo {
 /// SQL texts of the statements. Each connection prepares a text once and caches the result.
 #[derive(Debug)]
 pub(super) struct Statements {
-    /// Reads an entry. Parameters: key, current time. Columns: payload, deadline.
+    /// SQL that reads an entry. Parameters: key, current time. Columns: payload, deadline.
     pub(super) entry: String,
-    /// Returns one row if the key is present. Parameters: key, current time.
+    /// SQL that returns one row if the key is present. Parameters: key, current time.
     pub(super) has: String,
-    /// Writes an entry that does not expire. Parameters: key, payload.
+    /// SQL that writes an entry that does not expire. Parameters: key, payload.
     pub(super) upsert: String,
-    /// Writes an entry that expires, and returns its deadline.
+    /// SQL that writes an entry that expires, and returns its deadline.
     /// Parameters: key, payload, time to live in milliseconds, current time.
     pub(super) upsert_ttl: String,
-    /// Deletes an entry that has not expired. Parameters: key, current time.
+    /// SQL that deletes an entry that has not expired. Parameters: key, current time.
     pub(super) delete: String,
-    /// Deletes expired rows. Parameters: current time, maximum number of rows.
+    /// SQL that deletes expired rows. Parameters: current time, maximum number of rows.
     pub(super) delete_expired: String,
-    /// Lists the entries of a range in key order. The range contains its start, but not its end.
+    /// SQL that lists the entries of a range in key order. The range contains its start, but not its end.
     /// Parameters: current time, start, end. Columns: key, payload, deadline.
     pub(super) list: String,
 }
 
 impl Statements {
     pub(super) fn new(names: &TableNames) -> Self {
-        // The fields of `Statements` list the parameters. `now_ms(2)` is the time in parameter 2, or SQLite's
-        // clock if that is NULL.
         let TableNames { table, key, payload, expire } = names;
-        let is_live = |now: usize| format!("({expire} IS NULL OR {expire} > {})", now_ms(now));
+        let is_live = |now: String| format!("({expire} IS NULL OR {expire} > {now})");
+
+        // Statements that find one row take the key as ?1 and the current time as ?2.
+        let live_row =
+            format!("FROM {table} WHERE {key} = ?1 {BYTEWISE} AND {}", is_live(now_ms("?2")));
+
+        // An upsert with a time to live takes the milliseconds as ?3 and the current time as ?4.
+        let deadline = format!("{} + ?3", now_ms("?4"));
         let upsert = |deadline: &str| {
             format!(
                 "INSERT INTO {table} ({key}, {payload}, {expire}) VALUES (?1, ?2, {deadline}) \
@@ -60,40 +65,37 @@ impl Statements {
                  SET {payload} = excluded.{payload}, {expire} = excluded.{expire}"
             )
         };
-        let has_key = format!("{key} = ?1 {BYTEWISE}");
+
+        // Statements for many rows take the current time as ?1.
+        let is_expired = format!("{expire} <= {}", now_ms("?1"));
+        let is_listed = is_live(now_ms("?1"));
         Self {
-            entry: format!(
-                "SELECT {payload}, {expire} FROM {table} WHERE {has_key} AND {}",
-                is_live(2)
-            ),
-            has: format!("SELECT 1 FROM {table} WHERE {has_key} AND {}", is_live(2)),
+            entry: format!("SELECT {payload}, {expire} {live_row}"),
+            has: format!("SELECT 1 {live_row}"),
             upsert: upsert("NULL"),
-            upsert_ttl: format!("{} RETURNING {expire}", upsert(&format!("{} + ?3", now_ms(4)))),
-            delete: format!("DELETE FROM {table} WHERE {has_key} AND {}", is_live(2)),
+            upsert_ttl: format!("{} RETURNING {expire}", upsert(&deadline)),
+            delete: format!("DELETE {live_row}"),
             delete_expired: format!(
                 "DELETE FROM {table} WHERE {key} {BYTEWISE} IN (SELECT {key} FROM {table} \
-                 WHERE {expire} <= {} AND {key} IS NOT NULL LIMIT ?2)",
-                now_ms(1)
+                 WHERE {is_expired} AND {key} IS NOT NULL LIMIT ?2)"
             ),
             list: format!(
                 "SELECT {key}, {payload}, {expire} FROM {table} \
-                 WHERE {key} >= ?2 {BYTEWISE} AND {key} < ?3 {BYTEWISE} AND {} \
-                 ORDER BY {key} {BYTEWISE}",
-                is_live(1)
+                 WHERE {key} >= ?2 {BYTEWISE} AND {key} < ?3 {BYTEWISE} AND {is_listed} \
+                 ORDER BY {key} {BYTEWISE}"
             ),
         }
     }
 }
 
-/// Collation for comparing and sorting keys.
+/// SQL clause that compares keys by their bytes.
 const BYTEWISE: &str = "COLLATE BINARY";
 
 /// Returns SQL for the current time in Unix milliseconds: the parameter, or SQLite's clock if it is NULL.
 ///
-/// SQLite's clock returns seconds with three decimals. The product with 1,000 is rounded, because as a
-/// float it may be slightly less than the whole number.
-fn now_ms(parameter: usize) -> String {
-    format!("coalesce(?{parameter}, CAST(round(unixepoch('subsec') * 1000) AS INTEGER))")
+/// SQLite's clock returns seconds as a float, so the milliseconds are rounded to remove float error.
+fn now_ms(parameter: &str) -> String {
+    format!("coalesce({parameter}, CAST(round(unixepoch('subsec') * 1000) AS INTEGER))")
 }
 
 #[cfg(test)]
@@ -118,7 +120,7 @@ mod tests {
         let statements = Statements::new(&names);
         let by_key = "INDEX sqlite_autoindex_kv_store_1 (key";
         let by_deadline = "INDEX idx_kv_store_expires_at (expires_at<?)";
-        for (statement, accesses) in [
+        for (statement, expected_steps) in [
             (&*statements.entry, &[by_key][..]),
             (&statements.has, &[by_key]),
             (&statements.delete, &[by_key]),
@@ -129,12 +131,12 @@ mod tests {
                 .prepare(&format!("EXPLAIN QUERY PLAN {statement}"))
                 .expect("valid")
                 .raw_query()
-                .mapped(|row| row.get(3))
+                .mapped(|row| row.get("detail"))
                 .collect::<Result<_, _>>()
                 .expect("text");
-            assert_eq!(plan.len(), accesses.len(), "{statement}: {plan:?}");
-            for (step, access) in plan.iter().zip(accesses) {
-                assert!(step.contains(access) && !step.contains("SCAN"), "{statement}: {plan:?}");
+            assert_eq!(plan.len(), expected_steps.len(), "{statement}: {plan:?}");
+            for (step, expected) in plan.iter().zip(expected_steps) {
+                assert!(step.contains(expected) && !step.contains("SCAN"), "{statement}: {plan:?}");
             }
         }
     }

@@ -10,7 +10,7 @@
 //! 3. If a whole transaction fails, it is rolled back. The writer then runs each of its writes once more
 //!    in a separate transaction, so that each gets its own result. It does not do so if a lock caused the
 //!    failure, because the writes would wait for the same lock again.
-//! 4. If it is unknown whether a commit succeeded, the error says so, and the writer does not retry.
+//! 4. If a commit may or may not have succeeded, the outcome is `unknown`, and the writer does not retry.
 //! 5. If the caller drops the future of a queued write, the write is applied completely or not at all.
 //! 6. At most [`SQLITE_WRITES_MAX`] writes are queued or running. Further callers wait.
 //!
@@ -61,10 +61,13 @@ pub(super) enum Request {
     Write(Job),
     /// Run the SQL that creates a table.
     Create { ddl: String, reply: oneshot::Sender<Result<()>> },
-    /// Delete the expired rows of a table at an interval, until the table is closed. `open_table` is a
-    /// weak reference, which is valid only while the table is open.
-    Cleanup { table: Arc<TableInfo>, interval: Duration, open_table: Weak<()> },
+    /// Delete the expired rows of a table at an interval, until the table drops its guard.
+    Cleanup { table: Arc<TableInfo>, interval: Duration, guard: Weak<CleanupGuard> },
 }
+
+/// Keeps the periodic deletion of a table's expired rows running until it is dropped.
+#[derive(Debug)]
+pub(super) struct CleanupGuard;
 
 /// Starts the writer thread. It ends after all senders are dropped and all queued requests are finished.
 ///
@@ -74,8 +77,8 @@ pub(super) fn start(
     readers: Arc<Readers>,
 ) -> Result<(Sender<Request>, std::thread::JoinHandle<()>)> {
     let (sender, receiver) = std::sync::mpsc::channel();
-    let (deferred, connection, cleanups) = (None, None, Vec::new());
-    let writer = Writer { readers, receiver, deferred, connection, cleanups };
+    let writer =
+        Writer { readers, receiver, deferred: None, connection: None, cleanups: Vec::new() };
     let thread = std::thread::Builder::new()
         .name("plimsoll-sqlite".to_owned())
         .spawn(move || writer.run())
@@ -86,9 +89,9 @@ pub(super) fn start(
 struct Writer {
     readers: Arc<Readers>,
     receiver: Receiver<Request>,
-    /// Request that was received while a group of writes was collected, but is not a write.
+    /// Request that was taken from the queue too early, and runs after the current group of writes.
     deferred: Option<Request>,
-    /// Open connection to a database file. An in-memory database shares the connection of the readers.
+    /// Connection to the database file. None until first use, and always for an in-memory database.
     connection: Option<Connection>,
     cleanups: Vec<Cleanup>,
 }
@@ -98,8 +101,8 @@ struct Cleanup {
     table: Arc<TableInfo>,
     interval: Duration,
     due: Instant,
-    /// Reference that exists as long as the table is open.
-    open_table: Weak<()>,
+    /// Guard held by the table. The cleanup ends when the table drops the guard.
+    guard: Weak<CleanupGuard>,
 }
 
 impl Writer {
@@ -111,9 +114,9 @@ impl Writer {
                     // Sending fails if the caller has gone away, which is harmless.
                     let _ = reply.send(self.create(&ddl));
                 }
-                Ok(Request::Cleanup { table, interval, open_table }) => {
-                    let due = after(interval);
-                    self.cleanups.push(Cleanup { table, interval, due, open_table });
+                Ok(Request::Cleanup { table, interval, guard }) => {
+                    let due = instant_after(interval);
+                    self.cleanups.push(Cleanup { table, interval, due, guard });
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -122,7 +125,7 @@ impl Writer {
         }
     }
 
-    /// Waits for the next request. Returns a timeout when a cleanup is due.
+    /// Waits for the next request, but only until the next deletion of expired rows is due.
     fn next_request(&mut self) -> Result<Request, RecvTimeoutError> {
         if let Some(request) = self.deferred.take() {
             return Ok(request);
@@ -149,10 +152,10 @@ impl Writer {
         }
         // The callers of these writes have gone away, and the writes have not started.
         jobs.retain(|job| !job.reply.is_closed());
-        let answers = self.commit(&jobs);
-        for (Job { reply, permit, .. }, answer) in jobs.into_iter().zip(answers) {
+        let results = self.commit(&jobs);
+        for (Job { reply, permit, .. }, result) in jobs.into_iter().zip(results) {
             drop(permit);
-            let _ = reply.send(answer);
+            let _ = reply.send(result);
         }
     }
 
@@ -162,8 +165,10 @@ impl Writer {
             return Vec::new();
         }
         match self.try_commit(jobs) {
-            Ok(answers) => answers,
-            Err(failure) if failure.may_succeed_alone && jobs.len() > 1 => self.commit_singly(jobs),
+            Ok(results) => results,
+            Err(failure) if failure.may_retry_separately && jobs.len() > 1 => {
+                self.commit_singly(jobs)
+            }
             Err(failure) => vec![Err(failure.error); jobs.len()],
         }
     }
@@ -171,26 +176,26 @@ impl Writer {
     /// Commits each write in its own transaction.
     fn commit_singly(&mut self, jobs: &[Job]) -> Vec<Result<Written>> {
         let mut lock_error = None;
-        let mut answers = Vec::with_capacity(jobs.len());
+        let mut results = Vec::with_capacity(jobs.len());
         for job in jobs {
             match &lock_error {
                 // The remaining writes fail at once, because they would wait for the same lock.
-                Some(error) => answers.push(Err(Error::clone(error))),
+                Some(error) => results.push(Err(Error::clone(error))),
                 None => match self.try_commit(std::slice::from_ref(job)) {
-                    Ok(answer) => answers.extend(answer),
+                    Ok(result) => results.extend(result),
                     Err(failure) => {
                         lock_error = failure.is_locked.then(|| failure.error.clone());
-                        answers.push(Err(failure.error));
+                        results.push(Err(failure.error));
                     }
                 },
             }
         }
-        answers
+        results
     }
 
     fn try_commit(&mut self, jobs: &[Job]) -> Result<Vec<Result<Written>>, TransactionFailure> {
-        self.with_connection(Purpose::Write, |connection, name| {
-            transaction(connection, name, || run_all(connection, name, jobs))
+        self.with_connection(Purpose::Write, |connection, database_name| {
+            transaction(connection, database_name, || run_all(connection, database_name, jobs))
         })
     }
 
@@ -198,8 +203,8 @@ impl Writer {
     fn create(&mut self, ddl: &str) -> Result<()> {
         // An open connection may lack the settings of a new file, such as the write-ahead log.
         self.connection = None;
-        self.with_connection(Purpose::Create, |connection, name| {
-            transaction(connection, name, || Ok(connection.execute_batch(ddl)?))
+        self.with_connection(Purpose::Create, |connection, database_name| {
+            transaction(connection, database_name, || Ok(connection.execute_batch(ddl)?))
         })
         .map_err(|failure| failure.error)
     }
@@ -207,7 +212,7 @@ impl Writer {
     /// Deletes one batch of expired rows in each table whose cleanup is due.
     fn run_due_cleanups(&mut self) {
         // Forget the tables that were closed.
-        self.cleanups.retain(|cleanup| cleanup.open_table.strong_count() > 0);
+        self.cleanups.retain(|cleanup| cleanup.guard.strong_count() > 0);
         let now = Instant::now();
         for position in 0..self.cleanups.len() {
             if self.cleanups[position].due > now {
@@ -215,19 +220,21 @@ impl Writer {
             }
             let table = Arc::clone(&self.cleanups[position].table);
             let busy_timeout = self.readers.opener().busy_timeout;
-            let removed = self.with_connection(Purpose::Write, |connection, name| {
-                let to_failure =
-                    |error: rusqlite::Error| TransactionFailure::before_commit(error.into(), name);
+            let removed = self.with_connection(Purpose::Write, |connection, database_name| {
+                let to_failure = |error: rusqlite::Error| {
+                    TransactionFailure::before_commit(error.into(), database_name)
+                };
                 // Only writes wait for locks. A cleanup tries again later.
                 connection.busy_timeout(Duration::ZERO).map_err(to_failure)?;
-                let removed = transaction(connection, name, || delete_expired(connection, &table));
+                let removed =
+                    transaction(connection, database_name, || delete_expired(connection, &table));
                 connection.busy_timeout(busy_timeout).map_err(to_failure)?;
                 removed
             });
             // No caller waits for the result, so errors are ignored. The next cleanup tries again.
             let has_more = removed.is_ok_and(|removed| removed >= REMOVALS_MAX);
             let cleanup = &mut self.cleanups[position];
-            cleanup.due = if has_more { now } else { after(cleanup.interval) };
+            cleanup.due = if has_more { now } else { instant_after(cleanup.interval) };
         }
     }
 
@@ -240,21 +247,24 @@ impl Writer {
         write: impl FnOnce(&Connection, &str) -> Result<T, TransactionFailure>,
     ) -> Result<T, TransactionFailure> {
         let opener = self.readers.opener();
-        let name = opener.name();
-        let not_begun = |failure| TransactionFailure::before_commit(failure, &name);
-        // The readers own the only connection of an in-memory database.
+        let database_name = opener.name();
+        let to_open_failure = |failure| TransactionFailure::before_commit(failure, &database_name);
+        // An in-memory database has a single connection, which the writer borrows from the readers.
         if opener.is_in_memory() {
-            return self.readers.with_memory(|connection| write(connection, &name), not_begun);
+            return self.readers.with_memory_connection(
+                |connection| write(connection, &database_name),
+                to_open_failure,
+            );
         }
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
-                let connection = opener.open(purpose).map_err(not_begun)?;
+                let connection = opener.open(purpose).map_err(to_open_failure)?;
                 self.readers.writer_opened();
                 connection
             }
         };
-        let result = write(&connection, &name);
+        let result = write(&connection, &database_name);
         if !result.as_ref().is_err_and(|failure| failure.must_close_connection) {
             self.connection = Some(connection);
         }
@@ -266,49 +276,59 @@ impl Writer {
 struct TransactionFailure {
     error: Error,
     is_locked: bool,
-    /// True if the writes of the transaction may succeed in separate transactions.
-    may_succeed_alone: bool,
+    /// True if the writer may retry each write of the failed transaction in a transaction of its own.
+    may_retry_separately: bool,
     must_close_connection: bool,
 }
 
 impl TransactionFailure {
-    fn before_commit(failure: Failure, name: &str) -> Self {
-        Self::new(failure, |failure| failure.into_error(name).or_outcome(Outcome::None))
+    fn before_commit(failure: Failure, database_name: &str) -> Self {
+        Self::new(failure, |failure| not_written_error(failure, database_name))
     }
 
-    fn at_commit(failure: Failure, name: &str) -> Self {
-        Self::new(failure, |failure| failure.into_commit_error(name))
+    fn at_commit(failure: Failure, database_name: &str) -> Self {
+        Self::new(failure, |failure| failure.into_commit_error(database_name))
     }
 
     fn new(failure: Failure, to_error: impl FnOnce(Failure) -> Error) -> Self {
         let is_locked = failure.is_busy();
         let must_close_connection = !failure.is_connection_usable();
         let error = to_error(failure);
-        let may_succeed_alone = !is_locked && error.outcome() == Some(Outcome::None);
-        Self { error, is_locked, may_succeed_alone, must_close_connection }
+        let may_retry_separately = !is_locked && error.outcome() == Some(Outcome::None);
+        Self { error, is_locked, may_retry_separately, must_close_connection }
     }
 }
 
-/// Runs statements in a transaction that takes the write lock at its start.
+/// Returns the error for a write that certainly had no effect.
+fn not_written_error(failure: Failure, database_name: &str) -> Error {
+    failure.into_error(database_name).or_outcome(Outcome::None)
+}
+
+/// Runs `body` in a transaction that takes the write lock at its start.
 ///
-/// Only the start can therefore wait for a lock and, with a rollback journal, also the commit.
+/// The statements in `body` therefore never wait for a lock. With a rollback journal, the commit may.
 fn transaction<T>(
     connection: &Connection,
-    name: &str,
+    database_name: &str,
     body: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, TransactionFailure> {
     let mut failure = match execute(connection, "BEGIN IMMEDIATE").and_then(|()| body()) {
         Ok(done) => match execute(connection, "COMMIT") {
             Ok(()) => return Ok(done),
-            Err(failure) => TransactionFailure::at_commit(failure, name),
+            Err(failure) => TransactionFailure::at_commit(failure, database_name),
         },
-        Err(failure) => TransactionFailure::before_commit(failure, name),
+        Err(failure) => TransactionFailure::before_commit(failure, database_name),
     };
-    // After some failures, SQLite has already rolled back. If a rollback fails, closing the connection
-    // ends the transaction.
-    let is_over = connection.is_autocommit() || execute(connection, "ROLLBACK").is_ok();
-    failure.must_close_connection |= !is_over;
+
+    // Roll back, unless SQLite has already done so. If the rollback fails, close the connection.
+    if is_in_transaction(connection) {
+        failure.must_close_connection |= execute(connection, "ROLLBACK").is_err();
+    }
     Err(failure)
+}
+
+fn is_in_transaction(connection: &Connection) -> bool {
+    !connection.is_autocommit()
 }
 
 fn execute(connection: &Connection, statement: &str) -> Result<(), Failure> {
@@ -319,27 +339,27 @@ fn execute(connection: &Connection, statement: &str) -> Result<(), Failure> {
 /// Runs writes within a transaction and returns a result for each write.
 fn run_all(
     connection: &Connection,
-    name: &str,
+    database_name: &str,
     jobs: &[Job],
 ) -> Result<Vec<Result<Written>>, Failure> {
-    let mut answers = Vec::with_capacity(jobs.len());
+    let mut results = Vec::with_capacity(jobs.len());
     for job in jobs {
         match (job.write)(connection) {
-            Ok(written) => answers.push(Ok(written)),
-            // SQLite has rejected only this write, for example because of a constraint. The others continue if the
-            // transaction is still open, which means that there is no autocommit.
-            Err(failure) if failure.concerns_statement() && !connection.is_autocommit() => {
-                answers.push(Err(failure.into_error(name).or_outcome(Outcome::None)));
+            Ok(written) => results.push(Ok(written)),
+            // SQLite has rejected only this write, for example because of a constraint.
+            Err(failure) if failure.concerns_statement() && is_in_transaction(connection) => {
+                results.push(Err(not_written_error(failure, database_name)));
             }
             // The whole transaction has failed.
             Err(failure) => return Err(failure),
         }
     }
-    Ok(answers)
+    Ok(results)
 }
 
-/// Returns a write that inserts or replaces an entry.
+/// Builds the write that inserts or replaces an entry.
 pub(super) fn upsert(table: Arc<TableInfo>, key: Key, payload: Vec<u8>, ttl: Option<Ttl>) -> Write {
+    // Keep SQLite from mistaking the JSON text for binary JSONB.
     let payload = jsonb::pad_if_ambiguous(payload);
     Box::new(move |connection| {
         let Some(ttl) = ttl else {
@@ -349,17 +369,18 @@ pub(super) fn upsert(table: Arc<TableInfo>, key: Key, payload: Vec<u8>, ttl: Opt
         };
         let ttl_ms = i64::try_from(ttl.as_ms()).expect("a ttl is at most 100 years");
         let mut statement = connection.prepare_cached(&table.statements.upsert_ttl)?;
-        let parameters = (key.as_str(), &payload, ttl_ms, table.clock.bound_ms());
-        let deadline = statement.query_row(parameters, |row| Ok(to_deadline(row.get_ref(0)?)))?;
-        Ok(Written { deadline: deadline?, was_deleted: false })
+        let parameters = (key.as_str(), &payload, ttl_ms, table.clock.time_override_ms());
+        let deadline =
+            statement.query_row(parameters, |row| Ok(to_deadline(row.get_ref(0)?)))??;
+        Ok(Written { deadline, was_deleted: false })
     })
 }
 
-/// Returns a write that deletes an entry if it has not expired.
+/// Builds the write that deletes an entry. An expired entry counts as absent and is left to the cleanup.
 pub(super) fn delete(table: Arc<TableInfo>, key: Key) -> Write {
     Box::new(move |connection| {
         let mut statement = connection.prepare_cached(&table.statements.delete)?;
-        let deleted = statement.execute((key.as_str(), table.clock.bound_ms()))?;
+        let deleted = statement.execute((key.as_str(), table.clock.time_override_ms()))?;
         Ok(Written { deadline: None, was_deleted: deleted > 0 })
     })
 }
@@ -368,11 +389,11 @@ pub(super) fn delete(table: Arc<TableInfo>, key: Key) -> Write {
 fn delete_expired(connection: &Connection, table: &TableInfo) -> Result<usize, Failure> {
     let rows_max = i64::try_from(REMOVALS_MAX).expect("a small number");
     let mut statement = connection.prepare_cached(&table.statements.delete_expired)?;
-    Ok(statement.execute((table.clock.bound_ms(), rows_max))?)
+    Ok(statement.execute((table.clock.time_override_ms(), rows_max))?)
 }
 
 /// Returns the instant after an interval. Intervals over a year count as a year.
-fn after(interval: Duration) -> Instant {
+fn instant_after(interval: Duration) -> Instant {
     const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
     Instant::now() + interval.min(LONGEST)
 }
@@ -381,6 +402,8 @@ fn after(interval: Duration) -> Instant {
 mod tests {
     use super::*;
     use crate::error::ErrorKind;
+
+    const NOT_WRITTEN: Outcome = Outcome::None;
 
     /// Creates a database with one table that can't grow beyond four pages.
     fn database_of_four_pages() -> Connection {
@@ -406,8 +429,8 @@ mod tests {
         };
         let failure = insert(1 << 20).expect_err("no room");
         assert_eq!(failure.error.kind(), ErrorKind::Unavailable, "{}", failure.error);
-        assert_eq!(failure.error.outcome(), Some(Outcome::None));
-        assert!(failure.error.retryable() && failure.may_succeed_alone);
+        assert_eq!(failure.error.outcome(), Some(NOT_WRITTEN));
+        assert!(failure.error.retryable() && failure.may_retry_separately);
         assert!(!failure.must_close_connection);
         assert_eq!(count(&connection), 0);
         assert!(insert(10).is_ok());
@@ -417,13 +440,14 @@ mod tests {
     #[test]
     fn failed_transaction_is_rolled_back() {
         let connection = database_of_four_pages();
+        // The errors: a nested transaction, a missing table, and a missing table after a rollback.
         for body in ["BEGIN", "SELECT * FROM missing", "ROLLBACK; SELECT * FROM missing"] {
             let failure = transaction(&connection, "the database", || {
                 connection.execute("INSERT INTO t VALUES (1)", ())?;
                 Ok(connection.execute_batch(body)?)
             });
-            assert_eq!(failure.expect_err(body).error.outcome(), Some(Outcome::None));
-            assert!(connection.is_autocommit(), "{body}");
+            assert_eq!(failure.expect_err(body).error.outcome(), Some(NOT_WRITTEN));
+            assert!(!is_in_transaction(&connection), "{body}");
             assert_eq!(count(&connection), 0, "{body}");
         }
     }
