@@ -18,8 +18,8 @@
 mod text;
 
 #[cfg(feature = "lua")]
-pub(crate) use text::{Tokens, is_kept_by_float};
-pub use text::{check, check_numbers, compact, is_kept_by_value};
+pub(crate) use text::{Tokens, float_round_trips};
+pub use text::{check, check_numbers, compact, parses_losslessly};
 
 use serde_json::{Map, Number, Value as Json};
 
@@ -64,6 +64,13 @@ pub(crate) fn from_json(json: Json) -> Option<Value> {
     })
 }
 
+/// Former name of [`parses_losslessly`].
+#[must_use]
+#[deprecated(note = "renamed to `parses_losslessly`")] // TEMPORARY
+pub fn is_kept_by_value(text: &str) -> bool {
+    parses_losslessly(text)
+}
+
 fn from_number(number: &Number) -> Value {
     match number.as_i64() {
         Some(integer) => integer.into(),
@@ -73,21 +80,22 @@ fn from_number(number: &Number) -> Value {
 
 /// Converts a value to JSON, as [`to_text`] does.
 pub(crate) fn to_json(name: &str, value: &Value) -> Result<Json> {
-    convert(value).map_err(|problem| {
-        let path: String = problem.path.into_iter().rev().collect();
-        Error::invalid(format!("{name}{path}: {}", problem.what))
+    convert(value).map_err(|error| {
+        let path: String = error.path.into_iter().rev().collect();
+        Error::invalid(format!("{name}{path}: {}", error.reason))
     })
 }
 
-/// Part of a value without a JSON form. Its path is built from the innermost key outwards.
-struct Problem {
-    what: &'static str,
+/// Error for a value that JSON can't represent.
+struct EncodeError {
+    reason: &'static str,
+    /// Table keys that lead to the offending part of the value, innermost first.
     path: Vec<String>,
 }
 
-impl Problem {
-    const fn new(what: &'static str) -> Self {
-        Self { what, path: Vec::new() }
+impl EncodeError {
+    const fn new(reason: &'static str) -> Self {
+        Self { reason, path: Vec::new() }
     }
 
     fn at(mut self, key: &TableKey) -> Self {
@@ -96,12 +104,12 @@ impl Problem {
     }
 }
 
-fn convert(value: &Value) -> Result<Json, Problem> {
+fn convert(value: &Value) -> Result<Json, EncodeError> {
     Ok(match value {
         Value::Boolean(boolean) => Json::Bool(*boolean),
         Value::Integer(integer) => Json::Number((*integer).into()),
-        Value::Float(float) => number(*float).map_err(Problem::new)?,
-        Value::String(bytes) => string(bytes).map_err(Problem::new)?,
+        Value::Float(float) => number(*float).map_err(EncodeError::new)?,
+        Value::String(bytes) => string(bytes).map_err(EncodeError::new)?,
         Value::Table(table) => convert_table(table)?,
     })
 }
@@ -117,45 +125,51 @@ pub(crate) fn string(bytes: &[u8]) -> Result<Json, &'static str> {
     Ok(text.into())
 }
 
-fn convert_table(table: &Table) -> Result<Json, Problem> {
-    if table.array().is_empty() && table.other().all(|(key, _)| matches!(key, TableKey::String(_)))
-    {
-        return convert_object(table);
-    }
+fn convert_table(table: &Table) -> Result<Json, EncodeError> {
+    let has_only_string_keys = table.array().is_empty()
+        && table.non_array_pairs().all(|(key, _)| matches!(key, TableKey::String(_)));
+    if has_only_string_keys { convert_object(table) } else { convert_array(table) }
+}
+
+fn convert_array(table: &Table) -> Result<Json, EncodeError> {
     let mut items = Vec::with_capacity(table.len());
     for (position, value) in (1..).zip(table.array()) {
-        items.push(convert(value).map_err(|p| p.at(&TableKey::Integer(position)))?);
+        items.push(convert(value).map_err(|error| error.at(&TableKey::Integer(position)))?);
     }
-    for (key, value) in table.other() {
-        let TableKey::Integer(position) = key else {
-            return Err(Problem::new(MIXED_KEYS));
-        };
-        // An array may have as many missing positions as values, so that one large key does not create a huge array.
-        let holes_allowed = table.len();
-        let position = usize::try_from(*position)
-            .ok()
-            .filter(|position| *position > items.len())
-            .ok_or(Problem::new(MIXED_KEYS))?;
-        if position > table.len() + holes_allowed {
-            return Err(Problem::new(TOO_MANY_HOLES));
+
+    // The remaining keys must be positions after a hole. Holes become null. Allow one hole per value,
+    // so that a single large key can't create a huge array.
+    let position_max = 2 * table.len();
+    for (key, value) in table.non_array_pairs() {
+        let position = array_position(key).ok_or(EncodeError::new(MIXED_KEYS))?;
+        if position > position_max {
+            return Err(EncodeError::new(TOO_MANY_HOLES));
         }
         items.resize(position - 1, Json::Null);
-        items.push(convert(value).map_err(|problem| problem.at(key))?);
+        items.push(convert(value).map_err(|error| error.at(key))?);
     }
     Ok(Json::Array(items))
 }
 
-fn convert_object(table: &Table) -> Result<Json, Problem> {
+/// Returns a table key as a 1-based array position, or None if the key is not a positive integer.
+pub(crate) fn array_position(key: &TableKey) -> Option<usize> {
+    match key {
+        TableKey::Integer(position @ 1..) => usize::try_from(*position).ok(),
+        _ => None,
+    }
+}
+
+fn convert_object(table: &Table) -> Result<Json, EncodeError> {
     let mut members = Map::with_capacity(table.len());
-    for (key, value) in table.other() {
+    for (key, value) in table.non_array_pairs() {
         let TableKey::String(name) = key else { unreachable!("the caller checked the keys") };
-        let name = str::from_utf8(name).map_err(|_| Problem::new(NOT_UTF_8).at(key))?;
-        members.insert(name.to_owned(), convert(value).map_err(|problem| problem.at(key))?);
+        let name = str::from_utf8(name).map_err(|_| EncodeError::new(NOT_UTF_8).at(key))?;
+        members.insert(name.to_owned(), convert(value).map_err(|error| error.at(key))?);
     }
     Ok(Json::Object(members))
 }
 
-/// Error message for a table with other or mixed keys.
+/// Error message for a table whose keys fit neither a JSON object nor a JSON array.
 pub(crate) const MIXED_KEYS: &str =
     "a table can be JSON only if its keys are all strings, or all positions counted from 1";
 /// Error message for an array with more missing positions than values.

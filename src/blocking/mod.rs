@@ -104,7 +104,7 @@ impl Plimsoll {
         self.runtime.wait(future)
     }
 
-    /// Ends background work and closes the databases. More calls have no effect.
+    /// Ends background work and closes the databases. Closing again has no effect.
     #[track_caller]
     pub fn close(&self) {
         self.wait(self.engine.close());

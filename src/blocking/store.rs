@@ -45,7 +45,9 @@ impl Store {
         self.handle.backend()
     }
 
-    /// Releases the handle and its clones: later calls return `INVALID`. Always returns true.
+    /// Releases the handle and its clones, so that later calls return `INVALID`.
+    ///
+    /// Always returns true, like `release` in the Lua API.
     pub fn release(&self) -> bool {
         self.handle.release()
     }
@@ -147,8 +149,8 @@ impl Store {
         self.wait(self.handle.transact(operations))
     }
 
-    /// Repeats a write with an unknown outcome, unless it has happened already, and returns its
-    /// result.
+    /// Retries the write that failed with `error`, whose outcome must be unknown, and returns its
+    /// result. The write takes effect at most once.
     ///
     /// # Errors
     /// As [`StoreHandle::resolve`].

@@ -35,14 +35,13 @@ impl Store {
     pub fn set_as<T: Serialize + ?Sized>(
         &self,
         key: &str,
-        given: &T,
+        value: &T,
         ttl: Option<Ttl>,
     ) -> Result<()> {
-        self.wait(self.handle().set_as(key, given, ttl))
+        self.wait(self.handle().set_as(key, value, ttl))
     }
 
-    /// Writes a value of any type that serde can serialize if a condition holds, and returns the
-    /// new entry.
+    /// Writes a serializable value if the condition in `options` holds, and returns the new entry.
     ///
     /// # Errors
     /// As [`StoreHandle::put_as`](crate::store::StoreHandle::put_as).
@@ -50,9 +49,9 @@ impl Store {
     pub fn put_as<T: Serialize + ?Sized>(
         &self,
         key: &str,
-        given: &T,
+        value: &T,
         options: PutOptions,
     ) -> Result<Entry> {
-        self.wait(self.handle().put_as(key, given, options))
+        self.wait(self.handle().put_as(key, value, options))
     }
 }

@@ -38,10 +38,10 @@ impl Watch {
         Self { watch, runtime }
     }
 
-    /// Waits for the next change. Returns None after [`close`](Self::close) or an error.
+    /// Waits for the next change. Returns None if the watch is closed.
     ///
     /// # Errors
-    /// As [`store::Watch::next`].
+    /// As [`store::Watch::next`]. Every error except a timeout closes the watch.
     #[track_caller]
     pub fn next(&mut self, timeout: Option<Duration>) -> Result<Option<Change>> {
         self.runtime.wait(self.watch.next(timeout))

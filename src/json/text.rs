@@ -23,16 +23,15 @@ pub(super) fn no_json(problem: impl fmt::Display) -> Error {
     Error::invalid(format!("this is no JSON: {problem}"))
 }
 
-/// Checks the syntax, depth and escapes of a JSON text, for callers that then read it token by token. Numbers may have
-/// any size.
+/// Validates a JSON text and returns it as a `str`. The size of numbers is not checked.
 ///
 /// # Errors
-/// `INVALID` if the text is not JSON, has half of a surrogate pair, or is nested deeper than [`JSON_DEPTH_MAX`].
+/// `INVALID` if the text is not JSON, has an invalid `\u` escape, or is nested deeper than [`JSON_DEPTH_MAX`].
 pub fn check(text: &[u8]) -> Result<&str> {
     if let Err(error) = serde_json::from_slice::<IgnoredAny>(text) {
         // Parsing again into values gives a more precise message.
-        let exact = serde_json::from_slice::<serde_json::Value>(text).err();
-        return Err(no_json(exact.unwrap_or(error)));
+        let precise_error = serde_json::from_slice::<serde_json::Value>(text).err();
+        return Err(no_json(precise_error.unwrap_or(error)));
     }
     let text = str::from_utf8(text).map_err(no_json)?;
     let mut depth = 0;
@@ -40,7 +39,7 @@ pub fn check(text: &[u8]) -> Result<&str> {
         match token.as_bytes()[0] {
             b'[' | b'{' => depth += 1,
             b']' | b'}' => depth -= 1,
-            // The first check accepts half of a surrogate pair.
+            // The syntax check above does not decode `\u` escapes, so reject unpaired surrogates here.
             b'"' if token.contains("\\u") => {
                 serde_json::from_str::<String>(token).map_err(no_json)?;
             }
@@ -62,7 +61,7 @@ pub fn check(text: &[u8]) -> Result<&str> {
 /// `INVALID`, with the first number that would be rounded.
 pub fn check_numbers(text: &str) -> Result<()> {
     let is_number = |token: &&str| token.starts_with(|c: char| c == '-' || c.is_ascii_digit());
-    match Tokens(text).filter(is_number).find(|number| !is_kept_by_number(number)) {
+    match Tokens(text).filter(is_number).find(|number| !is_stored_exactly(number)) {
         None => Ok(()),
         Some(number) => Err(Error::invalid(format!(
             "the number {number} would be rounded; write it as a string, in quotes"
@@ -70,37 +69,45 @@ pub fn check_numbers(text: &str) -> Result<()> {
     }
 }
 
-/// Returns true if a [`Value`](crate::value::Value) can hold everything in a valid JSON text: it has no null, no empty
-/// array, and no number that would be rounded.
-pub fn is_kept_by_value(text: &str) -> bool {
-    let mut previous = "";
-    let is_kept = |token| {
-        let is_empty_array = std::mem::replace(&mut previous, token) == "[" && token == "]";
-        token != "null" && !is_empty_array
-    };
-    Tokens(text).all(is_kept) && check_numbers(text).is_ok()
+/// Returns true if converting a valid JSON text to a [`Value`](crate::value::Value) loses nothing. The conversion
+/// loses nulls, the difference between `[]` and `{}`, and the excess digits of long numbers.
+pub fn parses_losslessly(text: &str) -> bool {
+    let mut previous_token = "";
+    for token in Tokens(text) {
+        let is_empty_array = previous_token == "[" && token == "]";
+        if token == "null" || is_empty_array {
+            return false;
+        }
+        previous_token = token;
+    }
+    check_numbers(text).is_ok()
 }
 
-fn is_kept_by_number(number: &str) -> bool {
-    // A number is stored as a 64-bit integer if possible, and otherwise as a float, which may round it.
+/// Returns true if a JSON number fits into a 64-bit integer or float without losing digits.
+fn is_stored_exactly(number: &str) -> bool {
     if number.parse::<i64>().is_ok() {
         return true;
     }
-    let digits = significant_digits(number);
     let Ok(float) = number.parse::<f64>() else { return false };
+    let digits = significant_digits(number);
     match digits.len() {
         // The number is 0.
         0 => true,
-        // Programs print floats with 16 or 17 digits, and their last digit may differ from Rust's.
+        // Programs print floats with 16 or 17 digits, and differ in the last digit. Accept any such
+        // number unless it overflows or underflows.
         16..=17 => float.is_normal(),
         count if count > FLOAT_DIGITS_MAX => false,
-        count => significant_digits(&format!("{float:.*e}", count - 1)) == digits,
+        // Printing the float with the same number of digits must give the same digits.
+        count => {
+            let decimals = count - 1;
+            significant_digits(&format!("{float:.decimals$e}")) == digits
+        }
     }
 }
 
-/// Returns true if a float keeps the value of a number's text, so that writing the float gives the same digits again.
+/// Returns true if printing `float` gives the same significant digits as the text `number`.
 #[cfg(any(feature = "lua", test))]
-pub(crate) fn is_kept_by_float(number: &str, float: f64) -> bool {
+pub(crate) fn float_round_trips(number: &str, float: f64) -> bool {
     significant_digits(&format!("{float:e}")) == significant_digits(number)
 }
 
@@ -143,7 +150,7 @@ fn quoted_string_length(text: &[u8]) -> usize {
     text.len()
 }
 
-/// Maximum number of significant digits of a float that is written out in full.
+/// Number of significant digits in the longest exact decimal expansion of an `f64`.
 const FLOAT_DIGITS_MAX: usize = 767;
 
 #[cfg(test)]
@@ -171,28 +178,34 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_would_be_rounded_are_found() {
+    fn number_check_rejects_only_numbers_that_lose_digits() {
         for exact in [
+            // Zero, and the smallest 64-bit integer.
             "0",
             "-0.0",
             "0e5",
+            "-9223372036854775808",
+            // The nearest float prints with the same digits.
             "1.50",
             "0.1",
-            "-9223372036854775808",
             "9223372036854775808",
             "1e300",
             "100000000000000000000",
+            "0.1000000000000000055511151231257827",
+            // Floats as other programs print them, with 17 digits.
             "0.10000000000000001",
             "2.2250738585072014e-308",
-            "0.1000000000000000055511151231257827",
+            // A string is not a number.
             "\"12345678901234567890\"",
         ] {
             assert_eq!(check_numbers(exact), Ok(()), "{exact}");
         }
         for rounded in [
+            // The nearest float has other digits.
             "12345678901234567890",
             "[1,{\"a\":-9223372036854775809}]",
             "3.14159265358979323846",
+            // Overflow and underflow.
             "1e999",
             "1e-400",
         ] {
@@ -213,18 +226,25 @@ mod tests {
     }
 
     #[test]
-    fn text_that_a_value_would_change_is_found() {
-        // A value can't contain null, and its empty table always becomes `{}`.
-        for kept in ["{}", "[[1,2],\"null\"]", "{\"a\":[{}]}", "1.50"] {
-            assert!(is_kept_by_value(kept), "{kept}");
+    fn parsing_loses_nulls_empty_arrays_and_long_numbers() {
+        for lossless in ["{}", "[[1,2],\"null\"]", "{\"a\":[{}]}", "1.50"] {
+            assert!(parses_losslessly(lossless), "{lossless}");
         }
-        for changed in ["null", "[]", "{\"a\":[ ]}", "[1,null]", "12345678901234567890"] {
-            assert!(!is_kept_by_value(changed), "{changed}");
+        for lossy in ["null", "[]", "{\"a\":[ ]}", "[1,null]", "12345678901234567890"] {
+            assert!(!parses_losslessly(lossy), "{lossy}");
         }
-        for (number, is_kept) in
-            [("1.50", true), ("-0", true), ("1e5", true), ("1e400", false), ("1e-400", false)]
-        {
-            assert_eq!(is_kept_by_float(number, number.parse().unwrap()), is_kept, "{number}");
+    }
+
+    #[test]
+    fn float_does_not_round_trip_after_overflow_or_underflow() {
+        for in_range in ["1.50", "-0", "1e5"] {
+            assert!(float_round_trips(in_range, in_range.parse().unwrap()), "{in_range}");
+        }
+        for out_of_range in ["1e400", "1e-400"] {
+            assert!(
+                !float_round_trips(out_of_range, out_of_range.parse().unwrap()),
+                "{out_of_range}"
+            );
         }
     }
 }

@@ -8,50 +8,52 @@
 use mlua::{Either, LuaString, UserDataRef, Value as LuaValue};
 
 use super::call_error::CallError;
-use super::value::{self, Purpose, type_of};
+use super::value::{self, ReadLimits, type_of};
 use crate::entry::{Condition, Key, ListQuery, Operation, PutOptions, Ttl, Version};
 use crate::error::{Error, Result};
 use crate::limits::{KEY_BYTES_MAX, PAGE_ITEMS_MAX};
 use crate::store::{StoreHandle, WatchQuery};
 use crate::value::Value;
 
-/// First argument of a method: a store handle, or another value if the script made a mistake.
-pub(super) type This = Either<UserDataRef<StoreHandle>, LuaValue>;
+/// The `self` argument of a Lua method: an object of type `T`, or another value by mistake.
+pub(super) type SelfArgument<T> = Either<UserDataRef<T>, LuaValue>;
 
-/// Returns the object on which a method was called. Returns an error for a value of another type.
-/// `name` is the name of the type in the message.
-pub(super) fn receiver<T: Clone + 'static>(
-    this: &Either<UserDataRef<T>, LuaValue>,
-    name: &str,
+/// The `self` argument of a store's Lua method.
+pub(super) type StoreArgument = SelfArgument<StoreHandle>;
+
+/// Returns the object in the `self` argument of a Lua method, or an error if it has another type.
+pub(super) fn self_argument<T: Clone + 'static>(
+    this: &SelfArgument<T>,
+    type_name: &str,
 ) -> Result<T, CallError> {
     match this {
         Either::Left(object) => Ok(T::clone(object)),
         Either::Right(other) => Err(CallError::Malformed(Error::invalid(format!(
-            "this is a method of a {name}, but was called on {}: call it as {name}:method(...)",
+            "this is a method of a {type_name}, but was called on {}: call it as {type_name}:method(...)",
             type_of(other)
         )))),
     }
 }
 
-/// Returns the store handle, or an error if it is released or the value is not a store.
-pub(super) fn open(this: &This) -> Result<StoreHandle, CallError> {
-    let handle = receiver(this, "store")?;
+/// Returns the store handle on which a script called a method, or an error if it is released.
+pub(super) fn store_handle(this: &StoreArgument) -> Result<StoreHandle, CallError> {
+    let handle = self_argument(this, "store")?;
     handle.check_released()?;
     Ok(handle)
 }
 
-/// Parses a key or an ID. Error messages call it `what`.
-pub(super) fn string(what: &str, argument: &LuaValue) -> Result<String, CallError> {
+/// Parses a key or an ID as UTF-8. `name` identifies the argument in error messages.
+pub(super) fn string(name: &str, argument: &LuaValue) -> Result<String, CallError> {
     let LuaValue::String(string) = argument else {
         return Err(CallError::Malformed(Error::invalid(format!(
-            "the {what} must be a string, not {}",
+            "the {name} must be a string, not {}",
             type_of(argument)
         ))));
     };
     match std::str::from_utf8(&string.as_bytes()) {
         Ok(string) => Ok(string.to_owned()),
         Err(error) => Err(Error::invalid(format!(
-            "the {what} is not UTF-8: bad byte at {}",
+            "the {name} is not UTF-8: bad byte at {}",
             error.valid_up_to()
         ))
         .into()),
@@ -59,7 +61,7 @@ pub(super) fn string(what: &str, argument: &LuaValue) -> Result<String, CallErro
 }
 
 pub(super) fn store_value(argument: &LuaValue) -> Result<Value, CallError> {
-    value::from_lua("value", argument, Purpose::STORE)
+    value::from_lua("value", argument, ReadLimits::FOR_STORE)
 }
 
 /// Parses a time to live in seconds. Nil and 0 mean that the entry does not expire.
@@ -72,19 +74,19 @@ pub(super) fn ttl(argument: &LuaValue) -> Result<Option<Ttl>> {
 
 /// Parses the options of `put`.
 pub(super) fn put_options(argument: &LuaValue) -> Result<PutOptions, CallError> {
-    let conditions = Conditions::read(argument, &["ttl", "only_if_absent", "if_version"])?;
-    Ok(conditions.put_options()?)
+    let options = WriteOptions::parse(argument, &["ttl", "only_if_absent", "if_version"])?;
+    Ok(options.put_options()?)
 }
 
 /// Parses the options of `delete`. Returns the required version, if any.
 pub(super) fn delete_options(argument: &LuaValue) -> Result<Option<Version>, CallError> {
-    Ok(Conditions::read(argument, &["if_version"])?.if_version)
+    Ok(WriteOptions::parse(argument, &["if_version"])?.if_version)
 }
 
 /// Parses the options of `list`.
 pub(super) fn list_query(argument: &LuaValue) -> Result<ListQuery, CallError> {
     let mut query = ListQuery::new();
-    each_option(argument, |name, value| {
+    for_each_option(argument, |name, value| {
         match name {
             "prefix" => query.prefix = bytes(name, value)?,
             "after" => query.after = bytes(name, value)?,
@@ -99,11 +101,11 @@ pub(super) fn list_query(argument: &LuaValue) -> Result<ListQuery, CallError> {
 /// Parses the options of `watch`.
 pub(super) fn watch_query(argument: &LuaValue) -> Result<WatchQuery, CallError> {
     let mut query = WatchQuery::default();
-    each_option(argument, |name, value| {
+    for_each_option(argument, |name, value| {
         match name {
             "prefix" => {
                 query.prefix = bytes(name, value)?;
-                // No key is longer than the limit, so the rest of a longer prefix would only waste memory.
+                // Bound the memory of an oversized prefix. One byte over the limit still matches no key.
                 query.prefix.truncate(KEY_BYTES_MAX + 1);
             }
             "after" => query.after = Some(version(name, value)?),
@@ -166,30 +168,30 @@ pub(super) fn seconds(name: &str, argument: &LuaValue) -> Result<std::time::Dura
 
 /// Conditions and time to live of a `put`, or of one operation in a transaction.
 #[derive(Default)]
-struct Conditions {
+struct WriteOptions {
     ttl: Option<Ttl>,
     only_if_absent: bool,
     if_version: Option<Version>,
 }
 
-impl Conditions {
-    /// Reads a table of options. An option that is not in `allowed` is an error.
-    fn read(options: &LuaValue, allowed: &[&str]) -> Result<Self, CallError> {
-        let mut conditions = Self::default();
-        each_option(options, |name, value| {
-            if !allowed.contains(&name) {
+impl WriteOptions {
+    /// Parses the options of a write from a Lua table. A field outside `allowed_fields` is an error.
+    fn parse(table: &LuaValue, allowed_fields: &[&str]) -> Result<Self, CallError> {
+        let mut options = Self::default();
+        for_each_option(table, |name, value| {
+            if !allowed_fields.contains(&name) {
                 return Ok(OptionName::Unknown);
             }
             match name {
-                "ttl" => conditions.ttl = ttl(value)?,
-                "only_if_absent" | "absent" => conditions.only_if_absent = boolean(name, value)?,
-                "if_version" => conditions.if_version = Some(version(name, value)?),
-                // The other fields of an operation are no conditions.
+                "ttl" => options.ttl = ttl(value)?,
+                "only_if_absent" | "absent" => options.only_if_absent = boolean(name, value)?,
+                "if_version" => options.if_version = Some(version(name, value)?),
+                // The caller parses `op`, `key` and `value`.
                 _ => {}
             }
             Ok(OptionName::Known)
         })?;
-        Ok(conditions)
+        Ok(options)
     }
 
     fn condition(&self) -> Result<Condition> {
@@ -208,14 +210,14 @@ impl Conditions {
     }
 }
 
-/// Result of a function that reads one option.
+/// Whether a parser recognized the name of an option.
 pub(super) enum OptionName {
     Known,
     Unknown,
 }
 
 /// Calls `read` with each option. An unknown name is an error.
-pub(super) fn each_option(
+pub(super) fn for_each_option(
     argument: &LuaValue,
     mut read: impl FnMut(&str, &LuaValue) -> Result<OptionName, CallError>,
 ) -> Result<(), CallError> {
@@ -252,7 +254,7 @@ fn operation(item: &LuaValue) -> Result<Operation, CallError> {
     };
     let kind: LuaValue = fields.raw_get("op")?;
     let kind = kind.as_string().map(LuaString::to_string_lossy).unwrap_or_default();
-    let allowed: &[&str] = match &*kind {
+    let allowed_fields: &[&str] = match &*kind {
         "put" => &["op", "key", "value", "ttl", "only_if_absent", "if_version"],
         "delete" => &["op", "key", "if_version"],
         "check" => &["op", "key", "if_version", "absent"],
@@ -261,15 +263,15 @@ fn operation(item: &LuaValue) -> Result<Operation, CallError> {
         }
     };
     let key = Key::new(&string("key", &fields.raw_get("key")?)?)?;
-    let conditions = Conditions::read(item, allowed)?;
+    let options = WriteOptions::parse(item, allowed_fields)?;
     Ok(match &*kind {
         "put" => Operation::Put {
             key,
             value: store_value(&fields.raw_get("value")?)?,
-            options: conditions.put_options()?,
+            options: options.put_options()?,
         },
-        "delete" => Operation::Delete { key, if_version: conditions.if_version },
-        _ => match conditions.condition()? {
+        "delete" => Operation::Delete { key, if_version: options.if_version },
+        _ => match options.condition()? {
             Condition::None => {
                 return Err(Error::invalid("a check needs if_version or absent = true").into());
             }

@@ -14,21 +14,24 @@ use tokio::task::block_in_place;
 
 use super::interrupt::Interrupt;
 
-/// Allows calls from this Lua state to block their thread where Lua can't suspend the script.
-/// Without this permission, or outside a multi-threaded tokio runtime, a call that has to wait
-/// there fails with `CANCELED`.
+/// Allows the calls of a Lua state to block their thread when Lua can't suspend the script, for
+/// example inside `table.sort`.
 ///
-/// Use this function only for a state that a single task uses, and not within a `LocalSet`.
+/// Without this permission, or outside a multi-threaded tokio runtime, such a call fails with
+/// `CANCELED` if it has to wait. Use this function only for a Lua state that a single task uses, and
+/// not within a `LocalSet`.
 pub fn allow_blocking(lua: &Lua) {
-    lua.set_app_data(MayBlock);
+    lua.set_app_data(BlockingAllowed);
 }
 
-/// Runs an operation to completion on this thread. Returns None if the state may not block, if
-/// there is no multi-threaded tokio runtime, or if the script has to stop before the operation
-/// completes.
+/// Blocks the thread until an operation completes. Returns None if blocking is not allowed or not
+/// possible, or if the script is stopped first.
 pub(super) fn wait_on_this_thread<T>(lua: &Lua, operation: impl Future<Output = T>) -> Option<T> {
-    // Only the host can allow this, and only a multi-threaded runtime goes on without this thread.
-    lua.app_data_ref::<MayBlock>()?;
+    let is_blocking_allowed = lua.app_data_ref::<BlockingAllowed>().is_some();
+    if !is_blocking_allowed {
+        return None;
+    }
+    // Blocking the only thread of a runtime would keep the operation from ever completing.
     let runtime = Handle::try_current().ok()?;
     if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
         return None;
@@ -52,5 +55,5 @@ pub(super) fn wait_on_this_thread<T>(lua: &Lua, operation: impl Future<Output = 
     block_in_place(|| runtime.block_on(wait))
 }
 
-/// App data that marks a Lua state whose calls may block their thread.
-struct MayBlock;
+/// Marker that [`allow_blocking`] stores in a Lua state.
+struct BlockingAllowed;

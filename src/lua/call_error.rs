@@ -1,12 +1,14 @@
-//! [`CallError`], the reason why a function called by a script has no result.
+//! [`CallError`], the reason why a script's call into the engine failed.
 
 use crate::error::Error;
 
-/// Reason why a function called by a script has no result.
+/// Reason why a script's call into the engine failed.
 pub(super) enum CallError {
-    /// Error of the operation or its options. Some functions return it, the others raise it.
+    /// The operation failed or has invalid options. The function's `OnError` setting decides whether
+    /// the script gets the error as a result or as a raised Lua error.
     Failed(Error),
-    /// Error of a malformed call, which every function raises.
+    /// The script misused the function, for example with a key that is not a string. This error is
+    /// always raised as a Lua error, never returned.
     Malformed(Error),
     /// Error of Lua itself, such as out of memory.
     Lua(mlua::Error),

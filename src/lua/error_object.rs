@@ -17,14 +17,14 @@ use mlua::{AnyUserData, Lua, MetaMethod, Table, UserDataFields, Value as LuaValu
 
 use super::memory;
 use super::stack::Stack;
-use super::value::{pushed, type_of};
+use super::value::{as_lua_value, type_of};
 use crate::error::{Details, Error, ErrorKind};
 
-/// Rust part of an error object.
+/// Contents of the userdata that represents an error in Lua.
 #[derive(Clone)]
 struct ErrorObject {
     origin: Origin,
-    /// Contexts added by `errors.wrap`, innermost first.
+    /// Messages that `errors.wrap` has added, oldest first.
     contexts: Vec<Context>,
     stack: Stack,
 }
@@ -32,7 +32,7 @@ struct ErrorObject {
 #[derive(Clone)]
 enum Origin {
     Engine(Error),
-    /// The kind and the details are the user values [`KIND_SLOT`] and [`DETAILS_SLOT`].
+    /// Error that a script created with `errors.new`.
     Script {
         message: Vec<u8>,
         retryable: Option<bool>,
@@ -49,7 +49,7 @@ impl ErrorObject {
     fn into_userdata(self, lua: &Lua) -> mlua::Result<AnyUserData> {
         let bytes = self.bytes();
         let userdata = lua.create_any_userdata(self)?;
-        memory::charge(lua, &userdata, bytes)?;
+        memory::count_towards_limit(lua, &userdata, bytes)?;
         Ok(userdata)
     }
 
@@ -67,10 +67,12 @@ impl ErrorObject {
     }
 }
 
-/// Approximate memory of an engine error's details in bytes.
+/// Estimated size of an engine error without its message, in bytes.
 const ENGINE_ERROR_BYTES: usize = 512;
 
+/// Userdata slot (Lua calls it a user value) that stores the kind of a script's error.
 const KIND_SLOT: usize = 1;
+/// Userdata slot that stores the details table of a script's error.
 const DETAILS_SLOT: usize = 2;
 
 /// Converts an engine error into a Lua error object, with the current Lua stack.
@@ -83,7 +85,7 @@ pub fn error_value(lua: &Lua, error: Error) -> mlua::Result<LuaValue> {
     Ok(LuaValue::UserData(object.into_userdata(lua)?))
 }
 
-/// Creates the error object for the arguments of `errors.new`.
+/// Creates an error object on behalf of a script, with the current Lua stack.
 pub(super) fn script_error(
     lua: &Lua,
     message: Vec<u8>,
@@ -94,29 +96,41 @@ pub(super) fn script_error(
     let origin = Origin::Script { message, retryable };
     let object = ErrorObject { origin, contexts: Vec::new(), stack: Stack::capture(lua) };
     let userdata = object.into_userdata(lua)?;
+    // Attach the Lua values to the userdata, so that the garbage collector can trace them.
     userdata.set_nth_user_value(KIND_SLOT, canonical_kind(lua, kind)?)?;
     userdata.set_nth_user_value(DETAILS_SLOT, details)?;
     Ok(userdata)
 }
 
-/// Returns a copy of an error object with an additional context. For any other value, returns a new
-/// error object whose message is the text of the value.
+/// Returns a copy of an error object whose text starts with an additional message, as `errors.wrap`
+/// does. If `error` is another Lua value, it is first converted into an error object.
 pub(super) fn with_context(
     lua: &Lua,
-    inner: LuaValue,
-    context: Vec<u8>,
+    error: LuaValue,
+    message: Vec<u8>,
 ) -> mlua::Result<AnyUserData> {
-    let inner = match inner {
-        LuaValue::UserData(inner) if inner.is::<ErrorObject>() => inner,
-        inner => script_error(lua, text_of(lua, &inner)?, LuaValue::Nil, None, None)?,
-    };
-    let mut object = inner.borrow::<ErrorObject>()?.clone();
-    object.contexts.push(Context { message: context, stack: Stack::capture(lua) });
-    let wrapped = object.into_userdata(lua)?;
+    let original = to_error_object(lua, error)?;
+    let mut copy = original.borrow::<ErrorObject>()?.clone();
+    copy.contexts.push(Context { message, stack: Stack::capture(lua) });
+    let wrapped = copy.into_userdata(lua)?;
+
+    // The kind and the details are attached to the userdata, so `clone` has not copied them.
     for slot in [KIND_SLOT, DETAILS_SLOT] {
-        wrapped.set_nth_user_value(slot, inner.nth_user_value::<LuaValue>(slot)?)?;
+        wrapped.set_nth_user_value(slot, original.nth_user_value::<LuaValue>(slot)?)?;
     }
     Ok(wrapped)
+}
+
+/// Returns an error object unchanged, and turns any other value into the message of a new one.
+fn to_error_object(lua: &Lua, value: LuaValue) -> mlua::Result<AnyUserData> {
+    match value {
+        LuaValue::UserData(error) if error.is::<ErrorObject>() => Ok(error),
+        value => {
+            let message = text_of(lua, &value)?;
+            let unknown_kind = LuaValue::Nil;
+            script_error(lua, message, unknown_kind, None, None)
+        }
+    }
 }
 
 /// Returns true if `error` is an error object of the wanted kind.
@@ -137,8 +151,8 @@ pub(super) fn creation_stack(lua: &Lua, error: &LuaValue) -> mlua::Result<LuaVal
     }
 }
 
-/// Returns the engine error in a Lua error object, wrapped or not. Returns None for an error that a
-/// script created, and for any other value.
+/// Returns the engine error inside a Lua error object, even after `errors.wrap`. Returns None for an
+/// error that a script created, and for any other value.
 #[must_use]
 pub fn engine_error(value: &LuaValue) -> Option<Error> {
     let object = borrow(value)?;
@@ -148,9 +162,8 @@ pub fn engine_error(value: &LuaValue) -> Option<Error> {
     }
 }
 
-/// Returns the text to show a person for a value that a script threw or returned as its error. For
-/// an error object, the text is the message and the stack. For any other value, it is the result of
-/// `tostring`.
+/// Formats a script's error for display. An error object yields its message and stack, any other
+/// value the result of `tostring`.
 #[must_use]
 pub fn describe(value: &LuaValue) -> String {
     match value.as_userdata() {
@@ -162,7 +175,7 @@ pub fn describe(value: &LuaValue) -> String {
 }
 
 /// Like [`describe`], but calls no metamethod.
-pub(super) fn describe_raw(value: &LuaValue) -> String {
+pub(super) fn describe_without_metamethods(value: &LuaValue) -> String {
     match value {
         LuaValue::Table(_) => "the error is a table".to_owned(),
         value => describe(value),
@@ -246,11 +259,12 @@ fn details_to_lua(lua: &Lua, details: &Details) -> mlua::Result<LuaValue> {
     if details.is_empty() {
         return Ok(LuaValue::Nil);
     }
-    let pairs = details.iter().map(|(name, value)| (&**name, pushed(value)));
+    let pairs = details.iter().map(|(name, value)| (&**name, as_lua_value(value)));
     Ok(LuaValue::Table(lua.create_table_from(pairs)?))
 }
 
-/// Returns the result of `tostring`: the contexts, outermost first, then the kind and the message.
+/// Formats an error object for `tostring`, as `context: kind: message`. The contexts are the
+/// messages from `errors.wrap`, newest first.
 fn text(this: &AnyUserData) -> mlua::Result<Vec<u8>> {
     let object = this.borrow::<ErrorObject>()?;
     let mut text = Vec::new();
@@ -261,10 +275,12 @@ fn text(this: &AnyUserData) -> mlua::Result<Vec<u8>> {
     match &object.origin {
         Origin::Engine(error) => text.extend_from_slice(error.to_string().as_bytes()),
         Origin::Script { message, .. } => {
+            // A script may use any Lua value as the kind, but only a string is printed.
             if let LuaValue::String(kind) = this.nth_user_value(KIND_SLOT)? {
                 text.extend_from_slice(&kind.as_bytes());
             }
-            if !text.is_empty() && !text.ends_with(b": ") {
+            let needs_separator = !text.is_empty() && !text.ends_with(b": ");
+            if needs_separator {
                 text.extend_from_slice(b": ");
             }
             text.extend_from_slice(message);
@@ -301,22 +317,24 @@ fn text_of(lua: &Lua, value: &LuaValue) -> mlua::Result<Vec<u8>> {
     }
 }
 
-/// Returns the string of an [`ErrorKind`] that a script wrote as its string, as the name of its
-/// constant, or as nil for the unknown kind. Any other value is a kind of the script's own and stays
-/// unchanged.
+/// Normalizes an error kind that a script passed, so that all spellings of an [`ErrorKind`] compare
+/// equal. Nil means the unknown kind. A custom kind stays unchanged.
 fn canonical_kind(lua: &Lua, kind: LuaValue) -> mlua::Result<LuaValue> {
-    let known = match &kind {
+    let builtin_kind = match &kind {
         LuaValue::Nil => Some(ErrorKind::Unknown),
-        LuaValue::String(name) => {
-            let name = name.as_bytes();
-            ErrorKind::ALL
-                .into_iter()
-                .find(|kind| name == kind.as_str().as_bytes() || name == kind.constant().as_bytes())
-        }
+        LuaValue::String(name) => find_builtin_kind(&name.as_bytes()),
         _ => None,
     };
-    match known {
-        Some(known) => Ok(LuaValue::String(lua.create_string(known.as_str())?)),
+    match builtin_kind {
+        Some(builtin_kind) => Ok(LuaValue::String(lua.create_string(builtin_kind.as_str())?)),
         None => Ok(kind),
     }
+}
+
+/// Looks up an [`ErrorKind`] by its string or by the name of its Lua constant.
+fn find_builtin_kind(name: &[u8]) -> Option<ErrorKind> {
+    ErrorKind::ALL.into_iter().find(|kind| {
+        let constant_name = kind.constant();
+        name == kind.as_str().as_bytes() || name == constant_name.as_bytes()
+    })
 }

@@ -4,60 +4,67 @@
 
 use mlua::{Lua, LuaString, Table, Value as LuaValue};
 
-use super::call::{CallResult, Glue, OnError, done};
+use super::call::{CallResult, OnError, done};
 use super::call_error::CallError;
 use super::error_object::{creation_stack, has_kind, script_error, with_context};
+use super::glue::FunctionFactory;
 use super::value::type_of;
 use crate::error::{Error, ErrorKind, Result};
 
 /// Creates the table `errors`.
-pub(super) fn module(lua: &Lua, glue: &Glue) -> mlua::Result<Table> {
+pub(super) fn create_module(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     for kind in ErrorKind::ALL {
         table.raw_set(kind.constant(), kind.as_str())?;
     }
-    table.raw_set("new", glue.function(lua, OnError::RAISE, new)?)?;
-    table.raw_set("wrap", glue.function(lua, OnError::RAISE, wrap)?)?;
+    table.raw_set("new", functions.create(lua, OnError::RAISE, new_error)?)?;
+    table.raw_set("wrap", functions.create(lua, OnError::RAISE, wrap)?)?;
+    // `errors.is` accepts any arguments, so it has no errors to raise.
     table.raw_set("is", lua.create_function(has_kind)?)?;
-    table.raw_set("call_stack", glue.function(lua, OnError::RAISE, call_stack)?)?;
+    table.raw_set("call_stack", functions.create(lua, OnError::RAISE, call_stack)?)?;
     Ok(table)
 }
 
-/// Arguments of `errors.new`, which accepts a message, a kind and a message, or a table.
+/// Parsed arguments of the Lua function `errors.new`.
 #[derive(Default)]
-struct NewError {
+struct ErrorFields {
     message: Option<Vec<u8>>,
     kind: LuaValue,
     retryable: Option<bool>,
     details: Option<Table>,
 }
 
-fn new(lua: &Lua, (first, second): (LuaValue, LuaValue)) -> CallResult {
-    let given = match (first, second) {
-        (LuaValue::Table(fields), LuaValue::Nil) => read_error_fields(lua, &fields)?,
+fn new_error(lua: &Lua, arguments: (LuaValue, LuaValue)) -> CallResult {
+    let fields = match arguments {
+        // errors.new({message = ..., kind = ...})
+        (LuaValue::Table(table), LuaValue::Nil) => read_error_fields(lua, &table)?,
+        // errors.new(message)
         (message, LuaValue::Nil) => {
-            NewError { message: Some(message_bytes(lua, &message)?), ..NewError::default() }
+            ErrorFields { message: Some(message_bytes(lua, &message)?), ..ErrorFields::default() }
         }
-        (kind, message) => {
-            NewError { message: Some(message_bytes(lua, &message)?), kind, ..NewError::default() }
-        }
+        // errors.new(kind, message)
+        (kind, message) => ErrorFields {
+            message: Some(message_bytes(lua, &message)?),
+            kind,
+            ..ErrorFields::default()
+        },
     };
-    let message = given.message.ok_or_else(|| Error::invalid("an error needs a message"))?;
-    let error = script_error(lua, message, given.kind, given.retryable, given.details)?;
+    let message = fields.message.ok_or_else(|| Error::invalid("an error needs a message"))?;
+    let error = script_error(lua, message, fields.kind, fields.retryable, fields.details)?;
     done(LuaValue::UserData(error))
 }
 
-fn read_error_fields(lua: &Lua, fields: &Table) -> Result<NewError, CallError> {
-    let mut given = NewError::default();
-    for pair in fields.pairs::<LuaValue, LuaValue>() {
+fn read_error_fields(lua: &Lua, table: &Table) -> Result<ErrorFields, CallError> {
+    let mut fields = ErrorFields::default();
+    for pair in table.pairs::<LuaValue, LuaValue>() {
         let (name, value) = pair?;
         let name = name.as_string().map(LuaString::to_string_lossy).unwrap_or_default();
         match (&*name, value) {
-            ("message", message) => given.message = Some(message_bytes(lua, &message)?),
-            ("kind", kind) => given.kind = kind,
-            ("retryable", LuaValue::Boolean(retryable)) => given.retryable = Some(retryable),
+            ("message", message) => fields.message = Some(message_bytes(lua, &message)?),
+            ("kind", kind) => fields.kind = kind,
+            ("retryable", LuaValue::Boolean(retryable)) => fields.retryable = Some(retryable),
             ("details", LuaValue::Table(details)) => {
-                given.details = (!details.is_empty()).then_some(details);
+                fields.details = (!details.is_empty()).then_some(details);
             }
             (name @ ("retryable" | "details"), value) => {
                 let expected = if name == "details" { "a table" } else { "a boolean" };
@@ -73,7 +80,7 @@ fn read_error_fields(lua: &Lua, fields: &Table) -> Result<NewError, CallError> {
             }
         }
     }
-    Ok(given)
+    Ok(fields)
 }
 
 fn message_bytes(lua: &Lua, message: &LuaValue) -> Result<Vec<u8>, CallError> {

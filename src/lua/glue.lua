@@ -1,4 +1,4 @@
--- The part of call.rs that only Lua can do: it suspends a script, raises error objects, and hides
+-- The part of glue.rs that only Lua can do: it suspends a script, raises error objects, and hides
 -- calls that wait from the script's own coroutines.
 local UNSETTLED, PENDING, is_pending_call, await, finish_now, set_last_poll, take_last_poll = ...
 
@@ -17,7 +17,7 @@ if collectgarbage then
   if before < PAUSE_MAX then collectgarbage("setpause", before) end
 end
 
--- Ends a call that is not complete. `left` is the pending operation, or an error to raise.
+-- Awaits `left` if it is a pending call. Otherwise `left` is an error, which is raised.
 local function settle(left)
   if is_pending_call(left) then
     local result, err
@@ -35,7 +35,7 @@ local function settle(left)
   error(left, 0)
 end
 
--- Returns the function that scripts call, made from a Rust function. No engine call has more than
+-- Returns the function that scripts call, made from a Rust callback. No engine call has more than
 -- four arguments, and a fixed number is faster than `...`.
 local function wrap(call)
   return function(a, b, c, d)

@@ -1,14 +1,15 @@
 //! Methods of a store handle in Lua.
 //!
-//! Each method is a Rust half (see `call`). It parses its arguments, starts the operation on a
+//! Each method is a Rust callback (see `call`). It parses its arguments, starts the operation on a
 //! clone of the handle, and names the function that converts the result into Lua values. The
 //! stores' behavior is defined in `crate::store` and the store kinds, not here.
 
 use mlua::{AnyUserData, Lua, MetaMethod, Table, UserDataFields, Value as LuaValue};
 
-use super::args::{self, This};
-use super::call::{CallResult, Glue, OnError, done, run_operation};
+use super::args::{self, StoreArgument};
+use super::call::{CallResult, OnError, done, run_operation};
 use super::error_object::engine_error;
+use super::glue::FunctionFactory;
 use super::value::{self, entry_to_lua};
 use super::watch;
 use crate::entry::{OperationResult, Page};
@@ -16,8 +17,8 @@ use crate::error::Error;
 use crate::store::{Info, ResolvedWrite, StoreHandle};
 
 /// Registers the userdata type of store handles in a Lua state.
-pub(super) fn register(lua: &Lua, glue: &Glue) -> mlua::Result<()> {
-    let methods = methods(lua, glue)?;
+pub(super) fn register(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<()> {
+    let methods = create_methods(lua, functions)?;
     // `local cache <close> = store.get(id)` releases the handle at the end of the block.
     let release_on_close = lua.create_function(|_, this: AnyUserData| {
         this.borrow::<StoreHandle>()?.release();
@@ -35,45 +36,51 @@ pub(super) fn register(lua: &Lua, glue: &Glue) -> mlua::Result<()> {
     })
 }
 
-fn methods(lua: &Lua, glue: &Glue) -> mlua::Result<Table> {
+fn create_methods(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table> {
+    // The error of a write also reports whether the write took effect.
+    let on_write_error = OnError::RETURN_NIL.for_write();
+
     let methods = lua.create_table()?;
-    methods.raw_set("get", glue.function(lua, OnError::RETURN_NIL, get)?)?;
-    methods.raw_set("entry", glue.function(lua, OnError::RETURN_NIL, entry)?)?;
-    methods.raw_set("has", glue.function(lua, OnError::RETURN_FALSE, has)?)?;
-    methods.raw_set("set", glue.function(lua, OnError::RETURN_NIL_WITH_OUTCOME, set)?)?;
-    methods.raw_set("put", glue.function(lua, OnError::RETURN_NIL_WITH_OUTCOME, put)?)?;
-    methods.raw_set("delete", glue.function(lua, OnError::RETURN_NIL_WITH_OUTCOME, delete)?)?;
-    methods.raw_set("list", glue.function(lua, OnError::RETURN_NIL, list)?)?;
-    methods.raw_set("info", glue.function(lua, OnError::RETURN_NIL, info)?)?;
-    methods.raw_set("transact", glue.function(lua, OnError::RETURN_NIL_WITH_OUTCOME, transact)?)?;
-    methods.raw_set("watch", watch::method(lua, glue)?)?;
-    methods.raw_set("resolve", glue.function(lua, OnError::RETURN_NIL, resolve)?)?;
-    methods.raw_set("release", glue.function(lua, OnError::RETURN_NIL, release)?)?;
+    methods.raw_set("get", functions.create(lua, OnError::RETURN_NIL, get)?)?;
+    methods.raw_set("entry", functions.create(lua, OnError::RETURN_NIL, entry)?)?;
+    methods.raw_set("has", functions.create(lua, OnError::RETURN_FALSE, has)?)?;
+    methods.raw_set("set", functions.create(lua, on_write_error, set)?)?;
+    methods.raw_set("put", functions.create(lua, on_write_error, put)?)?;
+    methods.raw_set("delete", functions.create(lua, on_write_error, delete)?)?;
+    methods.raw_set("list", functions.create(lua, OnError::RETURN_NIL, list)?)?;
+    methods.raw_set("info", functions.create(lua, OnError::RETURN_NIL, info)?)?;
+    methods.raw_set("transact", functions.create(lua, on_write_error, transact)?)?;
+    methods.raw_set("watch", watch::create_watch_method(lua, functions)?)?;
+    methods.raw_set("resolve", functions.create(lua, OnError::RETURN_NIL, resolve)?)?;
+    methods.raw_set("release", functions.create(lua, OnError::RETURN_NIL, release)?)?;
     Ok(methods)
 }
 
-fn get(lua: &Lua, (this, key): (This, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn get(lua: &Lua, (this, key): (StoreArgument, LuaValue)) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
     let operation = async move { handle.get(&key).await?.ok_or_else(|| Error::absent(&key)) };
     run_operation(lua, operation, value::into_lua)
 }
 
-fn entry(lua: &Lua, (this, key): (This, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn entry(lua: &Lua, (this, key): (StoreArgument, LuaValue)) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
     let operation = async move { handle.entry(&key).await?.ok_or_else(|| Error::absent(&key)) };
     run_operation(lua, operation, entry_to_lua)
 }
 
-fn has(lua: &Lua, (this, key): (This, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn has(lua: &Lua, (this, key): (StoreArgument, LuaValue)) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
     run_operation(lua, async move { handle.has(&key).await }, boolean_to_lua)
 }
 
-fn set(lua: &Lua, (this, key, value, ttl): (This, LuaValue, LuaValue, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn set(
+    lua: &Lua,
+    (this, key, value, ttl): (StoreArgument, LuaValue, LuaValue, LuaValue),
+) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
     let value = args::store_value(&value)?;
     let ttl = args::ttl(&ttl)?;
@@ -81,33 +88,36 @@ fn set(lua: &Lua, (this, key, value, ttl): (This, LuaValue, LuaValue, LuaValue))
     run_operation(lua, operation, boolean_to_lua)
 }
 
-fn put(lua: &Lua, (this, key, value, options): (This, LuaValue, LuaValue, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn put(
+    lua: &Lua,
+    (this, key, value, options): (StoreArgument, LuaValue, LuaValue, LuaValue),
+) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
     let value = args::store_value(&value)?;
     let options = args::put_options(&options)?;
     run_operation(lua, async move { handle.put(&key, value, options).await }, entry_to_lua)
 }
 
-fn delete(lua: &Lua, (this, key, options): (This, LuaValue, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn delete(lua: &Lua, (this, key, options): (StoreArgument, LuaValue, LuaValue)) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
     let if_version = args::delete_options(&options)?;
     run_operation(lua, async move { handle.delete(&key, if_version).await }, boolean_to_lua)
 }
 
-fn list(lua: &Lua, (this, options): (This, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn list(lua: &Lua, (this, options): (StoreArgument, LuaValue)) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let query = args::list_query(&options)?;
     run_operation(lua, async move { handle.list(&query).await }, page_to_lua)
 }
 
-fn info(lua: &Lua, this: This) -> CallResult {
-    done(info_to_lua(lua, args::open(&this)?.info()?)?)
+fn info(lua: &Lua, this: StoreArgument) -> CallResult {
+    done(info_to_lua(lua, args::store_handle(&this)?.info()?)?)
 }
 
-fn transact(lua: &Lua, (this, operations): (This, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn transact(lua: &Lua, (this, operations): (StoreArgument, LuaValue)) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let operations = args::operations(&operations)?;
     let operation = async move { handle.transact(&operations).await };
     run_operation(lua, operation, results_to_lua)
@@ -115,8 +125,8 @@ fn transact(lua: &Lua, (this, operations): (This, LuaValue)) -> CallResult {
 
 /// Finds out the result of a write whose outcome was unknown. Returns what the original call would
 /// have returned.
-fn resolve(lua: &Lua, (this, error): (This, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn resolve(lua: &Lua, (this, error): (StoreArgument, LuaValue)) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let error = engine_error(&error).ok_or_else(|| {
         Error::invalid("resolve takes an error whose details.outcome is \"unknown\"")
     })?;
@@ -124,8 +134,8 @@ fn resolve(lua: &Lua, (this, error): (This, LuaValue)) -> CallResult {
     run_operation(lua, operation, resolved_to_lua)
 }
 
-fn release(_: &Lua, this: This) -> CallResult {
-    done(LuaValue::Boolean(args::receiver(&this, "store")?.release()))
+fn release(_: &Lua, this: StoreArgument) -> CallResult {
+    done(LuaValue::Boolean(args::self_argument(&this, "store")?.release()))
 }
 
 fn boolean_to_lua(_: &Lua, boolean: bool) -> mlua::Result<LuaValue> {

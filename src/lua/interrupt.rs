@@ -16,15 +16,15 @@
 //!
 //! A hook can't stop a loop inside one C function, garbage collection or a finalizer (`__gc`),
 //! because no hooks run there. It also can't suspend code that C calls, such as `__tostring` or a
-//! comparison function of `table.sort`. There, it raises an error after [`SUSPENSIONS_MAX`] failed
-//! attempts. The sandbox keeps scripts from all of these; a host that trusts its scripts can accept
-//! them.
+//! comparison function of `table.sort`. There, it raises an error after [`SUSPENSION_ATTEMPTS_MAX`]
+//! failed attempts. The sandbox keeps scripts from all of these; a host that trusts its scripts can
+//! accept them.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
+use std::task::{Poll, ready};
 use std::time::Instant;
 
 use mlua::debug::{Debug, DebugEvent};
@@ -33,9 +33,9 @@ use tokio::sync::Notify;
 
 use crate::error::{Error, Result};
 
-/// Stops the code of one Lua state, at once or at a deadline. All clones control the same state.
+/// Stops the scripts of one Lua state, at once or at a deadline. All clones control the same state.
 ///
-/// The host creates it with [`Interrupt::install`] and runs the code with [`Interrupt::run`].
+/// The host creates it with [`Interrupt::install`] and runs scripts with [`Interrupt::run`].
 #[derive(Clone, Default)]
 pub struct Interrupt {
     shared: Arc<Shared>,
@@ -44,28 +44,28 @@ pub struct Interrupt {
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// True if the state is [`State::Stopped`]. Reading this flag is cheaper than locking the state.
+    /// True if `state` is [`State::Stopped`]. Reading this flag is cheaper than locking the mutex.
     is_stopped: AtomicBool,
-    /// Number of calls that the hook has seen, used to read the clock only at some of them.
-    calls: AtomicU32,
-    /// Notified when the code is stopped or gets a deadline.
+    /// Number of Lua function calls so far. Only every nth call checks the deadline.
+    function_calls: AtomicU32,
+    /// Notified when the script is stopped or gets a deadline.
     changed: Notify,
 }
 
 #[derive(Default)]
 enum State {
-    /// The code may run.
+    /// The script may run without a time limit.
     #[default]
     Running,
-    /// The code has to stop at this time, with this error.
+    /// The script may run until the deadline, and then fails with the error.
     Deadline(Instant, Error),
-    /// The code has to stop with this error. The number counts how often the hook has suspended the
-    /// code since.
-    Stopped(Error, u32),
+    /// The script must not continue, and fails with the error.
+    Stopped { error: Error, suspension_attempts: u32 },
 }
 
 impl Interrupt {
-    /// Installs the hook in a Lua state and returns its `Interrupt`. A state has only one.
+    /// Makes the scripts of a Lua state stoppable, by installing a debug hook. A Lua state can have
+    /// only one `Interrupt`.
     ///
     /// # Errors
     /// Returns an error if Lua is out of memory.
@@ -78,71 +78,77 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// Stops the running code and all code that starts before [`Interrupt::reset`]. If the code is
-    /// already stopped, the first error stays.
+    /// Stops the running script with an error. Later scripts fail too, until [`Interrupt::reset`].
+    ///
+    /// Does nothing if the script is already stopped.
     pub fn stop(&self, error: Error) {
         let mut state = self.state();
-        if !matches!(*state, State::Stopped(..)) {
+        if !matches!(*state, State::Stopped { .. }) {
             self.set_stopped(&mut state, error);
         }
     }
 
-    /// Stops the code at the deadline.
+    /// Sets a deadline after which the running script stops with `error`.
     pub fn stop_at(&self, deadline: Instant, error: Error) {
         let mut state = self.state();
-        if !matches!(*state, State::Stopped(..)) {
+        if !matches!(*state, State::Stopped { .. }) {
             *state = State::Deadline(deadline, error);
             self.shared.changed.notify_waiters();
         }
     }
 
-    /// Allows code to run again, without a deadline.
+    /// Allows scripts to run again, without a deadline.
     pub fn reset(&self) {
         let mut state = self.state();
         *state = State::Running;
         self.shared.is_stopped.store(false, Ordering::Release);
     }
 
-    /// Returns the reason why the code has to stop, or None if it may run. Checks the deadline.
+    /// Returns the error with which the script has to stop, or None if it may continue. A passed
+    /// deadline counts as a reason to stop.
     #[must_use]
-    pub fn due(&self) -> Option<Error> {
+    pub fn reason_to_stop(&self) -> Option<Error> {
         self.state_after_deadline_check().stopped_by()
     }
 
-    /// Returns the reason why the code was stopped, or None. Does not check the deadline.
+    /// Returns the error with which the script was already stopped, or None. Unlike
+    /// [`Interrupt::reason_to_stop`], this method does not read the clock.
     #[must_use]
     pub fn stopped(&self) -> Option<Error> {
         self.state().stopped_by()
     }
 
-    /// Runs a future that executes Lua code, until it completes or the code has to stop. A stopped
-    /// future is dropped at the point where the code was suspended.
+    /// Runs the future of a Lua script until the script completes or is stopped. The future of a
+    /// stopped script is dropped.
     ///
     /// # Errors
-    /// Returns the reason why the code had to stop.
-    pub async fn run<T>(&self, running: impl Future<Output = T>) -> Result<T> {
-        // Lua's hook suspends or fails code that has to stop. Suspended code must not continue, so it is
-        // not polled again.
-        let mut running = pin!(running);
+    /// Returns the reason why the script had to stop.
+    pub async fn run<T>(&self, script: impl Future<Output = T>) -> Result<T> {
+        let mut script = pin!(script);
         poll_fn(|context| {
-            if let Some(error) = self.due() {
+            // Never resume a script that has to stop.
+            if let Some(error) = self.reason_to_stop() {
                 return Poll::Ready(Err(error));
             }
-            let polled = running.as_mut().poll(context);
-            // The code may have ended because the hook raised an error, so check again.
-            polled.map(|output| self.stopped().map_or(Ok(output), Err))
+            let output = ready!(script.as_mut().poll(context));
+
+            // Discard the output if the script ended because it was stopped during this poll.
+            match self.stopped() {
+                Some(error) => Poll::Ready(Err(error)),
+                None => Poll::Ready(Ok(output)),
+            }
         })
         .await
     }
 
-    /// Waits until the code has to stop. Used by calls that block their thread.
+    /// Waits until the host stops the script or the script's deadline passes.
     pub(super) async fn wait_until_stopped(&self) {
-        // The host can stop the code, or set a deadline, while this function waits.
+        // The host can stop the script, or set a deadline, while this function waits.
         loop {
             let mut changed = pin!(self.shared.changed.notified());
             changed.as_mut().enable();
             let deadline = match &*self.state_after_deadline_check() {
-                State::Stopped(..) => return,
+                State::Stopped { .. } => return,
                 State::Deadline(deadline, _) => Some(*deadline),
                 State::Running => None,
             };
@@ -155,35 +161,42 @@ impl Interrupt {
         }
     }
 
-    /// Returns an error if the code has to stop. Functions that Lua calls use this check to raise
-    /// the error.
+    /// Returns a Lua error if the host has stopped the script or its deadline has passed.
     pub(super) fn check(&self) -> mlua::Result<()> {
-        self.due().map_or(Ok(()), |error| Err(mlua::Error::external(error)))
+        match self.reason_to_stop() {
+            Some(error) => Err(mlua::Error::external(error)),
+            None => Ok(()),
+        }
     }
 
-    /// Decides whether the code continues, is suspended or fails.
+    /// Decides whether the script continues, is suspended or fails. Lua runs this debug hook at each
+    /// function call and every few instructions.
     fn run_hook(&self, debug: &Debug) -> mlua::Result<VmState> {
-        // Lua calls this hook at every call, and every few instructions. It can suspend the code only
-        // between two instructions. Most calls do not read the clock, because that costs more than a call.
-        let can_suspend = debug.event() == DebugEvent::Count;
-        if !can_suspend && !self.shared.is_stopped.load(Ordering::Acquire) {
-            let calls = self.shared.calls.fetch_add(1, Ordering::Relaxed);
-            if !calls.is_multiple_of(CALLS_PER_CLOCK_CHECK) {
+        // Reading the clock costs more than a Lua function call, so most calls skip the check.
+        let is_function_call = debug.event() != DebugEvent::Count;
+        if is_function_call && !self.shared.is_stopped.load(Ordering::Acquire) {
+            let call_count = self.shared.function_calls.fetch_add(1, Ordering::Relaxed);
+            if !call_count.is_multiple_of(CALLS_PER_CLOCK_CHECK) {
                 return Ok(VmState::Continue);
             }
         }
-        match &mut *self.state_after_deadline_check() {
-            State::Running | State::Deadline(..) => Ok(VmState::Continue),
-            // A script can catch an error, but not a suspension.
-            State::Stopped(_, suspensions) if can_suspend && *suspensions < SUSPENSIONS_MAX => {
-                *suspensions += 1;
-                Ok(VmState::Yield)
-            }
-            State::Stopped(error, _) => Err(mlua::Error::external(error.clone())),
+
+        let mut state = self.state_after_deadline_check();
+        let State::Stopped { error, suspension_attempts } = &mut *state else {
+            return Ok(VmState::Continue);
+        };
+
+        // Prefer suspending the script, because a script could catch an error. Lua can't suspend at a
+        // function call, and ignores the attempt inside a C function.
+        let may_suspend = !is_function_call && *suspension_attempts < SUSPENSION_ATTEMPTS_MAX;
+        if may_suspend {
+            *suspension_attempts += 1;
+            return Ok(VmState::Yield);
         }
+        Err(mlua::Error::external(error.clone()))
     }
 
-    /// Returns the state after checking the deadline.
+    /// Locks the state, and first changes it to `Stopped` if the deadline has passed.
     fn state_after_deadline_check(&self) -> MutexGuard<'_, State> {
         let mut state = self.state();
         if let State::Deadline(deadline, error) = &*state
@@ -196,7 +209,7 @@ impl Interrupt {
     }
 
     fn set_stopped(&self, state: &mut State, error: Error) {
-        *state = State::Stopped(error, 0);
+        *state = State::Stopped { error, suspension_attempts: 0 };
         self.shared.is_stopped.store(true, Ordering::Release);
         self.shared.changed.notify_waiters();
     }
@@ -209,20 +222,24 @@ impl Interrupt {
 impl State {
     fn stopped_by(&self) -> Option<Error> {
         match self {
-            Self::Stopped(error, _) => Some(error.clone()),
+            Self::Stopped { error, .. } => Some(error.clone()),
             Self::Running | Self::Deadline(..) => None,
         }
     }
 }
 
-/// Number of instructions between two checks of the hook. A smaller number stops code sooner where
-/// single instructions are slow (one instruction can compare two long strings). A larger number
-/// costs less.
+/// Number of Lua instructions between two checks whether the script has to stop.
+///
+/// A larger number costs less. A smaller number stops a script sooner, which matters because a single
+/// instruction can be slow, such as a comparison of long strings.
 const INSTRUCTIONS_PER_CHECK: u32 = 100;
 
-/// Number of calls between two readings of the clock, which cost more than a call.
+/// Number of Lua function calls between two checks of the deadline. Reading the clock at every call
+/// would be too slow.
 const CALLS_PER_CLOCK_CHECK: u32 = 16;
 
-/// Maximum number of attempts to suspend the code. Lua allows 200 nested C calls, so coroutines
-/// nest less deeply than this limit. If more attempts have failed, the code can't be suspended.
-const SUSPENSIONS_MAX: u32 = 250;
+/// Maximum number of attempts to suspend a stopped script, before an error is raised instead.
+///
+/// Each nested coroutine needs one attempt, and Lua nests at most 200 of them. So a script that is
+/// still running after this many attempts can't be suspended.
+const SUSPENSION_ATTEMPTS_MAX: u32 = 250;

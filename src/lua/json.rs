@@ -6,14 +6,15 @@
 //! metatables of such tables, and encoding uses it:
 //!
 //! - `__jsontype` is `"array"` in the metatable of every array, as with dkjson.
-//! - `__jsontext` holds the *exact texts*: the JSON text of each member that Lua can't represent, by key.
+//! - `__jsontext` holds the *original texts*: the JSON text of each null and rounded number, by key.
 
 mod read;
 mod write;
 
 use mlua::{Lua, Table, Value as LuaValue};
 
-use super::call::{CallResult, Glue, OnError, done};
+use super::call::{CallResult, OnError, done};
+use super::glue::FunctionFactory;
 use super::memory;
 use super::value::type_of;
 use crate::error::Error;
@@ -22,11 +23,11 @@ use crate::json;
 pub(super) use read::to_lua;
 pub(super) use write::to_text;
 
-/// Creates the module's table.
-pub(super) fn module(lua: &Lua, glue: &Glue) -> mlua::Result<Table> {
+/// Creates the Lua module `json`.
+pub(super) fn create_module(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table> {
     let module = lua.create_table()?;
-    module.raw_set("encode", glue.function(lua, OnError::RAISE, encode)?)?;
-    module.raw_set("decode", glue.function(lua, OnError::RAISE, decode)?)?;
+    module.raw_set("encode", functions.create(lua, OnError::RAISE, encode)?)?;
+    module.raw_set("decode", functions.create(lua, OnError::RAISE, decode)?)?;
     // Same value as `cjson.null`.
     module.raw_set("null", LuaValue::NULL)?;
     Ok(module)
@@ -46,7 +47,7 @@ fn decode(lua: &Lua, text: LuaValue) -> CallResult {
         return Err(Error::invalid(format!("json.decode takes a string, not {what}")).into());
     };
     let text = text.as_bytes();
-    let bytes_max = memory::transient_bytes_max(lua, usize::MAX);
+    let bytes_max = memory::json_bytes_max(lua, usize::MAX);
     if text.len() > bytes_max {
         let message = format!("the text has {} bytes, the limit here is {bytes_max}", text.len());
         return Err(Error::invalid(message).with_detail("limit", bytes_max).into());
@@ -54,9 +55,15 @@ fn decode(lua: &Lua, text: LuaValue) -> CallResult {
     done(to_lua(lua, json::check(&text)?)?)
 }
 
+/// Returns the original JSON texts of a decoded table's nulls and rounded numbers, by key. Returns
+/// None if decoding lost nothing, or if the table was not decoded from JSON.
+fn original_texts(table: &Table) -> Option<Table> {
+    table.metatable()?.raw_get(ORIGINAL_TEXTS_FIELD).ok()
+}
+
 /// Metatable field with the JSON type of a table, `"array"` or `"object"`.
 const TYPE_FIELD: &str = "__jsontype";
-/// Metatable field with the exact texts by key.
-const TEXT_FIELD: &str = "__jsontext";
+/// Metatable field that maps a table's keys to the original JSON text of nulls and rounded numbers.
+const ORIGINAL_TEXTS_FIELD: &str = "__jsontext";
 const ARRAY: &str = "array";
 const OBJECT: &str = "object";

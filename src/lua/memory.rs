@@ -11,31 +11,41 @@
 
 use mlua::{AnyUserData, Lua, Value as LuaValue};
 
-/// Memory limit of a Lua state, stored as its app data.
+/// Memory limit of a Lua state.
 #[derive(Clone, Copy)]
 struct MemoryLimit {
     bytes: usize,
 }
 
-/// Limits the memory of a Lua state in bytes. Objects created from now on count with their Rust memory.
+/// Sets the memory limit of a Lua state in bytes. The limit also covers the memory that Rust
+/// allocates for error objects, handles and watches created afterwards.
 pub(super) fn set_limit(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     lua.set_app_data(MemoryLimit { bytes });
     lua.set_memory_limit(bytes)?;
     Ok(())
 }
 
-/// Returns the maximum size in bytes of a copy that is held during a single call: `usual`, or less
-/// if the state has a memory limit.
-pub(super) fn transient_bytes_max(lua: &Lua, usual: usize) -> usize {
-    lua.app_data_ref::<MemoryLimit>().map_or(usual, |limit| usual.min(limit.bytes / TRANSIENT_PART))
+/// Returns the maximum size of a JSON text in bytes: `default_bytes`, or less if the Lua state has a
+/// small memory limit.
+pub(super) fn json_bytes_max(lua: &Lua, default_bytes: usize) -> usize {
+    match lua.app_data_ref::<MemoryLimit>() {
+        Some(limit) => default_bytes.min(limit.bytes / MEMORY_PER_JSON_BYTE),
+        None => default_bytes,
+    }
 }
 
-/// Counts the Rust memory of an object towards the limit until the object is freed.
-pub(super) fn charge(lua: &Lua, object: &AnyUserData, bytes: usize) -> mlua::Result<()> {
+/// Counts `bytes` of Rust memory towards the Lua state's memory limit, until Lua frees `object`.
+pub(super) fn count_towards_limit(
+    lua: &Lua,
+    object: &AnyUserData,
+    bytes: usize,
+) -> mlua::Result<()> {
     if lua.app_data_ref::<MemoryLimit>().is_none() {
         return Ok(());
     }
-    object.set_nth_user_value(BALLAST_SLOT, lua.create_string(vec![0; bytes])?)
+    // Lua counts only its own allocations, so attach a Lua string of the same size to the object.
+    let ballast = lua.create_string(vec![0; bytes])?;
+    object.set_nth_user_value(BALLAST_SLOT, ballast)
 }
 
 /// Returns true if a thrown value means that Lua is out of memory.
@@ -61,9 +71,9 @@ pub(super) fn is_mlua_memory_error(error: &mlua::Error) -> bool {
 /// Lua's error message when it is out of memory.
 pub(super) const NOT_ENOUGH_MEMORY: &str = "not enough memory";
 
-/// Index of the user value that holds the ballast. Error objects use the first two.
+/// Slot of a Lua userdata for the filler string that represents its Rust memory. Error objects use
+/// the slots 1 and 2.
 const BALLAST_SLOT: usize = 3;
 
-/// Divisor that limits a copy held during one call to a part of the memory limit. The tree of a
-/// text takes up to 32 times the bytes of the text.
-const TRANSIENT_PART: usize = 32;
+/// Bytes of memory that one byte of JSON text can take after parsing, in the worst case.
+const MEMORY_PER_JSON_BYTE: usize = 32;

@@ -9,9 +9,9 @@
 //!   missing keys accumulate.
 //!
 //! A call passes through three layers:
-//! 1. The function that the script sees is a Lua closure from `glue.lua` around a Rust function,
-//!    called its *Rust half* (module `call`).
-//! 2. The Rust half parses the arguments (modules `args` and `value`) and starts an operation of
+//! 1. The function that the script sees is a Lua closure from `glue.lua` around a Rust callback
+//!    (modules `glue` and `call`).
+//! 2. The callback parses the arguments (modules `args` and `value`) and starts an operation of
 //!    [`StoreHandle`].
 //! 3. The result is converted to Lua values. An error becomes an error object (module
 //!    `error_object`) with the stack of the script (module `stack`).
@@ -65,6 +65,7 @@ mod call;
 mod call_error;
 mod error_object;
 mod errors;
+mod glue;
 mod handle;
 mod interrupt;
 mod json;
@@ -88,8 +89,8 @@ use crate::kv_api::Namespaces;
 use crate::store::StoreHandle;
 
 pub use blocking::allow_blocking;
-use call::Glue;
 pub use error_object::{describe, engine_error, error_value, is_error};
+use glue::FunctionFactory;
 pub use interrupt::Interrupt;
 pub use sandbox::{Sandbox, SandboxOptions};
 pub use script::{call_stoppable, run_script};
@@ -106,11 +107,10 @@ pub use source::source_text;
 /// # Errors
 /// Returns an error if Lua is out of memory.
 pub fn install(lua: &Lua, engine: &Plimsoll) -> mlua::Result<()> {
-    // `glue` turns functions of Rust into functions that scripts can call.
-    let glue = install_glue(lua)?;
-    let errors = errors::module(lua, &glue)?;
-    let json = json::module(lua, &glue)?;
-    let time = time::module(lua, &glue)?;
+    let functions = prepare_state(lua)?;
+    let errors = errors::create_module(lua, &functions)?;
+    let json = json::create_module(lua, &functions)?;
+    let time = time::create_module(lua, &functions)?;
 
     // Scripts use these modules as globals, or load them with `require`. For `store`, they need `require`.
     lua.globals().raw_set("errors", &errors)?;
@@ -119,7 +119,7 @@ pub fn install(lua: &Lua, engine: &Plimsoll) -> mlua::Result<()> {
     lua.register_module("errors", errors)?;
     lua.register_module("json", json)?;
     lua.register_module("time", time)?;
-    lua.register_module("store", store::module(lua, &glue, engine)?)
+    lua.register_module("store", store::create_module(lua, &functions, engine)?)
 }
 
 /// Adds the global `KV` for the given namespaces, and the globals `errors` and `json` if the state
@@ -148,24 +148,24 @@ pub fn install(lua: &Lua, engine: &Plimsoll) -> mlua::Result<()> {
 /// # Errors
 /// Returns an error if Lua is out of memory.
 pub fn install_kv(lua: &Lua, namespaces: &Namespaces) -> mlua::Result<()> {
-    let glue = install_glue(lua)?;
+    let functions = prepare_state(lua)?;
     let globals = lua.globals();
     if !globals.contains_key("errors")? {
-        globals.raw_set("errors", errors::module(lua, &glue)?)?;
+        globals.raw_set("errors", errors::create_module(lua, &functions)?)?;
     }
     if !globals.contains_key("json")? {
-        globals.raw_set("json", json::module(lua, &glue)?)?;
+        globals.raw_set("json", json::create_module(lua, &functions)?)?;
     }
-    globals.raw_set("KV", namespaces::module(lua, &glue, namespaces)?)
+    globals.raw_set("KV", namespaces::create_module(lua, &functions, namespaces)?)
 }
 
-/// Returns the functions of `glue.lua`. The first call for a state also registers the userdata types.
-fn install_glue(lua: &Lua) -> mlua::Result<Glue> {
-    script::keep_xpcall(lua)?;
-    Glue::install(lua, |glue| {
+/// Registers the engine's userdata types once per Lua state, and returns its function factory.
+fn prepare_state(lua: &Lua) -> mlua::Result<FunctionFactory> {
+    script::save_original_xpcall(lua)?;
+    FunctionFactory::get_or_create(lua, |functions| {
         error_object::register(lua)?;
-        handle::register(lua, glue)?;
-        watch::register(lua, glue)
+        handle::register(lua, functions)?;
+        watch::register(lua, functions)
     })
 }
 
@@ -176,9 +176,9 @@ fn install_glue(lua: &Lua) -> mlua::Result<Glue> {
 /// Returns an error if Lua is out of memory.
 pub fn handle_value(lua: &Lua, handle: StoreHandle) -> mlua::Result<Value> {
     let userdata = lua.create_any_userdata(handle)?;
-    memory::charge(lua, &userdata, HANDLE_BYTES)?;
+    memory::count_towards_limit(lua, &userdata, STORE_HANDLE_BYTES)?;
     Ok(Value::UserData(userdata))
 }
 
-/// Approximate memory of a handle in bytes.
-const HANDLE_BYTES: usize = 512;
+/// Approximate Rust memory of a store handle in bytes.
+const STORE_HANDLE_BYTES: usize = 512;

@@ -11,8 +11,9 @@
 use mlua::{Lua, MetaMethod, Table, UserDataRef, Value as LuaValue};
 
 use super::args::{self, OptionName};
-use super::call::{CallResult, Glue, OnError, run_operation};
+use super::call::{CallResult, OnError, run_operation};
 use super::call_error::CallError;
+use super::glue::FunctionFactory;
 use super::json::{to_lua, to_text};
 use super::memory;
 use super::value::type_of;
@@ -22,55 +23,67 @@ use crate::kv_api::{Cursor, Expiry, Namespace, Namespaces, Page, PutOptions, Que
 use crate::value::Value;
 
 /// Creates the table `KV`.
-pub(super) fn module(lua: &Lua, glue: &Glue, namespaces: &Namespaces) -> mlua::Result<Table> {
-    let (namespaces, methods) = (namespaces.clone(), methods(lua, glue)?);
+pub(super) fn create_module(
+    lua: &Lua,
+    functions: &FunctionFactory,
+    namespaces: &Namespaces,
+) -> mlua::Result<Table> {
+    let namespaces = namespaces.clone();
+    let methods = create_methods(lua, functions)?;
     let open = move |lua: &Lua, name: LuaValue| open(lua, &name, &namespaces, &methods);
     let module = lua.create_table()?;
-    module.raw_set("namespace", glue.function(lua, OnError::RAISE, open)?)?;
+    module.raw_set("namespace", functions.create(lua, OnError::RAISE, open)?)?;
     Ok(module)
 }
 
 /// Returns the namespace for a call of `KV.namespace(name)`.
 fn open(lua: &Lua, name: &LuaValue, namespaces: &Namespaces, methods: &Table) -> CallResult {
     let name = args::bytes("namespace", name)?;
-    let (namespaces, methods) = (namespaces.clone(), methods.clone());
+    let namespaces = namespaces.clone();
+    let methods = methods.clone();
     let operation = async move { Ok((namespaces.namespace(&name).await?, methods)) };
     run_operation(lua, operation, namespace_to_lua)
 }
 
-fn methods(lua: &Lua, glue: &Glue) -> mlua::Result<Table> {
+fn create_methods(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table> {
+    // The error of a write also reports whether the write took effect.
+    let on_write_error = OnError::RAISE.for_write();
+
     let methods = lua.create_table()?;
-    methods.raw_set("get", glue.function(lua, OnError::RAISE, get)?)?;
-    let get_with_metadata = glue.function(lua, OnError::RAISE, get_with_metadata)?;
-    methods.raw_set("getWithMetadata", glue.returning_pair(get_with_metadata)?)?;
-    let put = glue.function(lua, OnError::RAISE_WITH_OUTCOME, put)?;
-    methods.raw_set("put", glue.returning_nothing(put)?)?;
-    let delete = glue.function(lua, OnError::RAISE_WITH_OUTCOME, delete)?;
-    methods.raw_set("delete", glue.returning_nothing(delete)?)?;
-    methods.raw_set("list", glue.function(lua, OnError::RAISE, list)?)?;
+    methods.raw_set("get", functions.create(lua, OnError::RAISE, get)?)?;
+    let get_with_metadata = functions.create(lua, OnError::RAISE, get_with_metadata)?;
+    methods.raw_set("getWithMetadata", functions.unpacking_pair(get_with_metadata)?)?;
+    let put = functions.create(lua, on_write_error, put)?;
+    methods.raw_set("put", functions.discarding_results(put)?)?;
+    let delete = functions.create(lua, on_write_error, delete)?;
+    methods.raw_set("delete", functions.discarding_results(delete)?)?;
+    methods.raw_set("list", functions.create(lua, OnError::RAISE, list)?)?;
     Ok(methods)
 }
 
 fn namespace_to_lua(lua: &Lua, (kv, methods): (Namespace, Table)) -> mlua::Result<LuaValue> {
-    // For a script, a namespace is a table. Its metatable, which scripts can't reach, holds the rest.
-    let shown = format!("KV.namespace({:?})", Value::from(kv.name()));
+    // Scripts get an empty table, whose hidden metatable holds the methods and the namespace.
+    let display_text = format!("KV.namespace({:?})", Value::from(kv.name()));
     let metatable = lua.create_table()?;
     metatable.raw_set(MetaMethod::Index.name(), methods)?;
     metatable.raw_set("__name", TYPE_NAME)?;
     metatable.raw_set("__metatable", TYPE_NAME)?;
-    let to_string = lua.create_function(move |lua, _: LuaValue| lua.create_string(&shown))?;
+    let to_string =
+        lua.create_function(move |lua, _: LuaValue| lua.create_string(&display_text))?;
     metatable.raw_set(MetaMethod::ToString.name(), to_string)?;
-    // The name is in memory twice: in `kv` and in `shown`.
+
+    // The name is in memory twice: in `kv` and in `display_text`.
     let bytes = 2 * kv.name().len();
     let userdata = lua.create_any_userdata(kv)?;
-    memory::charge(lua, &userdata, bytes)?;
+    memory::count_towards_limit(lua, &userdata, bytes)?;
     metatable.raw_set(NAMESPACE_FIELD, userdata)?;
+
     let table = lua.create_table()?;
     table.set_metatable(Some(metatable))?;
     Ok(LuaValue::Table(table))
 }
 
-/// Returns the namespace on which a method was called.
+/// Extracts the KV namespace from the `self` argument of a Lua method call.
 fn namespace_of(value: &LuaValue) -> Result<Namespace, CallError> {
     let metatable = value.as_table().and_then(Table::metatable);
     let namespace = metatable
@@ -154,7 +167,7 @@ fn list(lua: &Lua, (kv, options): (LuaValue, LuaValue)) -> CallResult {
 /// Format in which a script reads a value.
 #[derive(Clone, Copy)]
 enum Format {
-    /// Unchanged bytes, for both `text` and `arrayBuffer`: a Lua string can hold either.
+    /// The stored bytes, unchanged, as a Lua string.
     Bytes,
     Json,
 }
@@ -167,6 +180,7 @@ impl Format {
             other => return Err(args::wrong_type("type", "a string", other).into()),
         };
         match &*name {
+            // A Lua string holds text and binary data alike.
             "text" | "arrayBuffer" => Ok(Self::Bytes),
             "json" => Ok(Self::Json),
             _ => Err(Error::invalid(format!(
@@ -194,8 +208,10 @@ fn value_bytes(lua: &Lua, argument: &LuaValue) -> Result<Vec<u8>, CallError> {
 }
 
 fn put_options(lua: &Lua, argument: &LuaValue) -> Result<PutOptions, CallError> {
-    let (mut expiration, mut expiration_ttl, mut metadata) = (None, None, None);
-    args::each_option(argument, |name, value| {
+    let mut expiration = None;
+    let mut expiration_ttl = None;
+    let mut metadata = None;
+    args::for_each_option(argument, |name, value| {
         match name {
             "expiration" => expiration = Some(args::number(name, value)?),
             "expirationTtl" => expiration_ttl = Some(args::number(name, value)?),
@@ -212,7 +228,7 @@ fn put_options(lua: &Lua, argument: &LuaValue) -> Result<PutOptions, CallError> 
 
 fn query(argument: &LuaValue) -> Result<Query, CallError> {
     let mut query = Query::new();
-    args::each_option(argument, |name, value| {
+    args::for_each_option(argument, |name, value| {
         match name {
             "prefix" => query.prefix = args::bytes(name, value)?.into(),
             "cursor" => query.cursor = Cursor::parse(&args::bytes(name, value)?)?,
@@ -263,5 +279,5 @@ fn nothing_to_lua(_: &Lua, (): ()) -> mlua::Result<LuaValue> {
 }
 
 const TYPE_NAME: &str = "KV.namespace";
-/// Metatable field that holds the Rust namespace.
+/// Metatable field that holds the [`Namespace`] behind the table that scripts see.
 const NAMESPACE_FIELD: &str = "namespace";

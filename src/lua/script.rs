@@ -15,12 +15,13 @@ pub async fn run_script(
     script: Function,
     arguments: MultiValue,
 ) -> Result<MultiValue, String> {
-    // Lua's `xpcall` adds the stack to an error, which is lost when the error reaches Rust.
+    // Call the script through `xpcall`, whose error handler can still see the Lua stack.
     let run = async {
         let describe = |thrown: &Value| Some(error_object::describe(thrown));
         let arguments = xpcall_arguments(lua, script, arguments, describe)?;
-        let results = xpcall(lua)?.call_async(arguments).await?;
-        check_program_results(check_xpcall_results(results)?)
+        let xpcall_results = xpcall(lua)?.call_async(arguments).await?;
+        let script_results = check_xpcall_results(xpcall_results)?;
+        reject_returned_error(script_results)
     };
     run.await.map_err(|thrown| match thrown {
         Thrown::Value(value) => error_object::describe(&value),
@@ -28,8 +29,8 @@ pub async fn run_script(
     })
 }
 
-/// Calls a Lua function that [`Interrupt::run`](super::Interrupt::run) can stop. Returns all its
-/// results; `nil` and an error are not a failure here.
+/// Calls a Lua function that [`Interrupt::run`](super::Interrupt::run) can stop, and returns all its
+/// results unchanged. Only a thrown error counts as a failure.
 ///
 /// After the future is dropped, none of the function's code runs, so its `<close>` variables are
 /// not closed.
@@ -47,22 +48,23 @@ pub async fn call_stoppable(lua: &Lua, function: Function) -> Result<MultiValue,
 
 /// Failure of a script.
 pub(super) enum Thrown {
-    /// Value that the script threw or returned as its error: an error object, or a message with its stack.
+    /// The error value of the script, such as an error object or a message.
     Value(Value),
     /// The script could not be called.
     Lua(mlua::Error),
 }
 
-/// Like [`run_script`], but returns the failure as a value, and the future can be dropped to stop
-/// the script. After that, none of the script's code runs, so its `<close>` variables are not
-/// closed.
+/// Like [`run_script`], but returns the error as a Lua value instead of text.
+///
+/// Dropping the future stops the script at once, without running its `__close` metamethods.
 pub(super) async fn run_stoppable(
     lua: &Lua,
     script: Function,
     arguments: MultiValue,
 ) -> Result<MultiValue, Thrown> {
-    let describe = |thrown: &Value| Some(error_object::describe_raw(thrown));
-    check_program_results(start_stoppable(lua, script, arguments, describe).await?)
+    let describe = |thrown: &Value| Some(error_object::describe_without_metamethods(thrown));
+    let results = start_stoppable(lua, script, arguments, describe).await?;
+    reject_returned_error(results)
 }
 
 async fn start_stoppable(
@@ -90,8 +92,8 @@ fn check_xpcall_results(mut results: MultiValue) -> Result<MultiValue, Thrown> {
     }
 }
 
-/// Returns an error if the results of a program are `nil` and an error.
-fn check_program_results(results: MultiValue) -> Result<MultiValue, Thrown> {
+/// Treats the results `nil, err` as a failure, which is Lua's convention for returning an error.
+fn reject_returned_error(results: MultiValue) -> Result<MultiValue, Thrown> {
     match (results.front(), results.get(1)) {
         (Some(Value::Nil), Some(error)) if !error.is_nil() => Err(Thrown::Value(error.clone())),
         _ => Ok(results),
@@ -99,7 +101,7 @@ fn check_program_results(results: MultiValue) -> Result<MultiValue, Thrown> {
 }
 
 /// Saves Lua's own `xpcall` for the host, because a script can replace the global.
-pub(super) fn keep_xpcall(lua: &Lua) -> mlua::Result<()> {
+pub(super) fn save_original_xpcall(lua: &Lua) -> mlua::Result<()> {
     if lua.named_registry_value::<Option<Function>>(XPCALL)?.is_some() {
         return Ok(());
     }
@@ -110,7 +112,8 @@ fn xpcall(lua: &Lua) -> mlua::Result<Function> {
     lua.named_registry_value(XPCALL)
 }
 
-/// Returns the message to put before the stack of a thrown value, or None to leave the value unchanged.
+/// Function that formats a thrown value as a message, to which the stack trace is then appended. If
+/// it returns None, the thrown value stays unchanged.
 type Describe = fn(&Value) -> Option<String>;
 
 /// Returns the arguments for `xpcall`, which include a message handler.
@@ -120,19 +123,20 @@ fn xpcall_arguments(
     arguments: MultiValue,
     describe: Describe,
 ) -> mlua::Result<MultiValue> {
-    // `xpcall` calls this handler while the stack of an error still exists. An error object has its stack
-    // already, and without memory no text can be added.
+    // The handler appends a stack trace to the error, before Lua unwinds the stack.
     let handler = lua.create_function(move |lua, thrown: Value| {
+        // An error object already has a stack trace, and an out-of-memory error leaves no room for one.
         if is_error(&thrown) || is_memory_error(&thrown) {
             return Ok(thrown);
         }
         let Some(message) = describe(&thrown) else { return Ok(thrown) };
-        let level = 1;
-        Ok(Value::String(lua.traceback(Some(&message), level)?))
+        let caller_level = 1;
+        Ok(Value::String(lua.traceback(Some(&message), caller_level)?))
     })?;
-    let mut all = MultiValue::from_vec(vec![Value::Function(script), Value::Function(handler)]);
-    all.extend(arguments);
-    Ok(all)
+    let mut all_arguments =
+        MultiValue::from_vec(vec![Value::Function(script), Value::Function(handler)]);
+    all_arguments.extend(arguments);
+    Ok(all_arguments)
 }
 
 const XPCALL: &str = "plimsoll.xpcall";

@@ -13,7 +13,7 @@ pub fn source_text(source: &[u8]) -> Result<&[u8]> {
         return Err(Error::invalid("the script is UTF-16 text; save it as UTF-8"));
     }
     let text = source.strip_prefix(BYTE_ORDER_MARK).unwrap_or(source);
-    let text = if text.starts_with(b"#") { after_first_line(text) } else { text };
+    let text = if text.starts_with(b"#") { skip_first_line(text) } else { text };
     check_compiled(text)?;
     Ok(text)
 }
@@ -28,20 +28,20 @@ fn is_utf16(source: &[u8]) -> bool {
     }
 }
 
-/// Returns the text from the end of its first line on. If a compiled chunk follows, the newline is
-/// skipped too.
-fn after_first_line(text: &[u8]) -> &[u8] {
-    let end = text.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(text.len());
-    let rest = &text[end..];
-    let behind = rest.trim_ascii_start();
-    if behind.starts_with(COMPILED) { behind } else { rest }
+/// Removes the first line of a script, but keeps its newline so that line numbers remain correct.
+fn skip_first_line(text: &[u8]) -> &[u8] {
+    let line_end = text.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(text.len());
+    let with_newline = &text[line_end..];
+    // Lua recognizes bytecode by its first byte, so no newline may precede it.
+    let without_newline = with_newline.trim_ascii_start();
+    if without_newline.starts_with(BYTECODE_MARK) { without_newline } else { with_newline }
 }
 
 /// Returns an error if the script was compiled by another version of Lua.
 fn check_compiled(text: &[u8]) -> Result<()> {
     // After its first byte, a compiled script contains `Lua` and a version byte, such as 0x54 for Lua 5.4.
     // A script that LuaJIT has compiled contains `LJ`.
-    let version = match text.strip_prefix(COMPILED) {
+    let version = match text.strip_prefix(BYTECODE_MARK) {
         Some([b'L', b'u', b'a', version @ 0x50..=0x5f, ..]) if *version != VERSION => {
             format!("Lua 5.{}", version - 0x50)
         }
@@ -55,7 +55,7 @@ fn check_compiled(text: &[u8]) -> Result<()> {
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// First byte of a compiled chunk.
-const COMPILED: &[u8] = b"\x1b";
+const BYTECODE_MARK: &[u8] = b"\x1b";
 /// Version byte of a chunk compiled by Lua 5.4.
 const VERSION: u8 = 0x54;
 
@@ -71,6 +71,7 @@ mod tests {
             ("#!/usr/bin/lua\nreturn 1", "\nreturn 1"),
             ("\u{feff}#!/usr/bin/lua\r\nreturn 1\r\n", "\r\nreturn 1\r\n"),
             ("# only", ""),
+            // Bytecode must start at the first byte, so the newline before it is dropped.
             ("#!x\n\x1bLua\x54", "\x1bLua\x54"),
             ("\x1bLua\n", "\x1bLua\n"),
             ("", ""),

@@ -16,8 +16,8 @@ pub(super) const FRAMES_MAX: usize = 32;
 /// Captured Lua stack, innermost frame first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stack {
-    /// Address of the coroutine that was running. For the coroutine in which the host runs a
-    /// script, this is the address of the thread to which it belongs.
+    /// Address of the running coroutine. If mlua created the coroutine for an async call, this is the
+    /// address of the Lua thread that made the call.
     thread: usize,
     frames: Vec<Frame>,
 }
@@ -42,12 +42,9 @@ impl Stack {
         let thread = lua.current_thread().to_pointer().addr();
         let mut frames: Vec<Frame> = Vec::new();
         for level in 0.. {
-            let Some(frame) = lua.inspect_stack(level, |debug| frame_of(debug, frames.last()))
-            else {
-                break;
-            };
-            frames.extend(frame);
-            if frames.len() == FRAMES_MAX {
+            let inspected = lua.inspect_stack(level, |debug| push_frame(&mut frames, debug));
+            let is_past_outermost_frame = inspected.is_none();
+            if is_past_outermost_frame || frames.len() == FRAMES_MAX {
                 break;
             }
         }
@@ -74,8 +71,7 @@ impl Stack {
         }
     }
 
-    /// Returns the stack as the table that `errors.call_stack` returns. The coroutine has the same
-    /// name as in `tostring`.
+    /// Converts the stack into the Lua table that `errors.call_stack` returns.
     pub(super) fn to_lua(&self, lua: &Lua) -> mlua::Result<Table> {
         let frames = lua.create_table_with_capacity(self.frames.len(), 0)?;
         for frame in &self.frames {
@@ -86,6 +82,7 @@ impl Stack {
             frames.raw_push(table)?;
         }
         let stack = lua.create_table_with_capacity(0, 2)?;
+        // Format the coroutine as Lua's `tostring` does.
         stack.raw_set("thread", format!("thread: {:#x}", self.thread))?;
         stack.raw_set("frames", frames)?;
         Ok(stack)
@@ -102,24 +99,27 @@ impl Name {
     }
 }
 
-/// Returns the frame at one level of the stack, or None if it is left out. `inner` is the frame inside it.
-fn frame_of(debug: &Debug<'_>, inner: Option<&Frame>) -> Option<Frame> {
+/// Appends one level of the Lua stack to `frames`, unless it is a function of the engine itself.
+fn push_frame(frames: &mut Vec<Frame>, debug: &Debug<'_>) {
     let source = debug.source();
     let file = source.short_src.unwrap_or_default();
-    // The first frame is the line of the script that made the call. The engine's functions inside it are
-    // left out: those of `glue.lua` by their file, and those of Rust, whose file is `[C]`.
-    let is_glue = matches!(&*file, "[plimsoll]" | "__mlua_async_poll");
-    if is_glue || (inner.is_none() && file == "[C]") {
-        return None;
+
+    // Skip the engine's own functions, so that the stack starts at the script's call.
+    let is_engine_wrapper = matches!(&*file, "[plimsoll]" | "__mlua_async_poll");
+    let is_leading_native_function = frames.is_empty() && file == "[C]";
+    if is_engine_wrapper || is_leading_native_function {
+        return;
     }
+
     let name = match debug.names().name {
         Some(name) => Name::Function(name.into()),
         None if source.what == "main" => Name::MainChunk,
         None => Name::Anonymous,
     };
-    let source = match inner {
-        Some(inner) if *inner.source == *file => Arc::clone(&inner.source),
+    // Share the file name with the previous frame to save an allocation.
+    let source = match frames.last() {
+        Some(previous) if *previous.source == *file => Arc::clone(&previous.source),
         _ => file.into(),
     };
-    Some(Frame { source, line: debug.current_line(), name })
+    frames.push(Frame { source, line: debug.current_line(), name });
 }

@@ -7,15 +7,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use mlua::{Lua, Table, Value as LuaValue};
 
 use super::args;
-use super::call::{CallResult, Glue, OnError, done, run_operation};
+use super::call::{CallResult, OnError, done, run_operation};
+use super::glue::FunctionFactory;
 use crate::config::parse_duration;
 use crate::error::Result;
 
-/// Creates the module's table.
-pub(super) fn module(lua: &Lua, glue: &Glue) -> mlua::Result<Table> {
+/// Creates the Lua module `time`.
+pub(super) fn create_module(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table> {
     let module = lua.create_table()?;
-    module.raw_set("sleep", glue.function(lua, OnError::RAISE, sleep)?)?;
-    module.raw_set("now", glue.function(lua, OnError::RAISE, now)?)?;
+    module.raw_set("sleep", functions.create(lua, OnError::RAISE, sleep)?)?;
+    module.raw_set("now", functions.create(lua, OnError::RAISE, now)?)?;
     Ok(module)
 }
 

@@ -1,7 +1,7 @@
 //! Copies values between Lua and the engine.
 //!
 //! A value from Lua is copied whole and without metamethods: the copy of a table has the members
-//! that `next` returns. A value for Lua is created anew in every call. So a script's table and a
+//! that `next` returns. A value for Lua is created again in every call, so a script's table and a
 //! stored value never share data.
 //!
 //! A table that occurs twice is copied twice. The size is counted during the copy, so a small table
@@ -13,62 +13,73 @@ use mlua::{Either, IntoLua, Lua, Table as LuaTable, Value as LuaValue};
 
 use super::call_error::CallError;
 use crate::entry::Entry;
-use crate::error::Error;
 use crate::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::value::{Table, TableKey, Value};
-use crate::value_types::join_path;
+use crate::value::{ConversionError, Table, TableKey, Value};
 
-/// Purpose of a copy, with its limits.
+// Smallest encoded size of each type in bytes, including the tag. A string or table adds its content.
+const BOOLEAN_BYTES: usize = 1;
+const INTEGER_BYTES_MIN: usize = 2;
+const FLOAT_BYTES: usize = 9;
+const STRING_HEADER_BYTES_MIN: usize = 2;
+const TABLE_HEADER_BYTES_MIN: usize = 3;
+
+/// Limits for a value that is read out of Lua.
 #[derive(Clone, Copy)]
-pub(super) struct Purpose {
+pub(super) struct ReadLimits {
     /// Maximum nesting depth of tables. A scalar has depth 0.
     pub(super) depth_max: usize,
-    /// Maximum size in bytes, counted as the smallest size that the canonical encoding can have.
+    /// Maximum encoded size of the value in bytes. The check uses a lower bound of the size.
     pub(super) bytes_max: usize,
-    /// Participle that error messages use for the purpose, such as "stored" in "a function can't be
-    /// stored".
-    pub(super) participle: &'static str,
+    /// Word that completes the error message "a function can't be ...", such as "stored".
+    pub(super) action: &'static str,
 }
 
-impl Purpose {
-    /// Copy of a value for a store.
-    pub(super) const STORE: Self =
-        Self { depth_max: VALUE_DEPTH_MAX, bytes_max: VALUE_BYTES_MAX, participle: "stored" };
+impl ReadLimits {
+    /// Limits for a value that a script writes to a store.
+    pub(super) const FOR_STORE: Self =
+        Self { depth_max: VALUE_DEPTH_MAX, bytes_max: VALUE_BYTES_MAX, action: "stored" };
 }
 
-/// Copies a value out of Lua. Error messages call it `name`.
+/// Copies a value out of Lua. `name` identifies the value in error messages.
 ///
 /// # Errors
-/// Returns `INVALID` with the path if a part of the value has an unsupported type, contains itself
-/// or exceeds a limit.
-pub(super) fn from_lua(name: &str, value: &LuaValue, purpose: Purpose) -> Result<Value, CallError> {
-    LuaReader::new(purpose).value(value).map_err(|error| error.into_call_error(name))
+/// Returns `INVALID` if a part of the value has an unsupported type, contains itself or exceeds a
+/// limit. The message locates that part, as in `value.list[3]`.
+pub(super) fn from_lua(
+    name: &str,
+    value: &LuaValue,
+    limits: ReadLimits,
+) -> Result<Value, CallError> {
+    LuaReader::new(limits).read_value(value).map_err(|error| error.into_call_error(name))
 }
 
-/// Prepares a value to be pushed into Lua. Text is pushed directly: a [`Push`] would first create a
-/// handle of the Lua string, which costs more than the string.
-pub(super) fn pushed(value: &Value) -> Either<&str, Push<'_>> {
-    value.as_str().map_or(Either::Right(Push(value)), Either::Left)
+/// Borrows a value in a form that mlua can copy into Lua.
+pub(super) fn as_lua_value(value: &Value) -> impl IntoLua {
+    match value.as_str() {
+        // mlua copies a `&str` directly. Going through `LuaValue` would cost more than the copy.
+        Some(text) => Either::Left(text),
+        None => Either::Right(ValueRef(value)),
+    }
 }
 
-/// Reference to a value that is copied into Lua when it is pushed.
-pub(super) struct Push<'a>(&'a Value);
+/// Reference to a value, with the conversion into Lua.
+struct ValueRef<'a>(&'a Value);
 
-impl IntoLua for Push<'_> {
+impl IntoLua for ValueRef<'_> {
     fn into_lua(self, lua: &Lua) -> mlua::Result<LuaValue> {
         Ok(match self.0 {
             Value::Boolean(boolean) => LuaValue::Boolean(*boolean),
             Value::Integer(integer) => LuaValue::Integer(*integer),
             Value::Float(float) => LuaValue::Number(*float),
             Value::String(bytes) => LuaValue::String(lua.create_string(bytes)?),
-            Value::Table(table) => LuaValue::Table(push_table(lua, table)?),
+            Value::Table(table) => LuaValue::Table(table_to_lua(lua, table)?),
         })
     }
 }
 
 /// Copies a value into Lua.
 pub(super) fn into_lua(lua: &Lua, value: Value) -> mlua::Result<LuaValue> {
-    Push(&value).into_lua(lua)
+    ValueRef(&value).into_lua(lua)
 }
 
 /// Copies an entry into Lua, as a table with the fields `key`, `value`, `version` and, if the entry
@@ -76,9 +87,11 @@ pub(super) fn into_lua(lua: &Lua, value: Value) -> mlua::Result<LuaValue> {
 pub(super) fn entry_to_lua(lua: &Lua, entry: Entry) -> mlua::Result<LuaValue> {
     let mut version = String::with_capacity(VERSION_BYTES);
     let _ = write!(version, "{}", entry.version);
+
+    // `Either` lets one array hold both plain strings and the value.
     let fields = [
         ("key", Either::Left(entry.key.as_str())),
-        ("value", Either::Right(pushed(&entry.value))),
+        ("value", Either::Right(as_lua_value(&entry.value))),
         ("version", Either::Left(&*version)),
     ];
     let table = lua.create_table_from(fields)?;
@@ -88,28 +101,30 @@ pub(super) fn entry_to_lua(lua: &Lua, entry: Entry) -> mlua::Result<LuaValue> {
     Ok(LuaValue::Table(table))
 }
 
-fn push_table(lua: &Lua, table: &Table) -> mlua::Result<LuaTable> {
-    let other = table.other().map(|(key, value)| (pushed_key(key), pushed(value)));
+fn table_to_lua(lua: &Lua, table: &Table) -> mlua::Result<LuaTable> {
+    let non_array_pairs =
+        table.non_array_pairs().map(|(key, value)| (as_lua_key(key), as_lua_value(value)));
     if table.array().is_empty() {
-        return lua.create_table_from(other);
+        return lua.create_table_from(non_array_pairs);
     }
-    let target = lua.create_sequence_from(table.array().iter().map(pushed))?;
-    for (key, value) in other {
-        target.raw_set(key, value)?;
+    let lua_table = lua.create_sequence_from(table.array().iter().map(as_lua_value))?;
+    for (key, value) in non_array_pairs {
+        lua_table.raw_set(key, value)?;
     }
-    Ok(target)
+    Ok(lua_table)
 }
 
-fn pushed_key(key: &TableKey) -> Either<&str, PushKey<'_>> {
+/// Borrows a table key in a form that mlua can copy into Lua.
+fn as_lua_key(key: &TableKey) -> impl IntoLua {
     match key {
         TableKey::String(bytes) if let Ok(text) = std::str::from_utf8(bytes) => Either::Left(text),
-        key => Either::Right(PushKey(key)),
+        key => Either::Right(KeyRef(key)),
     }
 }
 
-struct PushKey<'a>(&'a TableKey);
+struct KeyRef<'a>(&'a TableKey);
 
-impl IntoLua for PushKey<'_> {
+impl IntoLua for KeyRef<'_> {
     fn into_lua(self, lua: &Lua) -> mlua::Result<LuaValue> {
         Ok(match self.0 {
             TableKey::Boolean(boolean) => LuaValue::Boolean(*boolean),
@@ -122,44 +137,32 @@ impl IntoLua for PushKey<'_> {
 
 /// Reason why a Lua value can't be copied or encoded.
 pub(super) enum ValueError {
-    Invalid {
-        problem: String,
-        /// Steps of the path to the part that caused the error, innermost first.
-        path: Vec<String>,
-        /// Limit that the value exceeds.
-        limit: Option<usize>,
-    },
+    Invalid(ConversionError),
     Lua(mlua::Error),
 }
 
 impl ValueError {
     pub(super) fn invalid(problem: impl Into<String>) -> Self {
-        Self::Invalid { problem: problem.into(), path: Vec::new(), limit: None }
+        Self::Invalid(ConversionError::new(problem))
     }
 
     fn over_limit(problem: String, limit: usize) -> Self {
-        Self::Invalid { problem, path: Vec::new(), limit: Some(limit) }
+        Self::Invalid(ConversionError::over_limit(problem, limit))
     }
 
-    /// Adds the key of the part that has the error.
-    pub(super) fn at(mut self, key: &TableKey) -> Self {
-        if let Self::Invalid { path, .. } = &mut self {
-            path.push(key.path_step());
+    /// Records that the error occurred under `key` of a table.
+    pub(super) fn at(self, key: &TableKey) -> Self {
+        match self {
+            Self::Invalid(error) => Self::Invalid(error.at(key)),
+            Self::Lua(error) => Self::Lua(error),
         }
-        self
     }
 
-    /// Converts the error for the caller. Error messages call the value `name`.
-    pub(super) fn into_call_error(self, name: &str) -> CallError {
-        // The message has the path to the part with the problem: `value.list[3]: a function can't be stored`.
-        let (problem, path, limit) = match self {
-            Self::Invalid { problem, path, limit } => (problem, path, limit),
-            Self::Lua(error) => return error.into(),
-        };
-        let error = Error::invalid(format!("{name}{}: {problem}", join_path(path)));
-        match limit {
-            Some(limit) => error.with_detail("limit", limit).into(),
-            None => error.into(),
+    /// Converts the error for the script. `value_name` identifies the value in the message.
+    pub(super) fn into_call_error(self, value_name: &str) -> CallError {
+        match self {
+            Self::Invalid(error) => CallError::Failed(error.into_error(value_name)),
+            Self::Lua(error) => CallError::Lua(error),
         }
     }
 }
@@ -186,61 +189,63 @@ pub(super) fn for_each_member(
 
 /// Reads values out of Lua, and checks their types, size, depth and cycles.
 pub(super) struct LuaReader {
-    purpose: Purpose,
+    limits: ReadLimits,
+    /// Lower bound of the encoded size of everything read so far, in bytes.
     bytes: usize,
     /// Addresses of the tables that are being copied, outermost first.
     ancestors: Vec<usize>,
 }
 
 impl LuaReader {
-    pub(super) const fn new(purpose: Purpose) -> Self {
-        Self { purpose, bytes: 0, ancestors: Vec::new() }
+    pub(super) const fn new(limits: ReadLimits) -> Self {
+        Self { limits, bytes: 0, ancestors: Vec::new() }
     }
 
-    fn value(&mut self, value: &LuaValue) -> Result<Value, ValueError> {
+    fn read_value(&mut self, value: &LuaValue) -> Result<Value, ValueError> {
         match value {
-            LuaValue::Table(table) => self.table(table),
-            value => self.scalar(value),
+            LuaValue::Table(table) => self.read_table(table),
+            value => self.read_scalar(value),
         }
     }
 
-    pub(super) fn scalar(&mut self, value: &LuaValue) -> Result<Value, ValueError> {
-        // `bytes` is the smallest size that the value can have in a store.
-        let (value, bytes) = match value {
-            LuaValue::Boolean(boolean) => (Value::Boolean(*boolean), 1),
-            LuaValue::Integer(integer) => (Value::Integer(*integer), 2),
-            LuaValue::Number(float) => (Value::Float(*float), 9),
+    pub(super) fn read_scalar(&mut self, value: &LuaValue) -> Result<Value, ValueError> {
+        let (scalar, encoded_bytes) = match value {
+            LuaValue::Boolean(boolean) => (Value::Boolean(*boolean), BOOLEAN_BYTES),
+            LuaValue::Integer(integer) => (Value::Integer(*integer), INTEGER_BYTES_MIN),
+            LuaValue::Number(float) => (Value::Float(*float), FLOAT_BYTES),
             LuaValue::String(string) => {
                 let bytes = string.as_bytes();
-                // Counting comes first, so that an oversized string is never copied.
-                self.count_bytes(bytes.len() + 2)?;
+                // Check the size first, so that an oversized string is never copied.
+                self.count_bytes(STRING_HEADER_BYTES_MIN + bytes.len())?;
                 return Ok(Value::from(&*bytes));
             }
-            value if value.is_null() => {
-                let done = self.purpose.participle;
-                return Err(ValueError::invalid(format!("null can't be {done}; leave it out")));
-            }
-            value => {
-                let (what, done) = (type_of(value), self.purpose.participle);
-                return Err(ValueError::invalid(format!("{what} can't be {done}")));
-            }
+            unsupported => return Err(self.unsupported_type_error(unsupported)),
         };
-        self.count_bytes(bytes)?;
-        Ok(value)
+        self.count_bytes(encoded_bytes)?;
+        Ok(scalar)
     }
 
-    /// Begins a table. [`LuaReader::leave_table`] ends it.
+    fn unsupported_type_error(&self, value: &LuaValue) -> ValueError {
+        let action = self.limits.action;
+        if value.is_null() {
+            return ValueError::invalid(format!("null can't be {action}; leave it out"));
+        }
+        ValueError::invalid(format!("{} can't be {action}", type_of(value)))
+    }
+
+    /// Descends into a table, after checking for a cycle and for the limits on depth and size. Call
+    /// [`LuaReader::leave_table`] after reading its members.
     pub(super) fn enter_table(&mut self, source: &LuaTable) -> Result<(), ValueError> {
         let pointer = source.to_pointer().addr();
         if self.ancestors.contains(&pointer) {
             return Err(ValueError::invalid("the table contains itself"));
         }
-        if self.ancestors.len() == self.purpose.depth_max {
-            let limit = self.purpose.depth_max;
+        if self.ancestors.len() == self.limits.depth_max {
+            let limit = self.limits.depth_max;
             let problem = format!("nested too deeply: the limit is {limit} levels of tables");
             return Err(ValueError::over_limit(problem, limit));
         }
-        self.count_bytes(3)?;
+        self.count_bytes(TABLE_HEADER_BYTES_MIN)?;
         self.ancestors.push(pointer);
         Ok(())
     }
@@ -249,16 +254,16 @@ impl LuaReader {
         self.ancestors.pop();
     }
 
-    fn table(&mut self, source: &LuaTable) -> Result<Value, ValueError> {
+    fn read_table(&mut self, source: &LuaTable) -> Result<Value, ValueError> {
         self.enter_table(source)?;
         let mut table = Table::new();
         let mut inner_tables = Vec::new();
         for_each_member(source, |key, value| {
-            let key = self.key(&key)?;
+            let key = self.read_key(&key)?;
             match value {
                 LuaValue::Table(inner) => inner_tables.push((key, inner)),
                 value => {
-                    let value = self.scalar(&value).map_err(|error| error.at(&key))?;
+                    let value = self.read_scalar(&value).map_err(|error| error.at(&key))?;
                     table.insert(key, value);
                 }
             }
@@ -268,7 +273,7 @@ impl LuaReader {
         // Inner tables are copied after the Lua call that iterates has ended, because nested calls
         // would use up Lua's stack.
         for (key, inner) in inner_tables {
-            let value = self.table(&inner).map_err(|error| error.at(&key))?;
+            let value = self.read_table(&inner).map_err(|error| error.at(&key))?;
             table.insert(key, value);
         }
 
@@ -276,15 +281,15 @@ impl LuaReader {
         Ok(Value::Table(table))
     }
 
-    pub(super) fn key(&mut self, key: &LuaValue) -> Result<TableKey, ValueError> {
+    pub(super) fn read_key(&mut self, key: &LuaValue) -> Result<TableKey, ValueError> {
         match key {
-            // This may be a position in an array. Arrays are stored without keys, so it adds nothing to the size.
+            // An array position is not stored, so it does not count towards the size limit.
             LuaValue::Integer(position @ 1..) => Ok(TableKey::Integer(*position)),
             LuaValue::Boolean(_)
             | LuaValue::Integer(_)
             | LuaValue::Number(_)
             | LuaValue::String(_) => {
-                Ok(TableKey::from_value(self.scalar(key)?).expect("Lua has no NaN keys"))
+                Ok(TableKey::from_value(self.read_scalar(key)?).expect("Lua has no NaN keys"))
             }
             key => Err(ValueError::invalid(format!("{} can't be a key", type_of(key)))),
         }
@@ -293,8 +298,8 @@ impl LuaReader {
     /// Adds bytes to the size of the copy. Returns an error if the size exceeds the limit.
     fn count_bytes(&mut self, bytes: usize) -> Result<(), ValueError> {
         self.bytes += bytes;
-        if self.bytes > self.purpose.bytes_max {
-            let limit = self.purpose.bytes_max;
+        if self.bytes > self.limits.bytes_max {
+            let limit = self.limits.bytes_max;
             let problem = format!("the value is too large: the limit is {limit} bytes encoded");
             return Err(ValueError::over_limit(problem, limit));
         }

@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mlua::Value as LuaValue;
-use mlua::{AnyUserData, Either, Function, Lua, MetaMethod, Table, UserDataFields, UserDataRef};
+use mlua::{AnyUserData, Function, Lua, MetaMethod, Table, UserDataFields};
 use tokio::sync::{Mutex, watch};
 
-use super::args::{self, This};
-use super::call::{CallResult, Glue, OnError, done, run_operation};
+use super::args::{self, SelfArgument, StoreArgument};
+use super::call::{CallResult, OnError, done, run_operation};
+use super::glue::FunctionFactory;
 use super::memory;
 use super::value::entry_to_lua;
 use crate::entry::Change;
@@ -74,18 +75,21 @@ impl Stream {
 }
 
 /// Registers the userdata type of watches in a Lua state.
-pub(super) fn register(lua: &Lua, glue: &Glue) -> mlua::Result<()> {
+pub(super) fn register(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<()> {
     let methods = lua.create_table()?;
-    methods.raw_set("next", glue.function(lua, OnError::RETURN_NIL, next)?)?;
-    methods.raw_set("close", glue.function(lua, OnError::RETURN_NIL, close)?)?;
-    // A `for` loop passes its control values as arguments; they are not a timeout.
-    let call = glue.function(lua, OnError::RETURN_NIL, |lua, this: ThisStream| {
-        next(lua, (this, LuaValue::Nil))
-    })?;
+    methods.raw_set("next", functions.create(lua, OnError::RETURN_NIL, next)?)?;
+    methods.raw_set("close", functions.create(lua, OnError::RETURN_NIL, close)?)?;
+
+    // A `for` loop calls the watch itself as its iterator function, which waits for the next change.
+    let iterate =
+        functions.create(lua, OnError::RETURN_NIL, |lua, this: SelfArgument<Stream>| {
+            let no_timeout = LuaValue::Nil;
+            next(lua, (this, no_timeout))
+        })?;
     lua.register_userdata_type::<Stream>(|registry| {
         registry.add_meta_field(MetaMethod::Type, "store.Watch");
         registry.add_meta_field(MetaMethod::Index, methods);
-        registry.add_meta_field(MetaMethod::Call, call);
+        registry.add_meta_field(MetaMethod::Call, iterate);
         registry.add_meta_field_with(MetaMethod::Close, |lua| {
             lua.create_function(|_, this: AnyUserData| {
                 this.borrow::<Stream>()?.close();
@@ -101,25 +105,27 @@ pub(super) fn register(lua: &Lua, glue: &Glue) -> mlua::Result<()> {
     })
 }
 
-/// Returns the method `watch` of a store.
-pub(super) fn method(lua: &Lua, glue: &Glue) -> mlua::Result<Function> {
-    glue.stream(glue.function(lua, OnError::RETURN_NIL, open)?)
+/// Creates the Lua function behind `store:watch(options)`.
+pub(super) fn create_watch_method(
+    lua: &Lua,
+    functions: &FunctionFactory,
+) -> mlua::Result<Function> {
+    let open_watch = functions.create(lua, OnError::RETURN_NIL, open)?;
+    functions.closing_after_loop(open_watch)
 }
 
-type ThisStream = Either<UserDataRef<Stream>, LuaValue>;
-
-fn open(lua: &Lua, (this, options): (This, LuaValue)) -> CallResult {
-    let handle = args::open(&this)?;
+fn open(lua: &Lua, (this, options): (StoreArgument, LuaValue)) -> CallResult {
+    let handle = args::store_handle(&this)?;
     let query = args::watch_query(&options)?;
     run_operation(lua, async move { handle.watch(&query).await }, |lua, watch| {
         let userdata = lua.create_any_userdata(Stream::new(watch))?;
-        memory::charge(lua, &userdata, STREAM_BYTES)?;
+        memory::count_towards_limit(lua, &userdata, WATCH_BYTES)?;
         Ok(LuaValue::UserData(userdata))
     })
 }
 
-fn next(lua: &Lua, (this, timeout): (ThisStream, LuaValue)) -> CallResult {
-    let stream = args::receiver(&this, "watch")?;
+fn next(lua: &Lua, (this, timeout): (SelfArgument<Stream>, LuaValue)) -> CallResult {
+    let stream = args::self_argument(&this, "watch")?;
     let timeout = args::timeout(&timeout)?;
     run_operation(lua, async move { stream.next(timeout).await }, |lua, change| match change {
         Some(change) => Ok(LuaValue::Table(change_to_lua(lua, change)?)),
@@ -127,8 +133,8 @@ fn next(lua: &Lua, (this, timeout): (ThisStream, LuaValue)) -> CallResult {
     })
 }
 
-fn close(_: &Lua, this: ThisStream) -> CallResult {
-    args::receiver(&this, "watch")?.close();
+fn close(_: &Lua, this: SelfArgument<Stream>) -> CallResult {
+    args::self_argument(&this, "watch")?.close();
     done(LuaValue::Boolean(true))
 }
 
@@ -149,5 +155,5 @@ fn change_to_lua(lua: &Lua, change: Change) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// Approximate memory of a stream in bytes.
-const STREAM_BYTES: usize = 1 << 10;
+/// Approximate Rust memory of an open watch in bytes, which counts towards the Lua memory limit.
+const WATCH_BYTES: usize = 1 << 10;

@@ -18,6 +18,8 @@ pub(crate) mod gossip;
 pub(crate) mod hlc;
 pub(crate) mod kv;
 pub(crate) mod kv_api;
+#[cfg(feature = "lua")]
+mod lua;
 pub(crate) mod modules;
 #[cfg(feature = "node")]
 pub(crate) mod node;
@@ -28,3 +30,4 @@ pub(crate) mod recorder;
 pub(crate) mod storage;
 #[cfg(feature = "store")]
 pub(crate) mod store;
+mod value;

@@ -28,7 +28,12 @@ const TAG_FLOAT: u8 = 4;
 const TAG_STRING: u8 = 5;
 const TAG_TABLE: u8 = 6;
 
-/// Largest encoding that [`Encoded::detached`] copies.
+/// Smallest size of an encoded value or key in bytes: a tag without content.
+const VALUE_BYTES_MIN: usize = 1;
+/// Smallest size of an encoded key with its value in bytes.
+const PAIR_BYTES_MIN: usize = 2 * VALUE_BYTES_MIN;
+
+/// Size in bytes above which [`Encoded::detached`] shares the buffer instead of copying it.
 const DETACHED_BYTES_MAX: usize = 64 << 10;
 
 /// The canonical encoding of a value. It is always valid and within the limits. Clones share the
@@ -48,7 +53,7 @@ impl Encoded {
         Ok(Self(writer.finish()))
     }
 
-    /// Checks that bytes are a canonical encoding.
+    /// Creates an `Encoded` from bytes, after checking that they encode a value in canonical form.
     ///
     /// # Errors
     /// If the bytes are not canonical, or exceed a limit.
@@ -57,16 +62,16 @@ impl Encoded {
         Ok(Self(bytes))
     }
 
-    /// Creates an encoding from the bytes of another [`Encoded`], without a check.
+    /// Wraps bytes that were already validated, because they come from another [`Encoded`].
     #[cfg(feature = "crdt")]
     pub(crate) const fn from_checked(bytes: Bytes) -> Self {
         Self(bytes)
     }
 
-    /// Copies the encoding to a buffer of its own, unless it is large.
+    /// Copies the bytes of a small value to a buffer of their own.
     ///
-    /// An encoding can share the memory of a whole message or file. A copy lets the program free that
-    /// memory while it keeps the value.
+    /// The bytes can be a slice of a whole message or file, and keep all of it in memory. A value above
+    /// 64 KiB is not copied, because the copy would be expensive.
     #[must_use]
     pub fn detached(&self) -> Self {
         if self.0.len() > DETACHED_BYTES_MAX {
@@ -162,8 +167,8 @@ fn encode_table(writer: &mut Writer, table: &Table, depth: usize) -> Result<()> 
     for value in table.array() {
         encode(writer, value, depth)?;
     }
-    writer.count(table.other().len());
-    for (key, value) in table.other() {
+    writer.count(table.non_array_pairs().len());
+    for (key, value) in table.non_array_pairs() {
         match key {
             TableKey::Boolean(false) => writer.byte(TAG_FALSE),
             TableKey::Boolean(true) => writer.byte(TAG_TRUE),
@@ -204,22 +209,22 @@ fn decode_float(reader: &mut Reader) -> Result<f64, DecodeError> {
     if canonical_bits(float) == bits { Ok(float) } else { Err(reader.expected("a canonical NaN")) }
 }
 
-/// Decodes a table whose tag was read.
+/// Decodes the content of a table. The caller has already read its type tag.
 fn decode_table(reader: &mut Reader, depth: usize) -> Result<Table, DecodeError> {
     if depth > VALUE_DEPTH_MAX {
         return Err(reader.expected("a table nested too deeply"));
     }
     // The values of the keys 1 to n come first, without the keys. They are the array part of the table.
     let mut table = Table::new();
-    let array_length = reader.count(1, "the length of an array part")?;
+    let array_length = reader.count(VALUE_BYTES_MIN, "the length of an array part")?;
     for _ in 0..array_length {
         table.push(decode(reader, depth)?);
     }
 
     // All other keys follow with their values, sorted by key.
-    let other_length = reader.count(2, "the number of other keys")?;
+    let pair_count = reader.count(PAIR_BYTES_MIN, "the number of other keys")?;
     let mut previous: Option<TableKey> = None;
-    for _ in 0..other_length {
+    for _ in 0..pair_count {
         let key = decode_key(reader)?;
         if previous.as_ref().is_some_and(|previous| *previous >= key) {
             return Err(reader.expected("table keys in order"));
@@ -232,7 +237,7 @@ fn decode_table(reader: &mut Reader, depth: usize) -> Result<Table, DecodeError>
     // Each table has only one valid encoding, so the other keys must not include 1 to n + 1. `insert` has
     // added such a key to the array part, and the lengths are then different.
     let has_misplaced_key =
-        table.array().len() != array_length || table.other().len() != other_length;
+        table.array().len() != array_length || table.non_array_pairs().len() != pair_count;
     if has_misplaced_key {
         return Err(reader.expected("keys that are not of the array part"));
     }
@@ -244,7 +249,7 @@ fn decode_key(reader: &mut Reader) -> Result<TableKey, DecodeError> {
         TAG_FALSE => TableKey::Boolean(false),
         TAG_TRUE => TableKey::Boolean(true),
         TAG_INTEGER => TableKey::Integer(reader.signed("an integer key")?),
-        // As in Lua, `TableKey::float` returns an integer key for 2.0. Only the integer is then valid here.
+        // Reject a float key such as 2.0, whose canonical form is the integer key 2.
         TAG_FLOAT => match TableKey::float(decode_float(reader)?) {
             Some(key @ TableKey::Float(_)) => key,
             _ => return Err(reader.expected("a float key that is no integer")),
@@ -265,10 +270,10 @@ mod tests {
         encoded.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Stored data contains these bytes. A change needs a new format version.
+    /// The encoding is stored on disk, so any change to it needs a new format version.
     #[test]
     fn encoded_bytes_do_not_change() {
-        // Each value begins with a byte for its type. All bytes are in hexadecimal.
+        // The bytes are in hex. The first byte is the type tag, and integers are zigzag varints.
         let mut mixed = Table::new();
         mixed.insert("k", true);
         mixed.insert(2, 1.0);
@@ -293,17 +298,19 @@ mod tests {
             (
                 Value::from(mixed),
                 concat!(
-                    // A table. Its keys 1 and 2 have the values "a" and 1.0.
-                    "06",
-                    "02",
-                    "050161",
-                    "043ff0000000000000",
-                    // 4 other keys with their values.
-                    "04",
-                    "0103ffffffffffffffffff01",
-                    "030103d804",
-                    "043fe0000000000000060000",
-                    "05016b02"
+                    "06",                     // table
+                    "02",                     // 2 array items
+                    "050161",                 // "a"
+                    "043ff0000000000000",     // 1.0
+                    "04",                     // 4 other keys
+                    "01",                     // key false
+                    "03ffffffffffffffffff01", // i64::MIN
+                    "0301",                   // key -1
+                    "03d804",                 // 300
+                    "043fe0000000000000",     // key 0.5
+                    "060000",                 // empty table
+                    "05016b",                 // key "k"
+                    "02",                     // true
                 ),
             ),
         ] {
@@ -313,27 +320,38 @@ mod tests {
 
     #[test]
     fn bytes_that_are_not_canonical_are_rejected() {
-        for bytes in [
-            // No type, two unknown types, and a byte after the value.
-            &[][..],
-            &[0],
-            &[7],
-            &[1, 1],
-            // An integer that is too long, a NaN with other bits than usual, and an incomplete string.
-            &[3, 0x80, 0],
-            &[4, 0x7f, 0xf8, 0, 0, 0, 0, 0, 1],
-            &[5, 2, b'a'],
-            &[6, 0, 1, 3, 2, 1],    // key 1 outside the array part
-            &[6, 1, 1, 1, 3, 4, 1], // key 2 after an array of one
-            &[6, 1, 1, 1, 3, 2, 1], // key 1 beside an array of one
-            &[6, 0, 2, 5, 1, b'b', 1, 5, 1, b'a', 1], // keys out of order
-            &[6, 0, 2, 5, 1, b'a', 1, 5, 1, b'a', 1], // a key twice
-            &[6, 0, 1, 4, 0x3f, 0xf0, 0, 0, 0, 0, 0, 0, 1], // the float key 1.0
-            &[6, 0, 1, 6, 0, 0, 1], // a table as key
-            &[6, 0xff, 0xff, 0xff, 0xff, 0x0f], // a count beyond the input
-        ] {
+        // A table is: tag, array length, array items, pair count, pairs. Integers are zigzag varints.
+        const ONE: u8 = 2;
+        const TWO: u8 = 4;
+        let cases: &[(&str, &[u8])] = &[
+            ("no tag", &[]),
+            ("unknown tag 0", &[0]),
+            ("unknown tag 7", &[7]),
+            ("byte after the value", &[TAG_FALSE, TAG_FALSE]),
+            ("padded varint", &[TAG_INTEGER, 0x80, 0]),
+            ("NaN with other bits", &[TAG_FLOAT, 0x7f, 0xf8, 0, 0, 0, 0, 0, 1]),
+            ("truncated string", &[TAG_STRING, 2, b'a']),
+            ("key 1 outside the array", &[TAG_TABLE, 0, 1, TAG_INTEGER, ONE, TAG_FALSE]),
+            ("key 2 after one item", &[TAG_TABLE, 1, TAG_FALSE, 1, TAG_INTEGER, TWO, TAG_FALSE]),
+            ("key 1 beside one item", &[TAG_TABLE, 1, TAG_FALSE, 1, TAG_INTEGER, ONE, TAG_FALSE]),
+            (
+                "keys out of order",
+                &[TAG_TABLE, 0, 2, TAG_STRING, 1, b'b', TAG_FALSE, TAG_STRING, 1, b'a', TAG_FALSE],
+            ),
+            (
+                "duplicate key",
+                &[TAG_TABLE, 0, 2, TAG_STRING, 1, b'a', TAG_FALSE, TAG_STRING, 1, b'a', TAG_FALSE],
+            ),
+            (
+                "float key 1.0",
+                &[TAG_TABLE, 0, 1, TAG_FLOAT, 0x3f, 0xf0, 0, 0, 0, 0, 0, 0, TAG_FALSE],
+            ),
+            ("table as key", &[TAG_TABLE, 0, 1, TAG_TABLE, 0, 0, TAG_FALSE]),
+            ("array longer than the input", &[TAG_TABLE, 0xff, 0xff, 0xff, 0xff, 0x0f]),
+        ];
+        for (defect, bytes) in cases {
             let result = Encoded::from_bytes(Bytes::copy_from_slice(bytes));
-            assert!(result.is_err(), "{bytes:x?} decoded to {result:?}");
+            assert!(result.is_err(), "{defect}: decoded to {result:?}");
         }
     }
 

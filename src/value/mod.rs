@@ -9,11 +9,15 @@
 //! [`Encoded::new`] checks the limits for size and depth.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+#[cfg(any(feature = "lua", feature = "serde"))]
+mod conversion_error;
 pub mod encoding;
 #[cfg(feature = "serde")]
 mod typed;
 
 pub use crate::value_types::{Table, TableKey, Value};
+#[cfg(any(feature = "lua", feature = "serde"))]
+pub(crate) use conversion_error::ConversionError;
 pub use encoding::Encoded;
 #[cfg(feature = "serde")]
 pub use typed::{from_value, to_value};

@@ -10,8 +10,6 @@ use std::fmt;
 
 use bytes::Bytes;
 
-#[cfg(any(feature = "lua", feature = "serde"))]
-pub(crate) use table::join_path;
 pub use table::{Table, TableKey};
 
 /// The value of an entry.

@@ -78,20 +78,6 @@ impl TableKey {
     }
 }
 
-/// Joins the steps of a path for an error message. `steps` begins with the innermost step. A long
-/// path is cut off, because a key can be as long as a value.
-#[cfg(any(feature = "lua", feature = "serde"))]
-pub(crate) fn join_path(steps: Vec<String>) -> String {
-    const BYTES_SHOWN: usize = 80;
-
-    let mut path: String = steps.into_iter().rev().collect();
-    if path.len() > BYTES_SHOWN {
-        path.truncate(path.floor_char_boundary(BYTES_SHOWN));
-        path.push_str("...");
-    }
-    path
-}
-
 fn is_lua_name(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -175,14 +161,14 @@ impl From<Bytes> for TableKey {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Table {
     array: Vec<Value>,
-    other: BTreeMap<TableKey, Value>,
+    map: BTreeMap<TableKey, Value>,
 }
 
 impl Table {
     /// Creates an empty table.
     #[must_use]
     pub const fn new() -> Self {
-        Self { array: Vec::new(), other: BTreeMap::new() }
+        Self { array: Vec::new(), map: BTreeMap::new() }
     }
 
     /// Inserts a key, or replaces its value.
@@ -203,20 +189,21 @@ impl Table {
                 Ordering::Less => self.array[position - 1] = value,
                 Ordering::Equal => self.push(value),
                 Ordering::Greater => {
-                    self.other.insert(key, value);
+                    self.map.insert(key, value);
                 }
             }
             return;
         }
-        self.other.insert(key, value);
+        self.map.insert(key, value);
     }
 
-    /// Appends a value to the array part. Moves the keys that follow from the map to the array part.
+    /// Appends a value under the first unused positive integer key.
     pub fn push(&mut self, value: impl Into<Value>) {
         self.array.push(value.into());
-        while !self.other.is_empty() {
+        // If the new item has closed a gap, move the items after the gap from the map to the array.
+        while !self.map.is_empty() {
             let next = i64::try_from(self.array.len() + 1).expect("a table fits in memory");
-            match self.other.remove(&TableKey::Integer(next)) {
+            match self.map.remove(&TableKey::Integer(next)) {
                 Some(value) => self.array.push(value),
                 None => break,
             }
@@ -233,24 +220,24 @@ impl Table {
         {
             return self.array.get(position - 1);
         }
-        self.other.get(&key)
+        self.map.get(&key)
     }
 
-    /// Returns the array part, which contains the values of the keys 1 to n.
+    /// Returns the array part: the values of the consecutive keys 1 to n.
     #[must_use]
     pub fn array(&self) -> &[Value] {
         &self.array
     }
 
-    /// Returns the keys outside the array part with their values, in the order of [`TableKey`].
-    pub fn other(&self) -> impl ExactSizeIterator<Item = (&TableKey, &Value)> {
-        self.other.iter()
+    /// Returns all key-value pairs except those with the consecutive keys 1 to n, sorted by key.
+    pub fn non_array_pairs(&self) -> impl ExactSizeIterator<Item = (&TableKey, &Value)> {
+        self.map.iter()
     }
 
     /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.array.len() + self.other.len()
+        self.array.len() + self.map.len()
     }
 
     /// Returns true if the table has no keys.
@@ -268,7 +255,7 @@ impl fmt::Debug for Table {
             write!(f, "{separator}{value:?}")?;
             separator = ", ";
         }
-        for (key, value) in &self.other {
+        for (key, value) in &self.map {
             write!(f, "{separator}[{key:?}] = {value:?}")?;
             separator = ", ";
         }
@@ -296,7 +283,7 @@ mod tests {
         let backward: Table = (1..=5).rev().map(|i| (i, i)).collect();
         assert_eq!(forward, backward);
         assert_eq!(backward.array().len(), 5);
-        assert_eq!(backward.other().len(), 0);
+        assert_eq!(backward.non_array_pairs().len(), 0);
     }
 
     #[test]

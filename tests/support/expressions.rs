@@ -18,7 +18,7 @@ pub fn expression(value: &Value) -> String {
             for value in table.array() {
                 write!(text, "{},", expression(value)).unwrap();
             }
-            for (key, value) in table.other() {
+            for (key, value) in table.non_array_pairs() {
                 let key = key_expression(key);
                 write!(text, "[{key}]={},", expression(value)).unwrap();
             }

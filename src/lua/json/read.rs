@@ -2,185 +2,195 @@
 
 use mlua::{Function, IntoLua, Lua, Table, Value as LuaValue};
 
-use super::{ARRAY, OBJECT, TEXT_FIELD, TYPE_FIELD};
-use crate::json::{Tokens, is_kept_by_float};
+use super::{ARRAY, OBJECT, ORIGINAL_TEXTS_FIELD, TYPE_FIELD, original_texts};
+use crate::json::{Tokens, float_round_trips};
 
 /// Converts a JSON text to a Lua value. The text must have passed [`json::check`](crate::json::check).
 pub fn to_lua(lua: &Lua, text: &str) -> mlua::Result<LuaValue> {
     let mut reader = Reader { lua, tokens: Tokens(text), array_metatable: None };
-    let token = reader.next();
-    Ok(reader.value(token)?.value)
+    let first_token = reader.next_token();
+    Ok(reader.read_value(first_token)?.value)
 }
 
 struct Reader<'a> {
     lua: &'a Lua,
     tokens: Tokens<'a>,
-    /// Metatable that all arrays without exact texts share.
+    /// Cached metatable that marks a Lua table as a JSON array.
     array_metatable: Option<Table>,
 }
 
 /// Lua value that was read from JSON.
-struct ReadValue<'a> {
+struct Decoded<'a> {
     value: LuaValue,
-    /// The JSON text, if Lua can't represent it exactly.
-    exact_text: Option<&'a str>,
+    /// The JSON text of a null or a rounded number, which `json.encode` needs to restore it.
+    original_text: Option<&'a str>,
 }
 
-impl From<LuaValue> for ReadValue<'_> {
-    fn from(value: LuaValue) -> Self {
-        Self { value, exact_text: None }
+impl Decoded<'_> {
+    const fn lossless(value: LuaValue) -> Self {
+        Self { value, original_text: None }
     }
 }
 
 impl<'a> Reader<'a> {
-    fn next(&mut self) -> &'a str {
-        self.tokens.next().expect("the text was checked")
+    fn next_token(&mut self) -> &'a str {
+        self.tokens.next().expect("the text is valid JSON")
     }
 
-    /// Reads the value that starts with a token.
-    fn value(&mut self, token: &'a str) -> mlua::Result<ReadValue<'a>> {
+    /// Reads the JSON value that starts with `token`.
+    fn read_value(&mut self, token: &'a str) -> mlua::Result<Decoded<'a>> {
         Ok(match token.as_bytes()[0] {
-            b'[' => LuaValue::Table(self.array()?).into(),
-            b'{' => LuaValue::Table(self.object()?).into(),
-            b'"' => self.string(token)?.into(),
-            b't' => LuaValue::Boolean(true).into(),
-            b'f' => LuaValue::Boolean(false).into(),
-            b'n' => ReadValue { value: LuaValue::Nil, exact_text: Some(token) },
-            _ => number(token),
+            b'[' => Decoded::lossless(LuaValue::Table(self.read_array()?)),
+            b'{' => Decoded::lossless(LuaValue::Table(self.read_object()?)),
+            b'"' => Decoded::lossless(self.parse_string(token)?),
+            b't' => Decoded::lossless(LuaValue::Boolean(true)),
+            b'f' => Decoded::lossless(LuaValue::Boolean(false)),
+            // A Lua table drops nil, so remember the text `null` for encoding the table again.
+            b'n' => Decoded { value: LuaValue::Nil, original_text: Some(token) },
+            _ => parse_number(token),
         })
     }
 
-    fn string(&self, token: &str) -> mlua::Result<LuaValue> {
-        let inner = &token[1..token.len() - 1];
-        if !inner.contains('\\') {
-            return inner.into_lua(self.lua);
+    fn parse_string(&self, token: &str) -> mlua::Result<LuaValue> {
+        let unquoted = &token[1..token.len() - 1];
+        if !unquoted.contains('\\') {
+            return unquoted.into_lua(self.lua);
         }
-        serde_json::from_str::<String>(token).expect("the text was checked").into_lua(self.lua)
+        serde_json::from_str::<String>(token).expect("the text is valid JSON").into_lua(self.lua)
     }
 
-    fn array(&mut self) -> mlua::Result<Table> {
-        // The metatable keeps the JSON text of members that Lua can't represent, such as null.
+    fn read_array(&mut self) -> mlua::Result<Table> {
         let table = self.lua.create_table()?;
-        let mut exact_texts = None;
+        let mut original_texts = None;
         let mut position = 0_i64;
         loop {
-            let token = self.next();
+            let token = self.next_token();
             match token {
                 "]" => break,
                 "," => continue,
                 _ => position += 1,
             }
-            let ReadValue { value, exact_text } = self.value(token)?;
-            table.raw_set(position, value)?;
-            self.keep_text(&mut exact_texts, position, exact_text)?;
+            let item = self.read_value(token)?;
+            table.raw_set(position, item.value)?;
+            self.record_original_text(&mut original_texts, position, item.original_text)?;
         }
-        let metatable = match exact_texts {
-            Some(exact_texts) => self.metatable(ARRAY, exact_texts)?,
-            None => self.array_metatable()?,
+
+        // The metatable lets `json.encode` recognize the array, and restore nulls and rounded numbers.
+        let metatable = match original_texts {
+            Some(original_texts) => self.metatable_with_original_texts(ARRAY, original_texts)?,
+            None => self.shared_array_metatable()?,
         };
         table.set_metatable(Some(metatable))?;
         Ok(table)
     }
 
-    fn object(&mut self) -> mlua::Result<Table> {
-        // The metatable keeps the JSON text of members that Lua can't represent, such as null.
+    fn read_object(&mut self) -> mlua::Result<Table> {
         let table = self.lua.create_table()?;
-        let mut exact_texts = None;
+        let mut original_texts = None;
         loop {
-            let token = self.next();
-            match token {
+            let name = match self.next_token() {
                 "}" => break,
                 "," => continue,
-                _ => {}
-            }
-            let name = self.string(token)?;
-            let _colon = self.next();
-            let token = self.next();
-            let ReadValue { value, exact_text } = self.value(token)?;
-            table.raw_set(&name, value)?;
-            self.keep_text(&mut exact_texts, name, exact_text)?;
+                name_token => self.parse_string(name_token)?,
+            };
+            let _colon = self.next_token();
+            let value_token = self.next_token();
+            let member = self.read_value(value_token)?;
+            table.raw_set(&name, member.value)?;
+            self.record_original_text(&mut original_texts, name, member.original_text)?;
         }
-        if let Some(exact_texts) = exact_texts {
-            table.set_metatable(Some(self.metatable(OBJECT, exact_texts)?))?;
+
+        // The metatable lets `json.encode` restore nulls and rounded numbers.
+        if let Some(original_texts) = original_texts {
+            table
+                .set_metatable(Some(self.metatable_with_original_texts(OBJECT, original_texts)?))?;
         }
         Ok(table)
     }
 
-    /// Stores the JSON text of a member that Lua can't represent.
-    fn keep_text(
+    /// Stores the JSON text of a null or a rounded number in `original_texts`, under its key.
+    fn record_original_text(
         &self,
-        exact_texts: &mut Option<Table>,
+        original_texts: &mut Option<Table>,
         key: impl IntoLua,
         text: Option<&str>,
     ) -> mlua::Result<()> {
-        // Most tables need no such texts, so the table for them is created with the first one.
-        if exact_texts.is_none() && text.is_some() {
-            *exact_texts = Some(self.lua.create_table()?);
+        // Create the table lazily, because most JSON has neither nulls nor rounded numbers.
+        if original_texts.is_none() && text.is_some() {
+            *original_texts = Some(self.lua.create_table()?);
         }
-        match exact_texts {
-            // If two members have the same name, the last one counts. So None removes an earlier text.
-            Some(exact_texts) => exact_texts.raw_set(key, text),
+        match original_texts {
+            // The last of two equal keys wins, so a `text` of None removes the earlier text.
+            Some(original_texts) => original_texts.raw_set(key, text),
             None => Ok(()),
         }
     }
 
-    /// Returns the metatable that all arrays without exact texts share.
-    fn array_metatable(&mut self) -> mlua::Result<Table> {
+    /// Returns the metatable that marks a Lua table as a JSON array. A Lua state creates it once.
+    fn shared_array_metatable(&mut self) -> mlua::Result<Table> {
         if let Some(metatable) = &self.array_metatable {
             return Ok(metatable.clone());
         }
-        let metatable = match self.lua.named_registry_value(ARRAY_METATABLE)? {
+        let metatable = match self.lua.named_registry_value(ARRAY_METATABLE_KEY)? {
             Some(metatable) => metatable,
             None => {
                 let metatable = self.lua.create_table_from([(TYPE_FIELD, ARRAY)])?;
-                self.lua.set_named_registry_value(ARRAY_METATABLE, &metatable)?;
+                self.lua.set_named_registry_value(ARRAY_METATABLE_KEY, &metatable)?;
                 metatable
             }
         };
         Ok(self.array_metatable.insert(metatable).clone())
     }
 
-    fn metatable(&self, kind: &str, exact_texts: Table) -> mlua::Result<Table> {
+    fn metatable_with_original_texts(
+        &self,
+        json_type: &str,
+        original_texts: Table,
+    ) -> mlua::Result<Table> {
         let metatable = self.lua.create_table()?;
-        metatable.raw_set(TYPE_FIELD, kind)?;
-        metatable.raw_set(TEXT_FIELD, exact_texts)?;
-        metatable.raw_set("__newindex", self.forget_text_function()?)?;
+        metatable.raw_set(TYPE_FIELD, json_type)?;
+        metatable.raw_set(ORIGINAL_TEXTS_FIELD, original_texts)?;
+        metatable.raw_set("__newindex", self.newindex_metamethod()?)?;
         Ok(metatable)
     }
 
-    /// Returns the `__newindex` function for a table with exact texts.
-    fn forget_text_function(&self) -> mlua::Result<Function> {
-        // A null member is nil in Lua, and `json.encode` writes it as null again. Lua calls this function
-        // when a script sets such a member, even to nil. Then the member is no longer null.
-        if let Some(function) = self.lua.named_registry_value(FORGET_TEXT)? {
+    /// Returns [`assign_absent_key`] as a Lua function. A Lua state creates it once.
+    fn newindex_metamethod(&self) -> mlua::Result<Function> {
+        if let Some(function) = self.lua.named_registry_value(NEWINDEX_KEY)? {
             return Ok(function);
         }
-        let function =
-            self.lua.create_function(|_, (table, key, value): (Table, LuaValue, LuaValue)| {
-                let metatable = table.metatable();
-                if let Some(texts) = metatable.and_then(|m| m.raw_get::<Table>(TEXT_FIELD).ok()) {
-                    texts.raw_set(&key, LuaValue::Nil)?;
-                }
-                table.raw_set(key, value)
-            })?;
-        self.lua.set_named_registry_value(FORGET_TEXT, &function)?;
+        let function = self.lua.create_function(assign_absent_key)?;
+        self.lua.set_named_registry_value(NEWINDEX_KEY, &function)?;
         Ok(function)
     }
 }
 
-fn number(token: &str) -> ReadValue<'_> {
+/// Handles a script's assignment to an absent key of a table that was decoded from JSON.
+fn assign_absent_key(
+    _: &Lua,
+    (table, key, value): (Table, LuaValue, LuaValue),
+) -> mlua::Result<()> {
+    // If the key was a JSON null, forget the null, so that `json.encode` does not restore it.
+    if let Some(original_texts) = original_texts(&table) {
+        original_texts.raw_set(&key, LuaValue::Nil)?;
+    }
+    table.raw_set(key, value)
+}
+
+fn parse_number(token: &str) -> Decoded<'_> {
     // As an integer, -0 would lose its sign.
     if token != "-0"
         && let Ok(integer) = token.parse()
     {
-        return LuaValue::Integer(integer).into();
+        return Decoded::lossless(LuaValue::Integer(integer));
     }
-    let float: f64 = token.parse().expect("a number of JSON is one of Rust");
-    // `json.encode` writes the original text if the float has lost digits.
-    let exact_text = (!is_kept_by_float(token, float)).then_some(token);
-    ReadValue { value: LuaValue::Number(float), exact_text }
+    let float: f64 = token.parse().expect("every JSON number parses as a float");
+    // If the float has lost digits, keep the text so that `json.encode` can restore them.
+    let is_rounded = !float_round_trips(token, float);
+    Decoded { value: LuaValue::Number(float), original_text: is_rounded.then_some(token) }
 }
 
-/// Keys in Lua's registry.
-const ARRAY_METATABLE: &str = "plimsoll.json.array";
-const FORGET_TEXT: &str = "plimsoll.json.forget";
+/// Key under which Lua's registry caches the metatable of JSON arrays.
+const ARRAY_METATABLE_KEY: &str = "plimsoll.json.array";
+/// Key under which Lua's registry caches the `__newindex` metamethod of decoded tables.
+const NEWINDEX_KEY: &str = "plimsoll.json.forget";

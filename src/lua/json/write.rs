@@ -2,41 +2,43 @@
 
 use mlua::{Lua, Table, Value as LuaValue};
 
-use super::{ARRAY, TEXT_FIELD, TYPE_FIELD};
+use super::{ARRAY, TYPE_FIELD, original_texts};
 use crate::json::{self, MIXED_KEYS, TOO_MANY_HOLES};
 use crate::limits::{JSON_BYTES_MAX, JSON_DEPTH_MAX};
 use crate::lua::call_error::CallError;
 use crate::lua::memory;
-use crate::lua::value::{LuaReader, Purpose, ValueError, for_each_member};
+use crate::lua::value::{LuaReader, ReadLimits, ValueError, for_each_member};
 use crate::value::{TableKey, Value};
 
-/// Returns a value as JSON on one line. Error messages call the value `name`.
+/// Encodes a Lua value as JSON on one line. `name` identifies the value in error messages.
 ///
 /// # Errors
-/// Returns `INVALID` with the path if a part of the value has no JSON form, contains itself or
-/// exceeds a limit.
+/// Returns `INVALID` if a part of the value has no JSON form, contains itself or exceeds a limit. The
+/// message locates that part, as in `value.list[3]`.
 pub fn to_text(lua: &Lua, name: &str, value: &LuaValue) -> Result<String, CallError> {
-    let bytes_max = memory::transient_bytes_max(lua, JSON_BYTES_MAX);
-    let purpose = Purpose { depth_max: JSON_DEPTH_MAX, bytes_max, participle: "encoded as JSON" };
-    let mut writer = Writer { reader: LuaReader::new(purpose), text: String::new() };
-    let written = writer.read_member(value).and_then(|member| writer.write(member));
+    let bytes_max = memory::json_bytes_max(lua, JSON_BYTES_MAX);
+    let limits = ReadLimits { depth_max: JSON_DEPTH_MAX, bytes_max, action: "encoded as JSON" };
+    let mut encoder = JsonEncoder { lua_reader: LuaReader::new(limits), text: String::new() };
+    let written = encoder.read_member(value).and_then(|member| encoder.write(member));
     written.map_err(|error| error.into_call_error(name))?;
-    Ok(writer.text)
+    Ok(encoder.text)
 }
 
-struct Writer {
-    reader: LuaReader,
+struct JsonEncoder {
+    lua_reader: LuaReader,
     text: String,
 }
 
-/// Member of a table, before its text is written.
+/// Value from a Lua table that waits to be written as JSON.
 enum Member {
+    /// Finished JSON text.
     Text(String),
+    /// A float, which may still be replaced by the digits from which it was decoded.
     Float(f64),
     Table(Table),
 }
 
-impl Writer {
+impl JsonEncoder {
     fn read_member(&mut self, value: &LuaValue) -> Result<Member, ValueError> {
         if value.is_null() {
             return Ok(Member::Text("null".to_owned()));
@@ -44,15 +46,14 @@ impl Writer {
         if let LuaValue::Table(table) = value {
             return Ok(Member::Table(table.clone()));
         }
-        Ok(match self.reader.scalar(value)? {
-            // `json.decode` may have kept the original text of a float, so its text is added later.
+        Ok(match self.lua_reader.read_scalar(value)? {
             Value::Float(float) => Member::Float(float),
             Value::String(bytes) => {
                 Member::Text(json::string(&bytes).map_err(ValueError::invalid)?.to_string())
             }
             Value::Integer(integer) => Member::Text(integer.to_string()),
             Value::Boolean(boolean) => Member::Text(boolean.to_string()),
-            Value::Table(_) => unreachable!("a table is no scalar"),
+            Value::Table(_) => unreachable!("a scalar is never a table"),
         })
     }
 
@@ -64,34 +65,40 @@ impl Writer {
                 self.text.push_str(&number.to_string());
             }
             Member::Table(table) => {
-                self.reader.enter_table(&table)?;
+                // Entering a table checks for cycles and for the limits on depth and size.
+                self.lua_reader.enter_table(&table)?;
                 self.write_table(&table)?;
-                self.reader.leave_table();
+                self.lua_reader.leave_table();
             }
         }
         Ok(())
     }
 
     fn write_table(&mut self, table: &Table) -> Result<(), ValueError> {
-        // `json.decode` keeps the text of members that Lua can't represent, such as null, in the metatable.
         let mut members = self.read_members(table)?;
-        let metatable = table.metatable();
-        if let Some(texts) = metatable.as_ref().and_then(|m| m.raw_get::<Table>(TEXT_FIELD).ok()) {
-            self.restore_texts(&mut members, &texts)?;
+
+        // If the table came from `json.decode`, restore its nulls and rounded numbers.
+        if let Some(original_texts) = original_texts(table) {
+            self.restore_original_texts(&mut members, &original_texts)?;
         }
-        let is_array = match members.first() {
-            Some((key, _)) => !matches!(key, TableKey::String(_)),
-            None => metatable.is_some_and(|metatable| is_array_metatable(&metatable)),
-        };
-        if is_array { self.write_array(members) } else { self.write_object(members) }
+
+        // String keys mean an object. An empty table is an object unless it was decoded from `[]`.
+        match members.first() {
+            Some((TableKey::String(_), _)) => self.write_object(members),
+            Some(_) => self.write_array(members),
+            None if is_marked_as_array(table) => self.write_array(members),
+            None => self.write_object(members),
+        }
     }
 
-    /// Reads the members of a table. Inner tables are written later, after the Lua call that
-    /// iterates has ended, because nested calls would use up Lua's stack.
+    /// Returns the members of a Lua table, sorted by key.
+    ///
+    /// This method does not descend into nested tables, because nested iterations would use up Lua's
+    /// stack.
     fn read_members(&mut self, table: &Table) -> Result<Members, ValueError> {
         let mut members = Members::new();
         for_each_member(table, |key, value| {
-            let key = self.reader.key(&key)?;
+            let key = self.lua_reader.read_key(&key)?;
             let member = self.read_member(&value).map_err(|error| error.at(&key))?;
             members.push((key, member));
             Ok(())
@@ -100,20 +107,29 @@ impl Writer {
         Ok(members)
     }
 
-    /// Restores the members that Lua can't represent, except where the script has changed them.
-    fn restore_texts(&mut self, members: &mut Members, texts: &Table) -> Result<(), ValueError> {
-        // `texts` has the JSON text of null members, which Lua does not keep in a table, and of numbers
-        // that a float has rounded.
+    /// Restores the nulls and rounded numbers that `json.decode` recorded for a table, unless the
+    /// script has changed those keys since.
+    fn restore_original_texts(
+        &mut self,
+        members: &mut Members,
+        original_texts: &Table,
+    ) -> Result<(), ValueError> {
         let mut nulls = Members::new();
-        for entry in texts.pairs::<LuaValue, String>() {
-            let Ok((key, text)) = entry else { continue };
-            let key = self.reader.key(&key)?;
-            match members.binary_search_by(|(other, _)| other.cmp(&key)) {
-                Ok(index) if members[index].1.is_number(&text) => {
-                    members[index].1 = Member::Text(text);
+        for pair in original_texts.pairs::<LuaValue, String>() {
+            let Ok((key, text)) = pair else { continue };
+            let key = self.lua_reader.read_key(&key)?;
+            match members.binary_search_by(|(member_key, _)| member_key.cmp(&key)) {
+                // Restore the digits of a rounded number that the script has not changed.
+                Ok(index) => {
+                    let (_, member) = &mut members[index];
+                    if member.is_float_parsed_from(&text) {
+                        *member = Member::Text(text);
+                    }
                 }
+                // Restore a null whose key is still absent.
                 Err(_) if text == "null" => nulls.push((key, Member::Text(text))),
-                _ => {}
+                // The script has removed the number.
+                Err(_) => {}
             }
         }
         members.extend(nulls);
@@ -122,26 +138,24 @@ impl Writer {
     }
 
     fn write_array(&mut self, members: Members) -> Result<(), ValueError> {
-        let (count, mut written) = (members.len(), 0);
+        // Allow one hole per value, so that a single large key can't create a huge array.
+        let position_max = 2 * members.len();
+        let mut previous_position = 0;
         self.text.push('[');
         for (key, member) in members {
-            let position = match key {
-                TableKey::Integer(position @ 1..) => usize::try_from(position).ok(),
-                _ => None,
-            };
-            let position = position.ok_or_else(|| ValueError::invalid(MIXED_KEYS))?;
-            // One large key must not create a huge array.
-            if position > 2 * count {
+            let position =
+                json::array_position(&key).ok_or_else(|| ValueError::invalid(MIXED_KEYS))?;
+            if position > position_max {
                 return Err(ValueError::invalid(TOO_MANY_HOLES));
             }
-            for _ in written + 1..position {
+            for _hole in previous_position + 1..position {
                 self.text.push_str("null,");
             }
             self.write(member).map_err(|error| error.at(&key))?;
             self.text.push(',');
-            written = position;
+            previous_position = position;
         }
-        self.close(']');
+        self.close_and_trim_comma(']');
         Ok(())
     }
 
@@ -156,12 +170,12 @@ impl Writer {
             self.write(member).map_err(|error| error.at(&key))?;
             self.text.push(',');
         }
-        self.close('}');
+        self.close_and_trim_comma('}');
         Ok(())
     }
 
     /// Writes the closing bracket in place of the comma after the last member.
-    fn close(&mut self, bracket: char) {
+    fn close_and_trim_comma(&mut self, bracket: char) {
         if self.text.ends_with(',') {
             self.text.pop();
         }
@@ -177,17 +191,16 @@ fn sort(members: &mut [(TableKey, Member)]) {
 }
 
 impl Member {
-    /// Returns true if the member is the number that `text` stands for. The text is checked,
-    /// because a script can change it.
-    fn is_number(&self, text: &str) -> bool {
+    /// Returns true if this member is a float, and `text` is a JSON number that parses to it.
+    fn is_float_parsed_from(&self, text: &str) -> bool {
         let Self::Float(float) = self else { return false };
+        // The text comes from a metatable, which a script can change, so check its syntax too.
         text.parse() == Ok(*float) && json::check(text.as_bytes()).is_ok()
     }
 }
 
-fn is_array_metatable(metatable: &Table) -> bool {
-    let kind = metatable.raw_get::<LuaValue>(TYPE_FIELD);
-    kind.is_ok_and(|kind| {
-        kind.as_string().is_some_and(|kind| *kind.as_bytes() == *ARRAY.as_bytes())
-    })
+fn is_marked_as_array(table: &Table) -> bool {
+    let Some(metatable) = table.metatable() else { return false };
+    let Ok(LuaValue::String(json_type)) = metatable.raw_get(TYPE_FIELD) else { return false };
+    *json_type.as_bytes() == *ARRAY.as_bytes()
 }

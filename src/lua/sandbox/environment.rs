@@ -32,19 +32,21 @@ pub(super) fn new_state() -> mlua::Result<Lua> {
     Ok(lua)
 }
 
-/// Replaces the functions that could run without end. A script that runs out of memory ends with
-/// `memory_error`.
-pub(super) fn guard(
+/// Replaces the standard functions that could evade the sandbox's limits, such as `pcall` and
+/// `string.find`, with the versions in `guard.lua`.
+///
+/// `memory_error` is the error for a script that runs out of memory.
+pub(super) fn replace_unsafe_functions(
     lua: &Lua,
     interrupt: &Interrupt,
     options: &SandboxOptions,
     memory_error: Error,
 ) -> mlua::Result<()> {
-    // `guard.lua` contains the replacements. This table has the Rust functions that they need.
-    let rust = lua.create_table()?;
-    strings::add(lua, &rust, options.memory_bytes)?;
+    // Collect the Rust helpers that `guard.lua` needs to replace Lua's standard functions.
+    let helpers = lua.create_table()?;
+    strings::add_helpers(lua, &helpers, options.memory_bytes)?;
 
-    // Receives each error that a script catches, and raises that of an exceeded limit again.
+    // Whenever a script catches an error, raise a new one if the script has exceeded a limit.
     let on_caught_error = {
         let interrupt = interrupt.clone();
         move |_: &Lua, error: LuaValue| {
@@ -54,26 +56,26 @@ pub(super) fn guard(
             interrupt.check()
         }
     };
-    rust.raw_set("on_caught_error", lua.create_function(on_caught_error)?)?;
+    helpers.raw_set("on_caught_error", lua.create_function(on_caught_error)?)?;
 
     let metatable_of = |_: &Lua, value: LuaValue| Ok(value.as_table().and_then(Table::metatable));
-    rust.raw_set("metatable_of", lua.create_function(metatable_of)?)?;
-    rust.raw_set("metatable_of_strings", lua.type_metatable::<mlua::LuaString>())?;
+    helpers.raw_set("metatable_of", lua.create_function(metatable_of)?)?;
+    helpers.raw_set("metatable_of_strings", lua.type_metatable::<mlua::LuaString>())?;
     let print = options.print.clone();
     let write = move |_: &Lua, text: mlua::LuaString| {
         print(&text.as_bytes());
         Ok(())
     };
-    rust.raw_set("print", lua.create_function(write)?)?;
+    helpers.raw_set("print", lua.create_function(write)?)?;
     // `require` looks modules up in this table, which Lua also uses for loaded modules. The
     // engine's modules are added later.
-    rust.raw_set("modules", lua.named_registry_value::<Table>(LOADED_MODULES)?)?;
+    helpers.raw_set("modules", lua.named_registry_value::<Table>(LOADED_MODULES)?)?;
 
     let limits = lua.create_table()?;
     limits.raw_set("format_arguments", SANDBOX_FORMAT_ARGUMENTS_MAX)?;
     limits.raw_set("date_format_bytes", SANDBOX_DATE_FORMAT_BYTES_MAX)?;
     let chunk = lua.load(include_str!("guard.lua")).set_name("=[plimsoll]");
-    chunk.call((rust, limits))
+    chunk.call((helpers, limits))
 }
 
 fn keep_only(table: &Table, names: &str) -> mlua::Result<()> {
@@ -86,8 +88,9 @@ fn keep_only(table: &Table, names: &str) -> mlua::Result<()> {
     Ok(())
 }
 
-/// Removes `coroutine.close`, which only the installation of the engine's modules needs.
-pub(super) fn finish(lua: &Lua) -> mlua::Result<()> {
+/// Hides `coroutine.close` from scripts. Call this after installing the engine's modules, which need
+/// the function.
+pub(super) fn remove_coroutine_close(lua: &Lua) -> mlua::Result<()> {
     lua.globals().raw_get::<Table>("coroutine")?.raw_remove("close")
 }
 

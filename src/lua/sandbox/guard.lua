@@ -122,7 +122,7 @@ function string.match(...)
   return told(1, rust.match(...))
 end
 
--- Returns the captures of a match, or the whole match if there are none.
+-- Returns the captures of a match, or the whole match if the pattern has no captures.
 local function captured(s, start, stop, ...)
   if select("#", ...) == 0 then return sub(s, start, stop) end
   return ...

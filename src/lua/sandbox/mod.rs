@@ -46,7 +46,7 @@ use crate::limits::{
 };
 use crate::value::Value;
 
-use run::{Convert, LimitErrors, Run, Script, first_value};
+use run::{Convert, LimitErrors, Script, ScriptJob, first_value};
 
 /// Function that receives the printed text.
 type PrintFn = Arc<dyn Fn(&[u8]) + Send + Sync>;
@@ -119,7 +119,8 @@ impl SandboxOptions {
 /// # Ok::<(), plimsoll::error::Error>(()) }).unwrap();
 /// ```
 pub struct Sandbox {
-    /// None while a script runs, and forever after a script was stopped.
+    /// The Lua state. A script's thread takes it while the script runs, and a stopped script never
+    /// gives it back.
     lua: Option<Lua>,
     interrupt: Interrupt,
     time: Duration,
@@ -184,8 +185,10 @@ impl Sandbox {
         self.execute(name, source, arguments, first_value).await
     }
 
-    /// Returns the Lua state, so that the host can add its own functions for scripts. Their time
-    /// counts towards the script's time limit. Returns None after a script has exceeded a limit.
+    /// Returns the Lua state, or None after a script has exceeded a limit.
+    ///
+    /// The host can use the state to add its own functions. Time spent in them counts towards the
+    /// script's time limit.
     #[must_use]
     pub fn lua(&self) -> Option<&Lua> {
         self.lua.as_ref()
@@ -204,8 +207,8 @@ impl Sandbox {
             return Err(error.clone());
         }
         let arguments = arguments.into_iter().collect();
-        let run = Run {
-            script: Script { name: format!("@{name}"), source: lua_source(source)?, arguments },
+        let job = ScriptJob {
+            script: Script { name: format!("@{name}"), source: prepare_source(source)?, arguments },
             deadline: Instant::now() + self.time,
             interrupt: self.interrupt.clone(),
             limit_errors: self.limit_errors.clone(),
@@ -214,16 +217,16 @@ impl Sandbox {
         // The script runs on a thread of its own, which gets the Lua state and returns it at the end. Without
         // the state, the sandbox runs no further script.
         let Some(lua) = self.lua.take() else { return Err(canceled()) };
-        self.interrupt.stop_at(run.deadline, self.limit_errors.time.clone());
+        self.interrupt.stop_at(job.deadline, self.limit_errors.time.clone());
         let stop_on_drop = StopOnDrop(&self.interrupt);
-        let answer_by = run.deadline + Duration::from_millis(SANDBOX_GRACE_MS);
+        let give_up_at = job.deadline + Duration::from_millis(SANDBOX_GRACE_MS);
         let work = runtime.clone().spawn_blocking(move || {
-            let result = runtime.block_on(run.run(&lua, convert));
+            let result = runtime.block_on(job.run(&lua, convert));
             (lua, result)
         });
 
         // A script that can't be stopped keeps its thread, but the caller does not wait for it.
-        let result = match tokio::time::timeout_at(answer_by.into(), work).await {
+        let result = match tokio::time::timeout_at(give_up_at.into(), work).await {
             Ok(Ok((lua, result))) => {
                 if self.interrupt.stopped().is_none() {
                     self.lua = Some(lua);
@@ -242,7 +245,7 @@ impl Sandbox {
     }
 }
 
-/// Stops the script when the caller drops the future.
+/// Guard that stops the script if the future of [`Sandbox::run`] or [`Sandbox::eval`] is dropped early.
 struct StopOnDrop<'a>(&'a Interrupt);
 
 impl Drop for StopOnDrop<'_> {
@@ -262,16 +265,16 @@ fn open_state(
 ) -> mlua::Result<(Lua, Interrupt)> {
     let lua = environment::new_state()?;
     let interrupt = Interrupt::install(&lua)?;
-    script::keep_xpcall(&lua)?;
-    environment::guard(&lua, &interrupt, options, limit_errors.memory.clone())?;
+    script::save_original_xpcall(&lua)?;
+    environment::replace_unsafe_functions(&lua, &interrupt, options, limit_errors.memory.clone())?;
     install(&lua, engine)?;
-    environment::finish(&lua)?;
+    environment::remove_coroutine_close(&lua)?;
     memory::set_limit(&lua, options.memory_bytes)?;
     Ok((lua, interrupt))
 }
 
-/// Returns the source in a form that Lua can read, or an error if it is too long.
-fn lua_source(source: &[u8]) -> Result<Vec<u8>> {
+/// Checks the size of a script, and strips its byte order mark and `#!` line.
+fn prepare_source(source: &[u8]) -> Result<Vec<u8>> {
     if source.len() > SANDBOX_SOURCE_BYTES_MAX {
         return Err(Error::invalid(format!(
             "the script has {} bytes, the limit in a sandbox is {SANDBOX_SOURCE_BYTES_MAX}",

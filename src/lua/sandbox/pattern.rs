@@ -40,43 +40,56 @@ pub(super) struct Match {
     pub(super) captures: Vec<Capture>,
 }
 
+/// Meaning of a `^` at the start of a pattern.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caret {
+    /// The match must begin where the search starts.
+    Anchor,
+    /// The `^` is an ordinary byte, as in `string.gmatch`.
+    Literal,
+}
+
 impl Pattern {
-    /// Parses a pattern. If `caret_is_anchor` is set, a leading `^` anchors the pattern to the start of
-    /// the search.
-    pub(super) fn parse(text: &[u8], caret_is_anchor: bool) -> Result<Self, String> {
+    pub(super) fn parse(text: &[u8], caret: Caret) -> Result<Self, String> {
         if text.len() > SANDBOX_PATTERN_BYTES_MAX {
             return Err(format!(
                 "the pattern has {} bytes, the limit is {SANDBOX_PATTERN_BYTES_MAX}",
                 text.len()
             ));
         }
-        let is_anchored = caret_is_anchor && text.first() == Some(&b'^');
+        let is_anchored = caret == Caret::Anchor && text.first() == Some(&b'^');
         let rest = if is_anchored { &text[1..] } else { text };
-        let mut parser = Parser { rest, items: Vec::new(), captures: 0, open: Vec::new() };
+        let mut parser = Parser { rest, items: Vec::new(), captures: 0, open_captures: Vec::new() };
         parser.parse()?;
         Ok(Self { items: parser.items, captures: parser.captures, is_anchored })
     }
 
-    /// Returns the first match that starts at `from` or later and does not end at `previous_end`. An
-    /// anchored pattern is tried only at `from`.
+    /// Returns the first match that starts at `from` or later. An anchored pattern is tried only at
+    /// `from`.
+    ///
+    /// When iterating over matches, pass the end of the previous match as `previous_end`. The search
+    /// calls `check_interrupt` regularly, and ends with its error.
     pub(super) fn search(
         &self,
         subject: &[u8],
         from: usize,
         previous_end: Option<usize>,
-        check: &dyn Fn() -> mlua::Result<()>,
+        check_interrupt: &dyn Fn() -> mlua::Result<()>,
     ) -> mlua::Result<Option<Match>> {
-        // A search for the next match must not find an empty match at the end of the previous one. The matcher
-        // calls `check` regularly, because a short pattern can take years.
-        let captures = vec![Capture::Bytes(0, 0); self.captures];
-        let mut run =
-            Run { pattern: self, subject, captures, fallbacks: Vec::new(), steps: 0, check };
-        let last = if self.is_anchored { from } else { subject.len() };
-        for start in from..=last {
-            if let Some(end) = run.match_at(start)?
-                && previous_end != Some(end)
-            {
-                return Ok(Some(Match { start, end, captures: run.captures }));
+        let mut matcher = Matcher {
+            pattern: self,
+            subject,
+            captures: vec![Capture::Bytes(0, 0); self.captures],
+            fallbacks: Vec::new(),
+            steps_since_check: 0,
+            check_interrupt,
+        };
+        let last_start = if self.is_anchored { from } else { subject.len() };
+        for start in from..=last_start {
+            let Some(end) = matcher.match_at(start)? else { continue };
+            // Like Lua, skip an empty match directly after the previous match.
+            if previous_end != Some(end) {
+                return Ok(Some(Match { start, end, captures: matcher.captures }));
             }
         }
         Ok(None)
@@ -86,9 +99,12 @@ impl Pattern {
 /// Maximum number of captures in a pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
 
-/// Number of steps between two calls of the caller's check. A step reads one byte or tries one
-/// item, so the interval is a few microseconds.
+/// Number of matching steps between two checks whether the script has to stop. A step reads one byte
+/// or tries one element of the pattern, so the interval is a few microseconds.
 const STEPS_PER_CHECK: usize = 4_096;
+
+/// Number of bytes that can be compared in about the time of one matching step.
+const BYTES_COMPARED_PER_STEP: usize = 64;
 
 /// Set of bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,30 +161,39 @@ impl ByteSet {
     }
 }
 
+/// How often a set of bytes repeats in a pattern.
 #[derive(Clone, Copy)]
 enum Repeat {
     Once,
-    /// `?`
+    /// Matches one byte if possible, and otherwise nothing. Written `?` in a pattern.
     Optional,
-    /// `*` with a minimum of 0, or `+` with a minimum of 1.
-    Greedy(usize),
-    /// `-`
+    /// Matches as many bytes as possible, but at least `min_bytes`. Written `*` (0) or `+` (1).
+    Greedy {
+        min_bytes: usize,
+    },
+    /// Matches as few bytes as possible. Written `-` in a Lua pattern.
     Lazy,
 }
 
+/// One element of a Lua pattern.
 enum Item {
+    /// Matches bytes from a set, such as `%d+` or `[a-z]`.
     Bytes(ByteSet, Repeat),
-    Open(usize),
-    Close(usize),
-    /// `()`
-    Position(usize),
-    /// `%b()`
-    Balanced(u8, u8),
-    /// `%f[set]`
+    /// Starts the capture with this index. Written `(`.
+    OpenCapture(usize),
+    /// Ends the capture with this index. Written `)`.
+    CloseCapture(usize),
+    /// Stores the current position in the capture with this index. Written `()` in a Lua pattern.
+    CapturePosition(usize),
+    /// Matches from an opening byte to its matching closing byte, like nested parentheses. Written
+    /// `%b()` in a Lua pattern.
+    Balanced { open: u8, close: u8 },
+    /// Matches the empty string between a byte outside the set and a byte inside it, like a word
+    /// boundary. Written `%f[set]` in a Lua pattern.
     Frontier(ByteSet),
-    /// `%1`
+    /// Matches the text of the earlier capture with this index again. Written `%1` to `%9`.
     BackReference(usize),
-    /// `$` at the end.
+    /// Matches only at the end of the searched string. Written `$` at the end of the pattern.
     End,
 }
 
@@ -178,7 +203,7 @@ struct Parser<'a> {
     /// Number of captures so far.
     captures: usize,
     /// Indexes of the captures that are not closed yet, outermost first.
-    open: Vec<usize>,
+    open_captures: Vec<usize>,
 }
 
 impl Parser<'_> {
@@ -187,8 +212,8 @@ impl Parser<'_> {
             match byte {
                 b'(' => self.open_capture()?,
                 b')' => {
-                    let closed = self.open.pop().ok_or("invalid pattern capture")?;
-                    self.items.push(Item::Close(closed));
+                    let closed = self.open_captures.pop().ok_or("invalid pattern capture")?;
+                    self.items.push(Item::CloseCapture(closed));
                 }
                 b'$' if self.rest.is_empty() => self.items.push(Item::End),
                 b'%' => self.parse_escape()?,
@@ -200,7 +225,7 @@ impl Parser<'_> {
                 byte => self.push_repeated(ByteSet::one(byte)),
             }
         }
-        if self.open.is_empty() { Ok(()) } else { Err("unfinished capture".to_owned()) }
+        if self.open_captures.is_empty() { Ok(()) } else { Err("unfinished capture".to_owned()) }
     }
 
     fn open_capture(&mut self) -> Result<(), String> {
@@ -209,12 +234,13 @@ impl Parser<'_> {
         }
         let index = self.captures;
         self.captures += 1;
+        // An empty pair `()` captures the current position instead of text.
         if self.rest.first() == Some(&b')') {
             self.rest = &self.rest[1..];
-            self.items.push(Item::Position(index));
+            self.items.push(Item::CapturePosition(index));
         } else {
-            self.items.push(Item::Open(index));
-            self.open.push(index);
+            self.items.push(Item::OpenCapture(index));
+            self.open_captures.push(index);
         }
         Ok(())
     }
@@ -226,7 +252,7 @@ impl Parser<'_> {
                 let (Some(open), Some(close)) = pair else {
                     return Err("malformed pattern (missing arguments to '%b')".to_owned());
                 };
-                self.items.push(Item::Balanced(open, close));
+                self.items.push(Item::Balanced { open, close });
             }
             b'f' => {
                 if self.next() != Some(b'[') {
@@ -236,11 +262,7 @@ impl Parser<'_> {
                 self.items.push(Item::Frontier(set));
             }
             digit @ b'0'..=b'9' => {
-                let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
-                if index >= self.captures || self.open.contains(&index) {
-                    let number = digit - b'0';
-                    return Err(format!("invalid capture index %{number} in pattern"));
-                }
+                let index = self.closed_capture_index(digit - b'0')?;
                 self.items.push(Item::BackReference(index));
             }
             letter => self.push_repeated(ByteSet::escaped(letter)),
@@ -248,14 +270,25 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Parses a set after its `[`. The end of the set is found first. Inside, only `%` escapes, and
-    /// a range uses the two bytes around its `-` literally.
+    /// Returns the index of the capture that a back reference such as `%1` names. The capture must be
+    /// closed already.
+    fn closed_capture_index(&self, number: u8) -> Result<usize, String> {
+        // Back references count from 1, so `%0` is invalid.
+        match usize::from(number).checked_sub(1) {
+            Some(index) if index < self.captures && !self.open_captures.contains(&index) => {
+                Ok(index)
+            }
+            _ => Err(format!("invalid capture index %{number} in pattern")),
+        }
+    }
+
+    /// Parses a character set such as `[^a-z%d]`. The caller has consumed the opening `[`.
     fn parse_set(&mut self) -> Result<ByteSet, String> {
         let is_complement = self.rest.first() == Some(&b'^');
         if is_complement {
             self.rest = &self.rest[1..];
         }
-        let mut members = self.split_members().ok_or("malformed pattern (missing ']')")?;
+        let mut members = self.take_set_body().ok_or("malformed pattern (missing ']')")?;
         let mut set = ByteSet::NONE;
         loop {
             match members {
@@ -277,13 +310,15 @@ impl Parser<'_> {
         Ok(if is_complement { set.complement() } else { set })
     }
 
-    /// Returns the members of a set up to its closing `]`.
-    fn split_members(&mut self) -> Option<&[u8]> {
-        // In a Lua pattern, the first member of a set can be `]` itself, and `%` escapes a later one.
+    /// Consumes a character set up to its closing `]`, and returns the text between the brackets.
+    /// Returns None if the `]` is missing.
+    fn take_set_body(&mut self) -> Option<&[u8]> {
         let text = self.rest;
         let mut end = 0;
         loop {
-            end += if *text.get(end)? == b'%' { 2 } else { 1 };
+            // Skip a member before looking for `]`, because the first member may be a literal `]`.
+            let is_escape = *text.get(end)? == b'%';
+            end += if is_escape { 2 } else { 1 };
             if *text.get(end)? == b']' {
                 self.rest = &text[end + 1..];
                 return Some(&text[..end]);
@@ -294,8 +329,8 @@ impl Parser<'_> {
     fn push_repeated(&mut self, set: ByteSet) {
         let repeat = match self.rest.first() {
             Some(b'?') => Repeat::Optional,
-            Some(b'*') => Repeat::Greedy(0),
-            Some(b'+') => Repeat::Greedy(1),
+            Some(b'*') => Repeat::Greedy { min_bytes: 0 },
+            Some(b'+') => Repeat::Greedy { min_bytes: 1 },
             Some(b'-') => Repeat::Lazy,
             _ => Repeat::Once,
         };
@@ -312,156 +347,168 @@ impl Parser<'_> {
     }
 }
 
-/// Another match of a repeated item, to try if the rest of the pattern does not match.
-enum Fallback {
-    /// Match up to the byte before `end`, unless that is before `min_end`, then continue after the item.
-    Shorter { item: usize, min_end: usize, end: usize },
-    /// Match one more byte at `at`, then continue after the item.
-    Longer { item: usize, at: usize },
+/// Progress of a match: the next element of the pattern, and the next byte of the searched string.
+#[derive(Clone, Copy)]
+struct Cursor {
+    item_index: usize,
+    offset: usize,
 }
 
-struct Run<'a> {
+impl Cursor {
+    /// Returns the cursor for the pattern element after `item_index`, starting at `offset`.
+    const fn after_item(item_index: usize, offset: usize) -> Self {
+        Self { item_index: item_index + 1, offset }
+    }
+}
+
+/// Backtracking point: a repetition that can match another number of bytes if the rest of the pattern
+/// fails.
+enum Fallback {
+    /// A greedy repetition that ends at `end`, and can give back bytes down to `min_end`.
+    Shorter { item_index: usize, min_end: usize, end: usize },
+    /// A lazy repetition that ends at `end`, and can try to match one more byte.
+    Longer { item_index: usize, end: usize },
+}
+
+/// State of one search for a pattern.
+struct Matcher<'a> {
     pattern: &'a Pattern,
     subject: &'a [u8],
     captures: Vec<Capture>,
     fallbacks: Vec<Fallback>,
-    steps: usize,
-    check: &'a dyn Fn() -> mlua::Result<()>,
+    steps_since_check: usize,
+    check_interrupt: &'a dyn Fn() -> mlua::Result<()>,
 }
 
-impl Run<'_> {
-    /// Returns the end of the match that starts at `start`, or None if there is none.
+impl Matcher<'_> {
+    /// Returns the end of the match that starts at `start`, or None if the pattern does not match there.
     fn match_at(&mut self, start: usize) -> mlua::Result<Option<usize>> {
         self.fallbacks.clear();
-        let (mut item, mut at) = (0, start);
+        let mut cursor = Cursor { item_index: 0, offset: start };
         loop {
             self.count_steps(1)?;
-            if item == self.pattern.items.len() {
-                return Ok(Some(at));
+            if cursor.item_index == self.pattern.items.len() {
+                return Ok(Some(cursor.offset));
             }
-            let next = match self.match_item(item, at)? {
-                Some(next) => Some((item + 1, next)),
-                None => self.backtrack()?,
+            cursor = match self.match_item(cursor)? {
+                Some(end) => Cursor::after_item(cursor.item_index, end),
+                None => match self.backtrack()? {
+                    Some(retry) => retry,
+                    None => return Ok(None),
+                },
             };
-            let Some(next) = next else { return Ok(None) };
-            (item, at) = next;
         }
     }
 
-    /// Returns the position after the item if the item matches at `at`.
-    fn match_item(&mut self, item: usize, at: usize) -> mlua::Result<Option<usize>> {
-        // The items are those of Lua's patterns, such as `%a*` or `%b()`.
-        let subject = self.subject;
-        Ok(match &self.pattern.items[item] {
-            Item::Bytes(set, repeat) => return self.match_repeated(item, set, *repeat, at),
-            Item::Open(index) => {
-                self.captures[*index] = Capture::Bytes(at, at);
-                Some(at)
+    /// Matches one element of the pattern. Returns the offset at which its match ends, or None if it
+    /// does not match.
+    fn match_item(&mut self, cursor: Cursor) -> mlua::Result<Option<usize>> {
+        let Cursor { item_index, offset } = cursor;
+        Ok(match &self.pattern.items[item_index] {
+            Item::Bytes(set, repeat) => self.match_repeated(set, *repeat, cursor)?,
+            Item::OpenCapture(index) => {
+                self.captures[*index] = Capture::Bytes(offset, offset);
+                Some(offset)
             }
-            Item::Position(index) => {
-                self.captures[*index] = Capture::Position(at);
-                Some(at)
+            Item::CapturePosition(index) => {
+                self.captures[*index] = Capture::Position(offset);
+                Some(offset)
             }
-            Item::Close(index) => {
+            Item::CloseCapture(index) => {
                 if let Capture::Bytes(_, end) = &mut self.captures[*index] {
-                    *end = at;
+                    *end = offset;
                 }
-                Some(at)
+                Some(offset)
             }
-            Item::Balanced(open, close) => self.balanced(*open, *close, at)?,
-            // `%f[set]` matches where the bytes of a set begin.
-            Item::Frontier(set) => {
-                let before = at.checked_sub(1).map_or(0, |before| subject[before]);
-                let here = subject.get(at).copied().unwrap_or(0);
-                (!set.contains(before) && set.contains(here)).then_some(at)
-            }
-            Item::BackReference(index) => {
-                let Capture::Bytes(start, end) = self.captures[*index] else { return Ok(None) };
-                // The comparison of 64 bytes takes about as long as one step.
-                self.count_steps((end - start) / 64)?;
-                subject[at..].starts_with(&subject[start..end]).then_some(at + end - start)
-            }
-            Item::End => (at == subject.len()).then_some(at),
+            Item::Balanced { open, close } => self.match_balanced(*open, *close, offset)?,
+            Item::Frontier(set) => self.enters_set_at(set, offset).then_some(offset),
+            Item::BackReference(index) => self.match_back_reference(*index, offset)?,
+            Item::End => (offset == self.subject.len()).then_some(offset),
         })
     }
 
+    /// Matches a repeated set of bytes, and returns the offset at which the match ends.
     fn match_repeated(
         &mut self,
-        item: usize,
         set: &ByteSet,
         repeat: Repeat,
-        at: usize,
+        cursor: Cursor,
     ) -> mlua::Result<Option<usize>> {
-        // A repeated item first matches as many bytes as possible, or with `-` as few as possible. If the
-        // rest of the pattern then fails, `backtrack` tries the fallbacks.
-        let is_here = self.subject.get(at).is_some_and(|byte| set.contains(*byte));
+        // Try the preferred length first, and record a fallback so that backtracking can try others.
+        let Cursor { item_index, offset: start } = cursor;
         Ok(match repeat {
-            Repeat::Once => is_here.then_some(at + 1),
-            Repeat::Optional => {
-                if is_here {
-                    self.fallbacks.push(Fallback::Shorter { item, min_end: at, end: at + 1 });
-                }
-                Some(at + usize::from(is_here))
+            Repeat::Once => self.is_in_set(set, start).then_some(start + 1),
+            Repeat::Optional if self.is_in_set(set, start) => {
+                let end = start + 1;
+                self.fallbacks.push(Fallback::Shorter { item_index, min_end: start, end });
+                Some(end)
             }
-            Repeat::Greedy(min_bytes) => {
-                let mut end = at;
-                while self.subject.get(end).is_some_and(|byte| set.contains(*byte)) {
+            Repeat::Optional => Some(start),
+            Repeat::Greedy { min_bytes } => {
+                let mut end = start;
+                while self.is_in_set(set, end) {
                     self.count_steps(1)?;
                     end += 1;
                 }
-                let min_end = at + min_bytes;
+                let min_end = start + min_bytes;
                 if end < min_end {
                     return Ok(None);
                 }
-                self.fallbacks.push(Fallback::Shorter { item, min_end, end });
+                self.fallbacks.push(Fallback::Shorter { item_index, min_end, end });
                 Some(end)
             }
             Repeat::Lazy => {
-                self.fallbacks.push(Fallback::Longer { item, at });
-                Some(at)
+                self.fallbacks.push(Fallback::Longer { item_index, end: start });
+                Some(start)
             }
         })
     }
 
-    /// Returns the next item and position to try, or None if no fallback is left.
-    fn backtrack(&mut self) -> mlua::Result<Option<(usize, usize)>> {
-        // The rest of the pattern did not match, so the last repeated item has to match more or fewer bytes.
+    /// Changes the length of the latest repetition that has an untried length. Returns where matching
+    /// continues, or None if all lengths were tried.
+    fn backtrack(&mut self) -> mlua::Result<Option<Cursor>> {
         while let Some(fallback) = self.fallbacks.pop() {
             self.count_steps(1)?;
             match fallback {
-                Fallback::Shorter { item, min_end, end } if end > min_end => {
-                    let end = end - 1;
-                    self.fallbacks.push(Fallback::Shorter { item, min_end, end });
-                    return Ok(Some((item + 1, end)));
-                }
-                Fallback::Longer { item, at } => {
-                    let Item::Bytes(set, _) = &self.pattern.items[item] else {
-                        unreachable!("only bytes are repeated")
-                    };
-                    if self.subject.get(at).is_some_and(|byte| set.contains(*byte)) {
-                        self.fallbacks.push(Fallback::Longer { item, at: at + 1 });
-                        return Ok(Some((item + 1, at + 1)));
+                // A greedy repetition gives back one byte.
+                Fallback::Shorter { item_index, min_end, end } => {
+                    if end > min_end {
+                        let end = end - 1;
+                        self.fallbacks.push(Fallback::Shorter { item_index, min_end, end });
+                        return Ok(Some(Cursor::after_item(item_index, end)));
                     }
                 }
-                Fallback::Shorter { .. } => {}
+                // A lazy repetition takes one more byte.
+                Fallback::Longer { item_index, end } => {
+                    let Item::Bytes(set, _) = &self.pattern.items[item_index] else {
+                        unreachable!("only sets of bytes are repeated")
+                    };
+                    if self.is_in_set(set, end) {
+                        let end = end + 1;
+                        self.fallbacks.push(Fallback::Longer { item_index, end });
+                        return Ok(Some(Cursor::after_item(item_index, end)));
+                    }
+                }
             }
         }
         Ok(None)
     }
 
-    /// Returns the end of the text that starts with `open` and ends with the matching `close`.
-    fn balanced(&mut self, open: u8, close: u8, at: usize) -> mlua::Result<Option<usize>> {
-        if self.subject.get(at) != Some(&open) {
+    /// Matches text from `open` to the matching `close`, and returns the offset at which it ends.
+    fn match_balanced(&mut self, open: u8, close: u8, start: usize) -> mlua::Result<Option<usize>> {
+        if self.subject.get(start) != Some(&open) {
             return Ok(None);
         }
+        // Scan for the closing byte that balances the opening one, as with nested parentheses.
         let mut depth = 1_usize;
-        for position in at + 1..self.subject.len() {
+        for offset in start + 1..self.subject.len() {
             self.count_steps(1)?;
-            let byte = self.subject[position];
+            let byte = self.subject[offset];
             if byte == close {
                 depth -= 1;
                 if depth == 0 {
-                    return Ok(Some(position + 1));
+                    let match_end = offset + 1;
+                    return Ok(Some(match_end));
                 }
             } else if byte == open {
                 depth += 1;
@@ -470,12 +517,36 @@ impl Run<'_> {
         Ok(None)
     }
 
-    /// Counts steps, and calls the caller's check after every [`STEPS_PER_CHECK`] steps.
+    /// Matches the text of an earlier capture again, and returns the offset at which it ends.
+    fn match_back_reference(
+        &mut self,
+        capture_index: usize,
+        offset: usize,
+    ) -> mlua::Result<Option<usize>> {
+        let Capture::Bytes(start, end) = self.captures[capture_index] else { return Ok(None) };
+        let captured = &self.subject[start..end];
+        self.count_steps(captured.len() / BYTES_COMPARED_PER_STEP)?;
+        Ok(self.subject[offset..].starts_with(captured).then_some(offset + captured.len()))
+    }
+
+    /// Returns true if the byte at `offset` is in the set and the byte before it is not.
+    fn enters_set_at(&self, set: &ByteSet, offset: usize) -> bool {
+        // As in Lua, the string counts as surrounded by zero bytes.
+        let previous = if offset == 0 { 0 } else { self.subject[offset - 1] };
+        let current = self.subject.get(offset).copied().unwrap_or(0);
+        !set.contains(previous) && set.contains(current)
+    }
+
+    fn is_in_set(&self, set: &ByteSet, offset: usize) -> bool {
+        self.subject.get(offset).is_some_and(|byte| set.contains(*byte))
+    }
+
+    /// Counts matching work, and checks every [`STEPS_PER_CHECK`] steps whether the script has to stop.
     fn count_steps(&mut self, steps: usize) -> mlua::Result<()> {
-        self.steps += steps;
-        if self.steps >= STEPS_PER_CHECK {
-            self.steps = 0;
-            (self.check)()?;
+        self.steps_since_check += steps;
+        if self.steps_since_check >= STEPS_PER_CHECK {
+            self.steps_since_check = 0;
+            (self.check_interrupt)()?;
         }
         Ok(())
     }

@@ -8,15 +8,15 @@ use mlua::{Lua, MultiValue, Value as LuaValue};
 use super::SandboxOptions;
 use crate::error::{Error, ErrorKind, Result};
 use crate::lua::call_error::CallError;
-use crate::lua::error_object::{describe_raw, engine_error};
+use crate::lua::error_object::{describe_without_metamethods, engine_error};
 use crate::lua::interrupt::Interrupt;
 use crate::lua::memory::{is_memory_error, is_mlua_memory_error};
 use crate::lua::script::{Thrown, run_stoppable};
-use crate::lua::value::{self, Purpose};
+use crate::lua::value::{self, ReadLimits};
 use crate::value::Value;
 
-/// A script with its limits, ready to be sent to its thread.
-pub(super) struct Run {
+/// A script with its limits, which the sandbox hands to a blocking thread.
+pub(super) struct ScriptJob {
     pub(super) script: Script,
     pub(super) deadline: Instant,
     pub(super) interrupt: Interrupt,
@@ -30,28 +30,34 @@ pub(super) struct Script {
     pub(super) arguments: Vec<Value>,
 }
 
-impl Run {
+impl ScriptJob {
     /// Runs the script and converts its results. The limits also apply to the conversion.
     pub(super) async fn run<T>(self, lua: &Lua, convert: Convert<T>) -> Result<T> {
         let Self { script, deadline, interrupt, limit_errors } = self;
+
+        // Run the script until it ends, is interrupted or times out.
         let running = interrupt.run(script.call(lua));
-        let Ok(ended) = tokio::time::timeout_at(deadline.into(), running).await else {
-            interrupt.stop(limit_errors.time.clone());
-            return Err(limit_errors.time);
+        let script_result = match tokio::time::timeout_at(deadline.into(), running).await {
+            Ok(Ok(script_result)) => script_result,
+            Ok(Err(stop_reason)) => return Err(stop_reason),
+            Err(_timed_out) => {
+                interrupt.stop(limit_errors.time.clone());
+                return Err(limit_errors.time);
+            }
         };
-        // `ended` is an error if the script was stopped, and otherwise what the script returned or threw.
-        let thrown = match ended? {
-            Ok(values) => match convert(values) {
-                Ok(converted) => return Ok(converted),
-                Err(CallError::Failed(error) | CallError::Malformed(error)) => return Err(error),
-                Err(CallError::Lua(error)) => Thrown::Lua(error),
-            },
+
+        let thrown = match script_result.map(convert) {
+            Ok(Ok(converted)) => return Ok(converted),
+            Ok(Err(CallError::Failed(error) | CallError::Malformed(error))) => return Err(error),
+            Ok(Err(CallError::Lua(error))) => Thrown::Lua(error),
             Err(thrown) => thrown,
         };
+
+        // An exceeded limit ends the sandbox, and takes precedence over the script's own error.
         if is_out_of_memory(&thrown) {
             interrupt.stop(limit_errors.memory);
         }
-        Err(interrupt.stopped().unwrap_or_else(|| script_error(&thrown)))
+        Err(interrupt.stopped().unwrap_or_else(|| to_engine_error(&thrown)))
     }
 }
 
@@ -96,13 +102,13 @@ impl LimitErrors {
     }
 }
 
-/// Returns a copy of the first result, or None if it is nil.
+/// Copies the first return value of a script out of Lua. Returns None if the value is nil.
 pub(super) fn first_value(results: MultiValue) -> Result<Option<Value>, CallError> {
     match results.front() {
         None | Some(LuaValue::Nil) => Ok(None),
         Some(value) => {
-            let purpose = Purpose { participle: "returned", ..Purpose::STORE };
-            value::from_lua("the result", value, purpose).map(Some)
+            let limits = ReadLimits { action: "returned", ..ReadLimits::FOR_STORE };
+            value::from_lua("the result", value, limits).map(Some)
         }
     }
 }
@@ -115,19 +121,15 @@ fn is_out_of_memory(thrown: &Thrown) -> bool {
 }
 
 /// Converts a script's error into an engine error, with the stack in its details.
-fn script_error(thrown: &Thrown) -> Error {
-    let text = match thrown {
-        Thrown::Value(value) => describe_raw(value),
-        Thrown::Lua(error) => error.to_string(),
+fn to_engine_error(thrown: &Thrown) -> Error {
+    let (text, original_error) = match thrown {
+        Thrown::Value(value) => (describe_without_metamethods(value), engine_error(value)),
+        Thrown::Lua(error) => (error.to_string(), None),
     };
-    let (message, stack) = match text.find("\nstack traceback:") {
-        Some(end) => text.split_at(end),
-        None => (&*text, ""),
-    };
-    let error = match thrown {
-        Thrown::Value(value) => engine_error(value),
-        Thrown::Lua(_) => None,
-    };
-    let error = error.unwrap_or_else(|| Error::new(ErrorKind::Unknown, message));
+    let stack_start = text.find("\nstack traceback:").unwrap_or(text.len());
+    let (message, stack) = text.split_at(stack_start);
+
+    // An error that came from the engine keeps its kind and details.
+    let error = original_error.unwrap_or_else(|| Error::new(ErrorKind::Unknown, message));
     error.with_detail("stack", stack)
 }

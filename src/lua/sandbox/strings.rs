@@ -3,44 +3,54 @@
 
 use mlua::{FromLuaMulti, IntoLua, Lua, LuaString, MultiValue, Table, Value as LuaValue, Variadic};
 
-use super::pattern::{Capture, Match, Pattern};
+use super::pattern::{Capture, Caret, Match, Pattern};
 use crate::lua::interrupt::Interrupt;
 use crate::lua::memory::NOT_ENOUGH_MEMORY;
 use crate::lua::value::type_of;
 
-/// Adds the functions and the mark `FAULT` to the table that `guard.lua` receives. A result of
-/// `expand` has at most `bytes_max` bytes.
-pub(super) fn add(lua: &Lua, rust: &Table, bytes_max: usize) -> mlua::Result<()> {
-    rust.raw_set("FAULT", fault_mark())?;
-    add_function(lua, rust, "text", text)?;
-    add_function(lua, rust, "place", place)?;
-    add_function(lua, rust, "find", |lua, arguments| find(lua, Function::Find, arguments))?;
-    add_function(lua, rust, "match", |lua, arguments| find(lua, Function::Match, arguments))?;
-    add_function(lua, rust, "search", search)?;
-    add_function(lua, rust, "expand", move |lua, arguments| expand(lua, arguments, bytes_max))
+/// Adds the Rust helpers for pattern matching to the table that `guard.lua` receives.
+///
+/// `replacement_bytes_max` limits the replacement for one match of `string.gsub`.
+pub(super) fn add_helpers(
+    lua: &Lua,
+    helpers: &Table,
+    replacement_bytes_max: usize,
+) -> mlua::Result<()> {
+    helpers.raw_set("FAULT", error_marker())?;
+    add_helper(lua, helpers, "text", text)?;
+    add_helper(lua, helpers, "place", gmatch_start)?;
+    add_helper(lua, helpers, "find", |lua, arguments| {
+        first_match(lua, StringMethod::Find, arguments)
+    })?;
+    add_helper(lua, helpers, "match", |lua, arguments| {
+        first_match(lua, StringMethod::Match, arguments)
+    })?;
+    add_helper(lua, helpers, "search", next_match)?;
+    add_helper(lua, helpers, "expand", move |lua, arguments| {
+        expand(lua, arguments, replacement_bytes_max)
+    })
 }
 
-/// Adds a function to the table that `guard.lua` receives.
-fn add_function<A: FromLuaMulti>(
+/// Adds a Rust function to the table of helpers that `guard.lua` receives.
+fn add_helper<A: FromLuaMulti>(
     lua: &Lua,
-    rust: &Table,
+    helpers: &Table,
     name: &str,
     function: impl Fn(&Lua, A) -> mlua::Result<MultiValue> + Send + 'static,
 ) -> mlua::Result<()> {
-    // Rust can't raise an error with the line of the script. So the function returns the mark and the
-    // message of a `RuntimeError`, and `guard.lua` raises it.
-    let function = lua.create_function(move |lua, arguments| match function(lua, arguments) {
+    let helper = lua.create_function(move |lua, arguments| match function(lua, arguments) {
+        // Return the message for Lua code to raise, because only Lua can add the script's line number.
         Err(mlua::Error::RuntimeError(message)) => {
-            Ok(MultiValue::from_vec(vec![fault_mark(), message.into_lua(lua)?]))
+            Ok(MultiValue::from_vec(vec![error_marker(), message.into_lua(lua)?]))
         }
         results => results,
     })?;
-    rust.raw_set(name, function)
+    helpers.raw_set(name, helper)
 }
 
-/// First result of a call that returns an error message. No other result of these functions is a
-/// light userdata.
-const fn fault_mark() -> LuaValue {
+/// Returns the sentinel that a failed string helper returns before its error message. No successful
+/// result equals the sentinel.
+const fn error_marker() -> LuaValue {
     LuaValue::NULL
 }
 
@@ -48,129 +58,155 @@ const fn fault_mark() -> LuaValue {
 /// functions.
 fn text(
     lua: &Lua,
-    (value, position, function): (LuaValue, i64, LuaString),
+    (value, argument_number, function): (LuaValue, i64, LuaString),
 ) -> mlua::Result<MultiValue> {
-    let text = as_text(lua, value, position, &function.to_string_lossy())?;
+    let text = as_text(lua, value, argument_number, &function.to_string_lossy())?;
     Ok(one(LuaValue::String(text)))
 }
 
-fn as_text(lua: &Lua, value: LuaValue, position: i64, function: &str) -> mlua::Result<LuaString> {
+fn as_text(
+    lua: &Lua,
+    value: LuaValue,
+    argument_number: i64,
+    function: &str,
+) -> mlua::Result<LuaString> {
     let what = type_of(&value);
     lua.coerce_string(value)?.ok_or_else(|| {
         mlua::Error::runtime(format!(
-            "bad argument #{position} to '{function}' (a string expected, not {what})"
+            "bad argument #{argument_number} to '{function}' (a string expected, not {what})"
         ))
     })
 }
 
-/// Returns the position at which a search starts, counted from 1. If the start is beyond the end of
-/// the text, returns the length plus 2.
-fn place(lua: &Lua, (text, init): (LuaString, LuaValue)) -> mlua::Result<MultiValue> {
-    let length = text.as_bytes().len();
-    let start = start_of(lua, length, init, "gmatch")?.unwrap_or(length + 1);
-    Ok(one((start + 1).into_lua(lua)?))
+/// Returns the 1-based position at which `string.gmatch` starts to search.
+fn gmatch_start(lua: &Lua, (subject, position): (LuaString, LuaValue)) -> mlua::Result<MultiValue> {
+    let length = subject.as_bytes().len();
+    // Even an empty pattern does not match at this offset.
+    let offset_past_end = length + 1;
+    let offset = start_offset(lua, length, position, "gmatch")?.unwrap_or(offset_past_end);
+    Ok(one(lua_position(offset).into_lua(lua)?))
 }
 
-/// Converts a script's start position to an offset counted from 0. A script counts from 1, or from
-/// the end with a negative number. Returns None if the position is beyond the end.
-fn start_of(
+/// Converts the start position that a script passed into a 0-based offset. Returns None if the
+/// position is beyond the end of the string.
+fn start_offset(
     lua: &Lua,
     length: usize,
-    init: LuaValue,
+    position: LuaValue,
     function: &str,
 ) -> mlua::Result<Option<usize>> {
-    if init.is_nil() {
+    if position.is_nil() {
         return Ok(Some(0));
     }
-    let what = type_of(&init);
-    let init = lua.coerce_integer(init)?.ok_or_else(|| {
+    let actual_type = type_of(&position);
+    let position = lua.coerce_integer(position)?.ok_or_else(|| {
         mlua::Error::runtime(format!(
-            "bad argument #3 to '{function}' (an integer expected, not {what})"
+            "bad argument #3 to '{function}' (an integer expected, not {actual_type})"
         ))
     })?;
-    let distance = usize::try_from(init.unsigned_abs()).unwrap_or(usize::MAX);
-    let start =
-        if init >= 0 { distance.saturating_sub(1) } else { length.saturating_sub(distance) };
-    Ok((start <= length).then_some(start))
+
+    // Lua counts positions from 1, and negative positions backwards from the end.
+    let magnitude = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
+    let offset =
+        if position >= 0 { magnitude.saturating_sub(1) } else { length.saturating_sub(magnitude) };
+    Ok((offset <= length).then_some(offset))
 }
 
-/// Function of Lua that decides the results of a search.
-#[derive(Clone, Copy)]
-enum Function {
+/// Converts a 0-based offset into Lua's 1-based position.
+const fn lua_position(offset: usize) -> usize {
+    offset + 1
+}
+
+/// Lua string function that a search implements. The functions differ in what they return.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StringMethod {
     /// `string.find` returns start, end and captures.
     Find,
-    /// `string.match` returns the captures, or the whole match if there are none.
+    /// `string.match` returns the captures, or the whole match if the pattern has no captures.
     Match,
 }
 
-/// Finds the first match, for `find` and `match`.
-fn find(
+/// Implements Lua's `string.find` and `string.match`, which return the first match of a pattern.
+fn first_match(
     lua: &Lua,
-    function: Function,
-    (subject, pattern, init, is_plain): (LuaValue, LuaValue, LuaValue, Option<bool>),
+    method: StringMethod,
+    (subject, pattern, position, is_plain): (LuaValue, LuaValue, LuaValue, Option<bool>),
 ) -> mlua::Result<MultiValue> {
-    let name = match function {
-        Function::Find => "find",
-        Function::Match => "match",
+    const SUBJECT_ARGUMENT: i64 = 1;
+    const PATTERN_ARGUMENT: i64 = 2;
+
+    let method_name = match method {
+        StringMethod::Find => "find",
+        StringMethod::Match => "match",
     };
-    let subject = as_text(lua, subject, 1, name)?;
-    let pattern = as_text(lua, pattern, 2, name)?;
-    let (bytes, pattern) = (subject.as_bytes(), pattern.as_bytes());
-    let Some(start) = start_of(lua, bytes.len(), init, name)? else {
+    let subject = as_text(lua, subject, SUBJECT_ARGUMENT, method_name)?;
+    let pattern = as_text(lua, pattern, PATTERN_ARGUMENT, method_name)?;
+    let subject = subject.as_bytes();
+    let pattern = pattern.as_bytes();
+    let Some(start) = start_offset(lua, subject.len(), position, method_name)? else {
         return Ok(one(LuaValue::Nil));
     };
-    let is_literal = is_plain == Some(true) || !pattern.iter().any(|byte| MAGIC.contains(byte));
-    let found = if is_literal && matches!(function, Function::Find) {
-        let place = memchr::memmem::find(&bytes[start..], &pattern);
-        place.map(|place| Match {
-            start: start + place,
-            end: start + place + pattern.len(),
-            captures: Vec::new(),
-        })
+
+    let is_literal =
+        is_plain == Some(true) || !pattern.iter().any(|byte| SPECIAL_BYTES.contains(byte));
+    let found = if is_literal && method == StringMethod::Find {
+        find_literal(&subject, &pattern, start)
     } else {
-        let pattern = Pattern::parse(&pattern, true).map_err(mlua::Error::runtime)?;
-        pattern.search(&bytes, start, None, &|| check(lua))?
+        let pattern = Pattern::parse(&pattern, Caret::Anchor).map_err(mlua::Error::runtime)?;
+        let previous_end = None;
+        pattern.search(&subject, start, previous_end, &|| check_interrupt(lua))?
     };
-    results(lua, &bytes, found, function)
+    match_to_lua(lua, &subject, found, method)
 }
 
-/// Finds the next match, for `gmatch` and `gsub`.
-fn search(
+fn find_literal(subject: &[u8], literal: &[u8], from: usize) -> Option<Match> {
+    let start = from + memchr::memmem::find(&subject[from..], literal)?;
+    Some(Match { start, end: start + literal.len(), captures: Vec::new() })
+}
+
+/// Finds the next match for Lua's `string.gmatch` or `string.gsub`.
+fn next_match(
     lua: &Lua,
-    (subject, pattern, from, last, has_anchor): (LuaString, LuaString, usize, Option<usize>, bool),
+    arguments: (LuaString, LuaString, usize, Option<usize>, bool),
 ) -> mlua::Result<MultiValue> {
-    let bytes = subject.as_bytes();
-    let pattern = Pattern::parse(&pattern.as_bytes(), has_anchor).map_err(mlua::Error::runtime)?;
-    let found = pattern.search(&bytes, from - 1, last, &|| check(lua))?;
-    results(lua, &bytes, found, Function::Find)
+    let (subject, pattern, position, previous_end, caret_is_anchor) = arguments;
+    let subject = subject.as_bytes();
+    let caret = if caret_is_anchor { Caret::Anchor } else { Caret::Literal };
+    let pattern = Pattern::parse(&pattern.as_bytes(), caret).map_err(mlua::Error::runtime)?;
+
+    // Lua counts positions from 1.
+    let offset = position - 1;
+    let found = pattern.search(&subject, offset, previous_end, &|| check_interrupt(lua))?;
+    match_to_lua(lua, &subject, found, StringMethod::Find)
 }
 
 /// Returns an error if the script has to stop.
-fn check(lua: &Lua) -> mlua::Result<()> {
+fn check_interrupt(lua: &Lua) -> mlua::Result<()> {
     lua.app_data_ref::<Interrupt>().expect("a sandbox has an interrupt").check()
 }
 
-/// Returns the results of a search, or nil if there is no match.
-fn results(
+/// Converts a match into the return values of `string.find` or `string.match`. No match becomes nil.
+fn match_to_lua(
     lua: &Lua,
     subject: &[u8],
     found: Option<Match>,
-    function: Function,
+    method: StringMethod,
 ) -> mlua::Result<MultiValue> {
     let Some(Match { start, end, captures }) = found else {
         return Ok(one(LuaValue::Nil));
     };
-    let part =
+    let substring =
         |start: usize, end: usize| lua.create_string(&subject[start..end]).map(LuaValue::String);
-    let mut results = match function {
-        Function::Find => vec![(start + 1).into_lua(lua)?, end.into_lua(lua)?],
-        Function::Match if captures.is_empty() => vec![part(start, end)?],
-        Function::Match => Vec::new(),
+    let mut results = match method {
+        // Lua's 1-based inclusive end equals the 0-based exclusive end.
+        StringMethod::Find => vec![lua_position(start).into_lua(lua)?, end.into_lua(lua)?],
+        StringMethod::Match if captures.is_empty() => vec![substring(start, end)?],
+        StringMethod::Match => Vec::new(),
     };
     for capture in captures {
         results.push(match capture {
-            Capture::Bytes(start, end) => part(start, end)?,
-            Capture::Position(place) => (place + 1).into_lua(lua)?,
+            Capture::Bytes(start, end) => substring(start, end)?,
+            Capture::Position(offset) => lua_position(offset).into_lua(lua)?,
         });
     }
     Ok(MultiValue::from_vec(results))
@@ -222,4 +258,4 @@ fn one(value: LuaValue) -> MultiValue {
 }
 
 /// Bytes with a special meaning in patterns.
-const MAGIC: &[u8] = b"^$*+?.([%-";
+const SPECIAL_BYTES: &[u8] = b"^$*+?.([%-";

@@ -9,34 +9,35 @@ use serde::de::{
 };
 use serde::forward_to_deserialize_any;
 
-use super::{Problem, item_key};
+use super::{item_key, too_deep_error};
 use crate::limits::VALUE_DEPTH_MAX;
-use crate::value::{Table, TableKey, Value};
+use crate::value::{ConversionError, Table, TableKey, Value};
 
 /// The error for a table or value that does not describe an enum variant.
 const NO_VARIANT: &str =
     "expected the name of an enum variant, or a table with this name as its only key";
 
-/// Kind of keys that a table must have.
+type Result<T> = std::result::Result<T, ConversionError>;
+
+/// Rust type into which the key-value pairs of a table are deserialized.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum KeyKind {
-    Any,
-    /// Names of the fields of a struct.
-    FieldName,
+enum Target {
+    Map,
+    Struct,
 }
 
 /// Deserializes one value or key.
 #[derive(Clone, Copy)]
 pub(super) struct ValueDeserializer<'de> {
-    data: Data<'de>,
-    /// Number of tables that contain the value.
+    input: Input<'de>,
+    /// Nesting depth of the value; 0 at the top level.
     depth: usize,
 }
 
-/// A borrowed value or key.
+/// Input of the deserializer, borrowed from a [`Value`] or a [`TableKey`].
 #[derive(Clone, Copy)]
-enum Data<'de> {
-    /// An absent item of a tuple, or the content of an enum variant without content.
+enum Input<'de> {
+    /// No value: the table lacks this tuple item, or an enum variant is given by its name alone.
     Missing,
     Boolean(bool),
     Integer(i64),
@@ -45,7 +46,7 @@ enum Data<'de> {
     Table(&'de Table),
 }
 
-impl<'de> From<&'de Value> for Data<'de> {
+impl<'de> From<&'de Value> for Input<'de> {
     fn from(value: &'de Value) -> Self {
         match value {
             Value::Boolean(boolean) => Self::Boolean(*boolean),
@@ -57,7 +58,7 @@ impl<'de> From<&'de Value> for Data<'de> {
     }
 }
 
-impl<'de> From<&'de TableKey> for Data<'de> {
+impl<'de> From<&'de TableKey> for Input<'de> {
     fn from(key: &'de TableKey) -> Self {
         match key {
             TableKey::Boolean(boolean) => Self::Boolean(*boolean),
@@ -70,102 +71,104 @@ impl<'de> From<&'de TableKey> for Data<'de> {
 
 impl<'de> ValueDeserializer<'de> {
     pub(super) fn new(value: &'de Value) -> Self {
-        Self { data: value.into(), depth: 0 }
+        Self { input: value.into(), depth: 0 }
     }
 
     /// Creates the deserializer for a key or value of this table.
-    const fn nested(self, data: Data<'_>) -> ValueDeserializer<'_> {
-        ValueDeserializer { data, depth: self.depth + 1 }
+    const fn nested(self, input: Input<'_>) -> ValueDeserializer<'_> {
+        ValueDeserializer { input, depth: self.depth + 1 }
     }
 
     /// Returns the table, or an error if the value has another type.
-    fn table(self, expected: &dyn de::Expected) -> Result<&'de Table, Problem> {
-        match self.data {
-            Data::Table(_) if self.depth >= VALUE_DEPTH_MAX => Err(Problem::too_deep()),
-            Data::Table(table) => Ok(table),
+    fn table(self, expected: &dyn de::Expected) -> Result<&'de Table> {
+        match self.input {
+            Input::Table(_) if self.depth >= VALUE_DEPTH_MAX => Err(too_deep_error()),
+            Input::Table(table) => Ok(table),
             _ => Err(self.unexpected(expected)),
         }
     }
 
     /// Returns the error for a value of the wrong type.
-    fn unexpected(self, expected: &dyn de::Expected) -> Problem {
-        let unexpected = match self.data {
-            Data::Missing => return Problem::new("the value is missing"),
-            Data::Boolean(boolean) => Unexpected::Bool(boolean),
-            Data::Integer(integer) => Unexpected::Signed(integer),
-            Data::Float(float) => Unexpected::Float(float),
-            Data::String(bytes) => match std::str::from_utf8(bytes) {
+    fn unexpected(self, expected: &dyn de::Expected) -> ConversionError {
+        let unexpected = match self.input {
+            Input::Missing => return ConversionError::new("the value is missing"),
+            Input::Boolean(boolean) => Unexpected::Bool(boolean),
+            Input::Integer(integer) => Unexpected::Signed(integer),
+            Input::Float(float) => Unexpected::Float(float),
+            Input::String(bytes) => match std::str::from_utf8(bytes) {
                 Ok(text) => Unexpected::Str(text),
                 Err(_) => Unexpected::Bytes(bytes),
             },
-            Data::Table(_) => Unexpected::Other("table"),
+            Input::Table(_) => Unexpected::Other("table"),
         };
-        Problem::invalid_type(unexpected, expected)
+        ConversionError::invalid_type(unexpected, expected)
     }
 
-    /// Reads a table that has only an array part.
-    fn list<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+    /// Deserializes a table as a list. Its keys must be exactly 1 to n.
+    fn list<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let table = self.table(&visitor)?;
-        if let Some((key, _)) = table.other().next() {
+        if let Some((key, _)) = table.non_array_pairs().next() {
             let key = key.path_step();
-            return Err(Problem::new(format!("a list cannot have the key {key}")));
+            return Err(ConversionError::new(format!("a list cannot have the key {key}")));
         }
         visitor.visit_seq(Items { table, parent: self, next: 0, count: table.array().len() })
     }
 
-    /// Reads a table as a tuple of `count` items. Absent items can become None.
-    fn tuple<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Problem> {
-        // A table keeps the values of the keys 1 to n in `array`, and all other keys in `other`. If an item of
-        // the tuple is absent, the items after it are in `other`.
+    /// Deserializes a table as a tuple of `count` items. An item may be absent if its type is an `Option`.
+    fn tuple<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value> {
         let table = self.table(&visitor)?;
+
+        // Items may be absent, but every key must be a position within the tuple.
         let last = i64::try_from(count).unwrap_or(i64::MAX);
         let is_position =
             |key: &TableKey| matches!(key, TableKey::Integer(i) if (1..=last).contains(i));
-        if let Some((key, _)) = table.other().find(|(key, _)| !is_position(key)) {
+        if let Some((key, _)) = table.non_array_pairs().find(|(key, _)| !is_position(key)) {
             let key = key.path_step();
-            return Err(Problem::new(format!("a tuple of {count} cannot have the key {key}")));
+            return Err(ConversionError::new(format!(
+                "a tuple of {count} cannot have the key {key}"
+            )));
         }
         if table.array().len() > count {
-            return Err(Problem::invalid_length(table.array().len(), &visitor));
+            return Err(ConversionError::invalid_length(table.array().len(), &visitor));
         }
         visitor.visit_seq(Items { table, parent: self, next: 0, count })
     }
 
-    /// Reads a table as a map, or as a struct if the keys are field names.
-    fn map<V: Visitor<'de>>(self, key_kind: KeyKind, visitor: V) -> Result<V::Value, Problem> {
-        // First read the values of the keys 1 to n, then all other keys with their values. The visitor reads
-        // `key_data`, and `key` becomes a part of the path in an error.
+    /// Deserializes the key-value pairs of a table into a map or a struct.
+    fn map<V: Visitor<'de>>(self, target: Target, visitor: V) -> Result<V::Value> {
         let table = self.table(&visitor)?;
-        let array = table.array().iter().enumerate().map(|(index, value)| {
-            let key = item_key(index);
-            Pair { key_data: Data::Integer(index as i64 + 1), key, value }
-        });
-        let other = table.other().map(|(key, value)| Pair {
-            key_data: Data::from(key),
-            key: key.clone(),
+        // Array items have the implicit keys 1 to n.
+        let array_pairs = (1..).zip(table.array()).map(|(position, value)| Pair {
+            key: Input::Integer(position),
+            key_for_errors: TableKey::Integer(position),
             value,
         });
-        let pairs = array.chain(other);
-        visitor.visit_map(Pairs { pairs, parent: self, key_kind, next: None, left: table.len() })
+        let non_array_pairs = table.non_array_pairs().map(|(key, value)| Pair {
+            key: Input::from(key),
+            key_for_errors: key.clone(),
+            value,
+        });
+        let pairs = array_pairs.chain(non_array_pairs);
+        visitor.visit_map(Pairs { pairs, parent: self, target, next: None, left: table.len() })
     }
 }
 
 impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        match self.data {
-            Data::Missing => Err(self.unexpected(&visitor)),
-            Data::Boolean(boolean) => visitor.visit_bool(boolean),
-            Data::Integer(integer) => visitor.visit_i64(integer),
-            Data::Float(float) => visitor.visit_f64(float),
-            Data::String(bytes) => match std::str::from_utf8(bytes) {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.input {
+            Input::Missing => Err(self.unexpected(&visitor)),
+            Input::Boolean(boolean) => visitor.visit_bool(boolean),
+            Input::Integer(integer) => visitor.visit_i64(integer),
+            Input::Float(float) => visitor.visit_f64(float),
+            Input::String(bytes) => match std::str::from_utf8(bytes) {
                 Ok(text) => visitor.visit_borrowed_str(text),
                 Err(_) => visitor.visit_borrowed_bytes(bytes),
             },
             // A table whose keys are 1 to n is a list, also an empty one.
-            Data::Table(table) if table.other().len() == 0 => self.list(visitor),
-            Data::Table(_) => self.map(KeyKind::Any, visitor),
+            Input::Table(table) if table.non_array_pairs().len() == 0 => self.list(visitor),
+            Input::Table(_) => self.map(Target::Map, visitor),
         }
     }
 
@@ -173,13 +176,13 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 char str string identifier
     }
 
-    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        let exact = match self.data {
-            Data::Integer(integer) => {
+    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let exact = match self.input {
+            Input::Integer(integer) => {
                 let float = integer as f32;
                 (float as i128 == i128::from(integer)).then_some(float)
             }
-            Data::Float(float) => {
+            Input::Float(float) => {
                 let narrow = float as f32;
                 (f64::from(narrow) == float || float.is_nan()).then_some(narrow)
             }
@@ -188,8 +191,8 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
         visitor.visit_f32(exact.ok_or_else(|| self.unexpected(&"a float of 32 bits"))?)
     }
 
-    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        let Data::Integer(integer) = self.data else {
+    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let Input::Integer(integer) = self.input else {
             return self.deserialize_any(visitor);
         };
         let float = integer as f64;
@@ -199,27 +202,27 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
         visitor.visit_f64(float)
     }
 
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        match self.data {
-            Data::String(bytes) => visitor.visit_borrowed_bytes(bytes),
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.input {
+            Input::String(bytes) => visitor.visit_borrowed_bytes(bytes),
             _ => self.deserialize_any(visitor),
         }
     }
 
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_bytes(visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        match self.data {
-            Data::Missing => visitor.visit_none(),
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.input {
+            Input::Missing => visitor.visit_none(),
             _ => visitor.visit_some(self),
         }
     }
 
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        match self.data {
-            Data::Table(table) if table.is_empty() => visitor.visit_unit(),
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.input {
+            Input::Table(table) if table.is_empty() => visitor.visit_unit(),
             _ => Err(self.unexpected(&visitor)),
         }
     }
@@ -228,7 +231,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Problem> {
+    ) -> Result<V::Value> {
         self.deserialize_unit(visitor)
     }
 
@@ -236,19 +239,15 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Problem> {
+    ) -> Result<V::Value> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.list(visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        count: usize,
-        visitor: V,
-    ) -> Result<V::Value, Problem> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value> {
         self.tuple(count, visitor)
     }
 
@@ -257,12 +256,12 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
         _: &'static str,
         count: usize,
         visitor: V,
-    ) -> Result<V::Value, Problem> {
+    ) -> Result<V::Value> {
         self.tuple(count, visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
-        self.map(KeyKind::Any, visitor)
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.map(Target::Map, visitor)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -270,8 +269,8 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Problem> {
-        self.map(KeyKind::FieldName, visitor)
+    ) -> Result<V::Value> {
+        self.map(Target::Struct, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -279,27 +278,27 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'de> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Problem> {
+    ) -> Result<V::Value> {
         // An enum variant without content is a string with its name.
-        if let Data::String(_) = self.data {
-            let content = Self { data: Data::Missing, ..self };
+        if let Input::String(_) = self.input {
+            let content = Self { input: Input::Missing, ..self };
             return visitor.visit_enum(Variant { name: self, content });
         }
-        // Any other variant is a table, with the name as its only key, and the content as the value. `other`
-        // returns the keys that are not positions in a list.
+        // Any other variant is a table with a single pair: `{name = content}`.
         let table = self.table(&visitor)?;
-        let Some((key, content)) = table.other().next() else {
-            return Err(Problem::new(NO_VARIANT));
+        let Some((key, content)) = table.non_array_pairs().next() else {
+            return Err(ConversionError::new(NO_VARIANT));
         };
         if table.len() > 1 {
-            return Err(Problem::new(NO_VARIANT));
+            return Err(ConversionError::new(NO_VARIANT));
         }
-        let (name, content) = (self.nested(key.into()), self.nested(content.into()));
+        let name = self.nested(key.into());
+        let content = self.nested(content.into());
         visitor.visit_enum(Variant { name, content })
     }
 
     /// Skips the value, which can have any depth.
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         visitor.visit_unit()
     }
 }
@@ -314,20 +313,17 @@ struct Items<'de> {
 }
 
 impl<'de> SeqAccess<'de> for Items<'de> {
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn next_element_seed<T: DeserializeSeed<'de>>(
-        &mut self,
-        seed: T,
-    ) -> Result<Option<T::Value>, Problem> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>> {
         if self.next == self.count {
             return Ok(None);
         }
         // An item of a tuple may be absent. If its type is an option, it becomes None.
         let key = item_key(self.next);
         self.next += 1;
-        let item = self.table.get(key.clone()).map_or(Data::Missing, Data::from);
-        seed.deserialize(self.parent.nested(item)).map(Some).map_err(|problem| problem.at(&key))
+        let item = self.table.get(key.clone()).map_or(Input::Missing, Input::from);
+        seed.deserialize(self.parent.nested(item)).map(Some).map_err(|error| error.at(&key))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -335,11 +331,11 @@ impl<'de> SeqAccess<'de> for Items<'de> {
     }
 }
 
-/// A key of a table with its value.
+/// One key-value pair of a table.
 struct Pair<'de> {
-    /// The key in the form that a deserializer reads.
-    key_data: Data<'de>,
-    key: TableKey,
+    key: Input<'de>,
+    /// Owned copy of the key, which locates an error in the message.
+    key_for_errors: TableKey,
     value: &'de Value,
 }
 
@@ -347,7 +343,7 @@ struct Pair<'de> {
 struct Pairs<'de, I> {
     pairs: I,
     parent: ValueDeserializer<'de>,
-    key_kind: KeyKind,
+    target: Target,
     /// The next value to read, with its key.
     next: Option<(TableKey, &'de Value)>,
     /// Number of pairs that are left.
@@ -355,32 +351,29 @@ struct Pairs<'de, I> {
 }
 
 impl<'de, I: Iterator<Item = Pair<'de>>> MapAccess<'de> for Pairs<'de, I> {
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(
-        &mut self,
-        seed: K,
-    ) -> Result<Option<K::Value>, Problem> {
-        let Some(Pair { key_data, key, value }) = self.pairs.next() else {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
+        let Some(Pair { key, key_for_errors, value }) = self.pairs.next() else {
             return Ok(None);
         };
         self.left -= 1;
-        let is_string = matches!(key_data, Data::String(_));
-        let key_value = if self.key_kind == KeyKind::FieldName && !is_string {
-            // Serde would interpret a number as the position of a field. Convert it to a text such as `[3]`,
-            // which is no field name.
-            seed.deserialize(key.path_step().into_deserializer())?
+        let is_string = matches!(key, Input::String(_));
+        let deserialized_key = if self.target == Target::Struct && !is_string {
+            // Serde would take a number for the index of a field. Pass a text such as `[3]` instead,
+            // which matches no field.
+            seed.deserialize(key_for_errors.path_step().into_deserializer())?
         } else {
-            let deserializer = self.parent.nested(key_data);
-            seed.deserialize(deserializer).map_err(|problem| problem.at(&key))?
+            let deserializer = self.parent.nested(key);
+            seed.deserialize(deserializer).map_err(|error| error.at(&key_for_errors))?
         };
-        self.next = Some((key, value));
-        Ok(Some(key_value))
+        self.next = Some((key_for_errors, value));
+        Ok(Some(deserialized_key))
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Problem> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value> {
         let (key, value) = self.next.take().expect("serde reads each key before its value");
-        seed.deserialize(self.parent.nested(value.into())).map_err(|problem| problem.at(&key))
+        seed.deserialize(self.parent.nested(value.into())).map_err(|error| error.at(&key))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -395,41 +388,38 @@ struct Variant<'de> {
 }
 
 impl<'de> EnumAccess<'de> for Variant<'de> {
-    type Error = Problem;
+    type Error = ConversionError;
     type Variant = Self;
 
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), Problem> {
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self)> {
         Ok((seed.deserialize(self.name)?, self))
     }
 }
 
 impl<'de> Variant<'de> {
-    /// Reads the content of the variant. The path of an error includes the name of the variant.
-    fn read<T>(
-        self,
-        read: impl FnOnce(ValueDeserializer<'de>) -> Result<T, Problem>,
-    ) -> Result<T, Problem> {
-        let Data::String(name) = self.name.data else { return read(self.content) };
+    /// Deserializes the content of the enum variant, and adds the variant's name to any error.
+    fn read<T>(self, read: impl FnOnce(ValueDeserializer<'de>) -> Result<T>) -> Result<T> {
+        let Input::String(name) = self.name.input else { return read(self.content) };
         let step = TableKey::String(bytes::Bytes::copy_from_slice(name));
-        read(self.content).map_err(|problem| problem.at(&step))
+        read(self.content).map_err(|error| error.at(&step))
     }
 }
 
 impl<'de> VariantAccess<'de> for Variant<'de> {
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn unit_variant(self) -> Result<(), Problem> {
-        match self.content.data {
-            Data::Missing => Ok(()),
+    fn unit_variant(self) -> Result<()> {
+        match self.content.input {
+            Input::Missing => Ok(()),
             _ => self.read(|content| Err(content.unexpected(&"no content"))),
         }
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Problem> {
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {
         self.read(|content| seed.deserialize(content))
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Problem> {
+    fn tuple_variant<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value> {
         self.read(|content| content.tuple(count, visitor))
     }
 
@@ -437,7 +427,7 @@ impl<'de> VariantAccess<'de> for Variant<'de> {
         self,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Problem> {
-        self.read(|content| content.map(KeyKind::FieldName, visitor))
+    ) -> Result<V::Value> {
+        self.read(|content| content.map(Target::Struct, visitor))
     }
 }

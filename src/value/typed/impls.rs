@@ -27,11 +27,11 @@ impl Serialize for Value {
 /// map.
 impl Serialize for Table {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.other().len() == 0 && !self.is_empty() {
+        if self.non_array_pairs().len() == 0 && !self.is_empty() {
             return serializer.collect_seq(self.array());
         }
         let array = self.array().iter().enumerate().map(|(index, value)| (item_key(index), value));
-        let other = self.other().map(|(key, value)| (key.clone(), value));
+        let other = self.non_array_pairs().map(|(key, value)| (key.clone(), value));
         serializer.collect_map(array.chain(other))
     }
 }

@@ -4,12 +4,14 @@
 
 use serde::ser::{self, Serialize};
 
-use super::{NO_VALUE, Problem, item_key};
+use super::{NO_VALUE, item_key, too_deep_error};
 use crate::limits::VALUE_DEPTH_MAX;
-use crate::value::{Table, TableKey, Value};
+use crate::value::{ConversionError, Table, TableKey, Value};
 
-/// The value of a Rust type, or None for [`Option::None`].
-type SerializeResult = Result<Option<Value>, Problem>;
+type Result<T> = std::result::Result<T, ConversionError>;
+
+/// Result of serializing Rust data. It is `Ok(None)` for Rust's `None`, which no [`Value`] represents.
+type SerializeResult = Result<Option<Value>>;
 
 /// Converts a Rust type to a value.
 pub(super) fn value_of<T: Serialize + ?Sized>(value: &T) -> SerializeResult {
@@ -19,26 +21,25 @@ pub(super) fn value_of<T: Serialize + ?Sized>(value: &T) -> SerializeResult {
 /// Serializes one value.
 #[derive(Clone, Copy)]
 struct ValueSerializer {
-    /// Number of tables that contain the value.
+    /// Nesting depth of the value; 0 at the top level.
     depth: usize,
 }
 
 impl ValueSerializer {
-    /// Starts a table.
-    fn table(self) -> Result<TableBuilder, Problem> {
+    /// Returns a builder for a table one level deeper, or an error at the depth limit.
+    fn start_table(self) -> Result<TableBuilder> {
         let depth = self.depth + 1;
         if depth > VALUE_DEPTH_MAX {
-            return Err(Problem::too_deep());
+            return Err(too_deep_error());
         }
         let inner = Self { depth };
-        Ok(TableBuilder { table: Table::new(), items: 0, next_key: None, inner, variant: None })
+        Ok(TableBuilder { table: Table::new(), items: 0, pending_key: None, inner, variant: None })
     }
 
-    /// Starts a table with the content of an enum variant. Another table will contain it, under the
-    /// name of the variant.
-    fn variant(self, variant: &'static str) -> Result<TableBuilder, Problem> {
-        let outer = self.table()?;
-        Ok(TableBuilder { variant: Some(variant), ..outer.inner.table()? })
+    /// Returns a builder for the fields of an enum variant. The result is `{variant = {fields}}`.
+    fn start_variant(self, variant: &'static str) -> Result<TableBuilder> {
+        let outer = self.start_table()?;
+        Ok(TableBuilder { variant: Some(variant), ..outer.inner.start_table()? })
     }
 }
 
@@ -46,7 +47,7 @@ impl ValueSerializer {
 fn integer(value: impl TryInto<i64> + std::fmt::Display + Copy) -> SerializeResult {
     match value.try_into() {
         Ok(integer) => Ok(Some(Value::Integer(integer))),
-        Err(_) => Err(Problem::new(format!(
+        Err(_) => Err(ConversionError::new(format!(
             "{value} does not fit into a signed 64-bit integer; use a string"
         ))),
     }
@@ -54,7 +55,7 @@ fn integer(value: impl TryInto<i64> + std::fmt::Display + Copy) -> SerializeResu
 
 impl ser::Serializer for ValueSerializer {
     type Ok = Option<Value>;
-    type Error = Problem;
+    type Error = ConversionError;
     type SerializeSeq = TableBuilder;
     type SerializeTuple = TableBuilder;
     type SerializeTupleStruct = TableBuilder;
@@ -136,7 +137,7 @@ impl ser::Serializer for ValueSerializer {
     }
 
     fn serialize_unit(self) -> SerializeResult {
-        Ok(Some(self.table()?.table.into()))
+        Ok(Some(self.start_table()?.table.into()))
     }
 
     fn serialize_unit_struct(self, _: &'static str) -> SerializeResult {
@@ -167,25 +168,25 @@ impl ser::Serializer for ValueSerializer {
         variant: &'static str,
         value: &T,
     ) -> SerializeResult {
-        // An enum variant with content becomes a table, with the name of the variant as its only key. If the
-        // content is None, `field` adds no key. The name alone then becomes a string, as for a variant
-        // without content.
-        let mut builder = self.table()?;
+        // The variant becomes the table `{variant = content}`.
+        let mut builder = self.start_table()?;
         builder.field(variant.into(), value)?;
+
+        // For `None` as content, store only the name, as for a unit variant.
         let has_content = !builder.table.is_empty();
         if has_content { builder.finish() } else { self.serialize_str(variant) }
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<TableBuilder, Problem> {
-        self.table()
+    fn serialize_seq(self, _: Option<usize>) -> Result<TableBuilder> {
+        self.start_table()
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<TableBuilder, Problem> {
-        self.table()
+    fn serialize_tuple(self, _: usize) -> Result<TableBuilder> {
+        self.start_table()
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<TableBuilder, Problem> {
-        self.table()
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<TableBuilder> {
+        self.start_table()
     }
 
     fn serialize_tuple_variant(
@@ -194,16 +195,16 @@ impl ser::Serializer for ValueSerializer {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<TableBuilder, Problem> {
-        self.variant(variant)
+    ) -> Result<TableBuilder> {
+        self.start_variant(variant)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<TableBuilder, Problem> {
-        self.table()
+    fn serialize_map(self, _: Option<usize>) -> Result<TableBuilder> {
+        self.start_table()
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<TableBuilder, Problem> {
-        self.table()
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<TableBuilder> {
+        self.start_table()
     }
 
     fn serialize_struct_variant(
@@ -212,40 +213,40 @@ impl ser::Serializer for ValueSerializer {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<TableBuilder, Problem> {
-        self.variant(variant)
+    ) -> Result<TableBuilder> {
+        self.start_variant(variant)
     }
 }
 
 /// Collects the content of a table.
 struct TableBuilder {
     table: Table,
-    /// Number of items so far, including those without a value.
+    /// Number of list or tuple items so far, including skipped `None` items.
     items: usize,
-    /// The key of a map that was read last, until its value follows.
-    next_key: Option<TableKey>,
+    /// Map key that waits for its value. Serde passes keys and values in separate calls.
+    pending_key: Option<TableKey>,
     /// Serializer for the values of the table.
     inner: ValueSerializer,
-    /// Name of the enum variant whose content the table contains.
+    /// Name of the enum variant, if the builder collects the fields of a variant.
     variant: Option<&'static str>,
 }
 
 impl TableBuilder {
-    /// Serializes the value of a key. The path of an error includes the key.
+    /// Serializes the value for a table key, and adds the key to any error.
     fn value_at<T: Serialize + ?Sized>(&self, key: &TableKey, value: &T) -> SerializeResult {
-        value.serialize(self.inner).map_err(|problem| self.add_variant(problem.at(key)))
+        value.serialize(self.inner).map_err(|error| self.add_variant(error.at(key)))
     }
 
-    /// Adds a key, unless its value is None.
-    fn field<T: Serialize + ?Sized>(&mut self, key: TableKey, value: &T) -> Result<(), Problem> {
+    /// Inserts a key with its value. A Rust `None` inserts nothing.
+    fn field<T: Serialize + ?Sized>(&mut self, key: TableKey, value: &T) -> Result<()> {
         if let Some(value) = self.value_at(&key, value)? {
             self.table.insert(key, value);
         }
         Ok(())
     }
 
-    /// Adds the next item of a tuple. The key of an item without a value is absent.
-    fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Problem> {
+    /// Inserts a list or tuple item under the next position. A Rust `None` leaves the position empty.
+    fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
         self.items += 1;
         self.field(item_key(self.items - 1), value)
     }
@@ -258,20 +259,20 @@ impl TableBuilder {
         }))
     }
 
-    /// Adds the name of the enum variant to the path of an error.
-    fn add_variant(&self, problem: Problem) -> Problem {
+    /// Records in an error that it occurred inside the enum variant, if a variant is being built.
+    fn add_variant(&self, error: ConversionError) -> ConversionError {
         match self.variant {
-            None => problem,
-            Some(variant) => problem.at(&variant.into()),
+            None => error,
+            Some(variant) => error.at(&variant.into()),
         }
     }
 }
 
 impl ser::SerializeTuple for TableBuilder {
     type Ok = Option<Value>;
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Problem> {
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
         self.item(value)
     }
 
@@ -282,9 +283,9 @@ impl ser::SerializeTuple for TableBuilder {
 
 impl ser::SerializeTupleStruct for TableBuilder {
     type Ok = Option<Value>;
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Problem> {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
         self.item(value)
     }
 
@@ -295,9 +296,9 @@ impl ser::SerializeTupleStruct for TableBuilder {
 
 impl ser::SerializeTupleVariant for TableBuilder {
     type Ok = Option<Value>;
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Problem> {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
         self.item(value)
     }
 
@@ -308,13 +309,13 @@ impl ser::SerializeTupleVariant for TableBuilder {
 
 impl ser::SerializeStruct for TableBuilder {
     type Ok = Option<Value>;
-    type Error = Problem;
+    type Error = ConversionError;
 
     fn serialize_field<T: Serialize + ?Sized>(
         &mut self,
         name: &'static str,
         value: &T,
-    ) -> Result<(), Problem> {
+    ) -> Result<()> {
         self.field(name.into(), value)
     }
 
@@ -325,13 +326,13 @@ impl ser::SerializeStruct for TableBuilder {
 
 impl ser::SerializeStructVariant for TableBuilder {
     type Ok = Option<Value>;
-    type Error = Problem;
+    type Error = ConversionError;
 
     fn serialize_field<T: Serialize + ?Sized>(
         &mut self,
         name: &'static str,
         value: &T,
-    ) -> Result<(), Problem> {
+    ) -> Result<()> {
         self.field(name.into(), value)
     }
 
@@ -342,13 +343,13 @@ impl ser::SerializeStructVariant for TableBuilder {
 
 impl ser::SerializeSeq for TableBuilder {
     type Ok = Option<Value>;
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Problem> {
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
         self.item(value)?;
         // Each item of a list needs a value, because a table can't store the length in another way.
         if self.table.len() < self.items {
-            return Err(Problem::new(NO_VALUE).at(&item_key(self.items - 1)));
+            return Err(ConversionError::new(NO_VALUE).at(&item_key(self.items - 1)));
         }
         Ok(())
     }
@@ -360,19 +361,19 @@ impl ser::SerializeSeq for TableBuilder {
 
 impl ser::SerializeMap for TableBuilder {
     type Ok = Option<Value>;
-    type Error = Problem;
+    type Error = ConversionError;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Problem> {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
         let key = to_key(value_of(value)?)?;
         if self.table.get(key.clone()).is_some() {
-            return Err(Problem::new("the key occurs twice").at(&key));
+            return Err(ConversionError::new("the key occurs twice").at(&key));
         }
-        self.next_key = Some(key);
+        self.pending_key = Some(key);
         Ok(())
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Problem> {
-        let key = self.next_key.take().expect("serde writes each key before its value");
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
+        let key = self.pending_key.take().expect("serde writes each key before its value");
         self.field(key, value)
     }
 
@@ -381,13 +382,13 @@ impl ser::SerializeMap for TableBuilder {
     }
 }
 
-/// Converts the value of a map key to a table key.
-fn to_key(value: Option<Value>) -> Result<TableKey, Problem> {
+/// Converts a serialized map key into a [`TableKey`], or returns an error if its type is not allowed.
+fn to_key(value: Option<Value>) -> Result<TableKey> {
     match value {
-        None => Err(Problem::new("None can't be a key")),
-        Some(Value::Table(_)) => Err(Problem::new("a table can't be a key")),
+        None => Err(ConversionError::new("None can't be a key")),
+        Some(Value::Table(_)) => Err(ConversionError::new("a table can't be a key")),
         Some(value) => {
-            TableKey::from_value(value).ok_or_else(|| Problem::new("NaN can't be a key"))
+            TableKey::from_value(value).ok_or_else(|| ConversionError::new("NaN can't be a key"))
         }
     }
 }

@@ -15,11 +15,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, Result};
+use super::ConversionError;
+use crate::error::Result;
 use crate::limits::VALUE_DEPTH_MAX;
-use crate::value_types::{TableKey, Value, join_path};
+use crate::value_types::{TableKey, Value};
 
-/// The error for `None` where a value must exist.
+/// Error message for a `None` in a list or at the top level, where no key can be omitted instead.
 const NO_VALUE: &str = "None is not a value; omit the key instead";
 
 /// Converts a Rust type to a value.
@@ -65,8 +66,8 @@ const NO_VALUE: &str = "None is not a value; omit the key instead";
 /// duplicate key, more than [`VALUE_DEPTH_MAX`] nested tables, or an error of the type itself. The
 /// message contains the path, such as `value.user.items[3]`. The first item has the number 1.
 pub fn to_value<T: Serialize + ?Sized>(data: &T) -> Result<Value> {
-    let value = into::value_of(data).map_err(Problem::into_error)?;
-    value.ok_or_else(|| Problem::new(NO_VALUE).into_error())
+    let value = into::value_of(data).map_err(|error| error.into_error("value"))?;
+    value.ok_or_else(|| ConversionError::new(NO_VALUE).into_error("value"))
 }
 
 /// Converts a value to a Rust type, which can borrow strings from the value.
@@ -74,62 +75,24 @@ pub fn to_value<T: Serialize + ?Sized>(data: &T) -> Result<Value> {
 /// # Errors
 /// `INVALID` if the type does not accept the value. The message contains the path.
 pub fn from_value<'de, T: Deserialize<'de>>(value: &'de Value) -> Result<T> {
-    T::deserialize(from::ValueDeserializer::new(value)).map_err(Problem::into_error)
+    T::deserialize(from::ValueDeserializer::new(value)).map_err(|error| error.into_error("value"))
 }
 
-/// An error, with the path to the value that caused it.
-#[derive(Debug)]
-struct Problem {
-    what: String,
-    /// Steps of the path, innermost first.
-    path: Vec<String>,
-    limit: Option<usize>,
+fn too_deep_error() -> ConversionError {
+    let problem =
+        format!("the value is nested too deeply: the limit is {VALUE_DEPTH_MAX} levels of tables");
+    ConversionError::over_limit(problem, VALUE_DEPTH_MAX)
 }
 
-impl Problem {
-    fn new(what: impl Into<String>) -> Self {
-        Self { what: what.into(), path: Vec::new(), limit: None }
-    }
-
-    fn too_deep() -> Self {
-        let what = format!(
-            "the value is nested too deeply: the limit is {VALUE_DEPTH_MAX} levels of tables"
-        );
-        Self { limit: Some(VALUE_DEPTH_MAX), ..Self::new(what) }
-    }
-
-    /// Adds the key of the table that contains the error.
-    fn at(mut self, key: &TableKey) -> Self {
-        self.path.push(key.path_step());
-        self
-    }
-
-    fn into_error(self) -> Error {
-        let error = Error::invalid(format!("value{}: {}", join_path(self.path), self.what));
-        match self.limit {
-            Some(limit) => error.with_detail("limit", limit),
-            None => error,
-        }
+impl serde::ser::Error for ConversionError {
+    fn custom<T: fmt::Display>(problem: T) -> Self {
+        Self::new(problem.to_string())
     }
 }
 
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
-    }
-}
-
-impl std::error::Error for Problem {}
-
-impl serde::ser::Error for Problem {
-    fn custom<T: fmt::Display>(what: T) -> Self {
-        Self::new(what.to_string())
-    }
-}
-
-impl serde::de::Error for Problem {
-    fn custom<T: fmt::Display>(what: T) -> Self {
-        Self::new(what.to_string())
+impl serde::de::Error for ConversionError {
+    fn custom<T: fmt::Display>(problem: T) -> Self {
+        Self::new(problem.to_string())
     }
 }
 
