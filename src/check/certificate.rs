@@ -29,24 +29,23 @@ pub use super::history::Step;
 /// A proof that a history is linearizable: an order in which its calls give the recorded results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificate {
-    /// The steps, first to last.
+    /// The client calls and the store's maintenance work, in the order in which they took effect.
     pub order: Vec<Step>,
 }
 
-/// Checks that a certificate is valid for a history.
+/// Checks that a certificate (a proposed order of the calls) proves a history linearizable.
 ///
 /// # Errors
 /// A description of the first problem.
 pub fn verify(history: &History, certificate: &Certificate) -> Result<(), String> {
-    // The certificate is an order of the calls that must explain all recorded results.
     check_completeness(history, &certificate.order)?;
 
-    // Execute the steps with the specification, which starts in the epoch of the first step.
-    let first_label = certificate.order.first().and_then(|step| label_of(history, *step));
-    let epoch = first_label.map_or(0, |label| label.epoch);
+    // Execute the steps on a model of the store, which starts in the epoch of the first step.
+    let first_position = certificate.order.first().and_then(|step| log_position(history, *step));
+    let epoch = first_position.map_or(0, |position| position.epoch);
     let mut verifier = Verifier {
         history,
-        spec: Spec::new(Profile::MACHINE, epoch),
+        model: Spec::new(Profile::MACHINE, epoch),
         latest_call_start: 0,
         revisions: Vec::new(),
     };
@@ -58,7 +57,8 @@ pub fn verify(history: &History, certificate: &Certificate) -> Result<(), String
     deliveries::check(history, &verifier.revisions).map_err(|violation| violation.to_string())
 }
 
-/// Checks that the order contains each call that it must contain, and no step twice.
+/// Checks that a proposed order of calls has no duplicates, and contains exactly the calls whose
+/// results depend on the stored data. Calls with an unknown outcome are optional.
 fn check_completeness(history: &History, order: &[Step]) -> Result<(), String> {
     let mut sorted = order.to_vec();
     sorted.sort_unstable();
@@ -66,14 +66,13 @@ fn check_completeness(history: &History, order: &[Step]) -> Result<(), String> {
         return Err(format!("the order contains {:?} twice", pair[0]));
     }
 
-    // The order must contain each call whose result depends on the state of the store, and no call
-    // without effect. A call with an unknown outcome may have been executed or not.
-    for (position, call) in (0..).zip(&history.calls) {
+    for (index, call) in (0..).zip(&history.calls) {
+        // The store may or may not have executed a call with an unknown outcome.
         if call.outcome == CallResult::Unknown {
             continue;
         }
-        let depends_on_state = call.is_observation();
-        let is_in_order = sorted.binary_search(&Step::Call(position)).is_ok();
+        let depends_on_state = call.depends_on_state();
+        let is_in_order = sorted.binary_search(&Step::Call(index)).is_ok();
         if is_in_order && !depends_on_state {
             return Err(format!("the order contains a call without effect: {call}"));
         }
@@ -84,56 +83,52 @@ fn check_completeness(history: &History, order: &[Step]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the recorded position of a step in the log, or None if it was not recorded.
-fn label_of(history: &History, step: Step) -> Option<LogPosition> {
+/// Returns the log position of a call or of maintenance work, or None if it was not recorded.
+fn log_position(history: &History, step: Step) -> Option<LogPosition> {
     match step {
-        Step::Call(position) => history.calls.get(position as usize)?.label,
-        Step::Upkeep(position) => Some(history.upkeep.get(position as usize)?.label),
+        Step::Call(index) => history.calls.get(index as usize)?.label,
+        Step::Upkeep(index) => Some(history.upkeep.get(index as usize)?.label),
     }
 }
 
-/// Executes the steps of an order with the specification, and compares the results.
+/// Executes recorded calls on a simple model of the store, and compares the results.
 struct Verifier<'a> {
     history: &'a History,
-    spec: Spec,
+    model: Spec,
     /// Latest start time among the verified calls.
     latest_call_start: u64,
-    /// The revisions that the verified steps created. Empty if the history contains no deliveries.
+    /// The changes made so far. Collected only if the history has watch results to compare.
     revisions: Vec<CreatedRevision>,
 }
 
 impl Verifier<'_> {
-    /// Executes the next step of the order, and compares its result with the recorded one.
+    /// Executes a call or maintenance work on the model, and checks it against the recording.
     fn verify_step(&mut self, step: Step) -> Result<(), String> {
-        // A step is a call, or upkeep: a change that the store made without a call. Its label is
-        // the position in the log at which the store executed it.
         let history = self.history;
-        let label = label_of(history, step).ok_or_else(|| format!("{step:?} has no label"))?;
-        let log_time = label.log_time;
-        if log_time < self.spec.time() {
+        let Some(LogPosition { log_time, epoch, .. }) = log_position(history, step) else {
+            return Err(format!("{step:?} has no label"));
+        };
+        if log_time < self.model.time() {
             return Err(format!("log time goes back at {step:?}"));
         }
 
-        let previous_revision = self.spec.revision();
+        let previous_revision = self.model.revision();
         match step {
-            Step::Call(position) => {
-                self.verify_call(&history.calls[position as usize], log_time)?
-            }
-            Step::Upkeep(position) => self.execute_upkeep(&history.upkeep[position as usize])?,
+            Step::Call(index) => self.verify_call(&history.calls[index as usize], log_time)?,
+            Step::Upkeep(index) => self.execute_maintenance(&history.upkeep[index as usize])?,
         }
 
-        // Only a restore from a backup begins a new epoch, so this check follows the execution.
-        if label.epoch != self.spec.epoch() {
+        // Compare the epochs only now, because the step may be a restore, which changes the epoch.
+        if epoch != self.model.epoch() {
             return Err(format!("the epoch of {step:?} never began"));
         }
 
-        // The next step must not have an earlier log time.
-        self.spec.pass(log_time);
-        self.record_revision(step, previous_revision);
+        self.model.advance_time(log_time);
+        self.collect_revisions_after(previous_revision, step);
         Ok(())
     }
 
-    /// Checks the time and the result of the next call of the order.
+    /// Checks that a call respects real-time order, and returned the same result as the model.
     fn verify_call(&mut self, call: &Call, log_time: UnixMillis) -> Result<(), String> {
         // A call that returned before another one started must come first in the order.
         if call.ended_at().is_some_and(|ended_at| ended_at < self.latest_call_start) {
@@ -141,21 +136,21 @@ impl Verifier<'_> {
         }
         self.latest_call_start = self.latest_call_start.max(call.called_at);
 
-        // The specification is a simple model of the store, which gives the expected result.
-        let expected = execute(&mut self.spec, call, log_time);
+        let expected = execute(&mut self.model, call, log_time);
         if call.outcome != CallResult::Unknown && call.outcome != expected {
             return Err(format!("expected the result {expected}: {call}"));
         }
         Ok(())
     }
 
-    /// Repeats a change that the store made without a call.
-    fn execute_upkeep(&mut self, upkeep: &Maintenance) -> Result<(), String> {
-        match upkeep.work {
+    /// Applies an expiry or a restore from a backup to the model.
+    fn execute_maintenance(&mut self, maintenance: &Maintenance) -> Result<(), String> {
+        let LogPosition { log_time, epoch, .. } = maintenance.label;
+        match maintenance.work {
             MaintenanceKind::Advance => {
-                self.spec.advance(upkeep.label.log_time);
+                self.model.remove_expired(log_time);
             }
-            MaintenanceKind::Restore => self.spec.restore(upkeep.label.epoch),
+            MaintenanceKind::Restore => self.model.restore(epoch),
             MaintenanceKind::Execute(_) => {
                 return Err("the order contains a command without its call".into());
             }
@@ -163,88 +158,83 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Records the revision that a step created.
-    fn record_revision(&mut self, step: Step, previous_revision: u64) {
-        // Revisions are only needed to check what watches delivered. A step that changed nothing
-        // created none.
-        if self.history.deliveries.is_empty() || self.spec.revision() == previous_revision {
+    /// Saves the model's changes since `previous_revision`, to compare them with watch results.
+    fn collect_revisions_after(&mut self, previous_revision: u64, step: Step) {
+        let has_watches = !self.history.deliveries.is_empty();
+        let has_changed = self.model.revision() != previous_revision;
+        if !has_watches || !has_changed {
             return;
         }
 
-        let epoch = self.spec.epoch();
+        let epoch = self.model.epoch();
         let previous = Version::Numbered { epoch, revision: previous_revision };
-        let created = self.spec.changes_after(previous).expect("the newest revision is kept");
-        for revision in created {
-            // It did not exist before all calls up to this step had started.
-            let created_after = self.latest_call_start;
-            self.revisions.push(CreatedRevision { epoch, revision, step, created_after });
+        let revisions = self.model.changes_after(previous).expect("the newest revision is kept");
+        let earliest_creation = self.latest_call_start;
+        for revision in revisions {
+            self.revisions.push(CreatedRevision { epoch, revision, step, earliest_creation });
         }
     }
 }
 
-/// Executes a call with the specification, and returns the outcome that the store must return.
-fn execute(spec: &mut Spec, call: &Call, now: UnixMillis) -> CallResult {
-    // The specification is a simple model of the store. `now` is the log time of the call, because
-    // entries do not expire by the clock of the client.
-    let name = |key: &Key| -> FullKey { (call.keyspace.clone(), key.clone()) };
+/// Executes a call on the model of the store, and returns the result that the store must return.
+///
+/// `now` is the timestamp of the log entry, because entries do not expire by the client's clock.
+fn execute(model: &mut Spec, call: &Call, now: UnixMillis) -> CallResult {
+    let full_key = |key: &Key| -> FullKey { (call.keyspace.clone(), key.clone()) };
     match &call.request {
-        Request::Get(key) | Request::Entry(key) => match spec.entry(now, &name(key)) {
-            Some(entry) => CallResult::Ok(entry_answer(entry)),
-            None => {
-                let kind = ErrorKind::NotFound;
-                CallResult::failed(Rejection { kind, current: None, index: None })
-            }
+        Request::Get(key) | Request::Entry(key) => match model.entry(now, &full_key(key)) {
+            Some(entry) => CallResult::Ok(entry_return_value(entry)),
+            None => CallResult::failed(Rejection::new(ErrorKind::NotFound)),
         },
         Request::Has(key) => {
-            let is_present = spec.entry(now, &name(key)).is_some();
+            let is_present = model.entry(now, &full_key(key)).is_some();
             CallResult::Ok(ReturnValue::Present(is_present))
         }
         Request::List(query) => {
-            CallResult::Ok(ReturnValue::page(spec.list(now, &call.keyspace, query)))
+            CallResult::Ok(ReturnValue::page(model.list(now, &call.keyspace, query)))
         }
         Request::Put(put) => {
             let (key, value) = (put.key.clone(), put.value.as_ref().clone());
             let options = PutOptions { ttl: put.ttl, condition: put.condition };
-            execute_single(spec, call, now, Operation::Put { key, value, options })
+            execute_single_write(model, call, now, Operation::Put { key, value, options })
         }
         Request::Delete(delete) => {
             let (key, if_version) = (delete.key.clone(), delete.if_version);
-            execute_single(spec, call, now, Operation::Delete { key, if_version })
+            execute_single_write(model, call, now, Operation::Delete { key, if_version })
         }
         Request::Transact(operations) => {
             let remove_expired = false;
-            match spec.commit(now, &call.keyspace, operations, remove_expired) {
+            match model.commit(now, &call.keyspace, operations, remove_expired) {
                 Ok(results) => CallResult::Ok(ReturnValue::transacted(results)),
-                Err(refusal) => CallResult::failed(refusal),
+                Err(rejection) => CallResult::failed(rejection),
             }
         }
     }
 }
 
 /// Executes a put or delete that is not part of a transaction.
-fn execute_single(
-    spec: &mut Spec,
+fn execute_single_write(
+    model: &mut Spec,
     call: &Call,
     now: UnixMillis,
     operation: Operation,
 ) -> CallResult {
-    // A replicated store removes expired entries in steps of their own. Only a full store in memory
-    // also does so with a write.
+    // A replicated store removes expired entries with a separate command, never during a write.
     let remove_expired = false;
-    let mut results = match spec.commit(now, &call.keyspace, &[operation], remove_expired) {
+    let mut results = match model.commit(now, &call.keyspace, &[operation], remove_expired) {
         Ok(results) => results,
         // Only the error of a transaction contains the index of the failed operation.
-        Err(refusal) => return CallResult::failed(Rejection { index: None, ..refusal }),
+        Err(rejection) => return CallResult::failed(Rejection { index: None, ..rejection }),
     };
     CallResult::Ok(match results.remove(0) {
-        OperationResult::Put(entry) => entry_answer(entry),
+        OperationResult::Put(entry) => entry_return_value(entry),
         OperationResult::Deleted(was_present) => ReturnValue::Present(was_present),
         OperationResult::Checked => unreachable!("only a transaction contains checks"),
     })
 }
 
-/// Returns the answer of a call that read or wrote an entry.
-fn entry_answer(entry: Entry) -> ReturnValue {
+/// Converts an entry to the return value of the call that read or wrote it.
+fn entry_return_value(entry: Entry) -> ReturnValue {
     let Entry { value, version, expires_at, .. } = entry;
     ReturnValue::entry(Observation { value: Arc::new(value), version, expires_at })
 }

@@ -8,9 +8,9 @@
 //! some order of its calls respects their times and produces the same results in the specification.
 //! Two independent checkers look for contradictions:
 //!
-//! - [`witness`] replays the calls in the order that the store recorded. If all results match, it
-//!   returns a [`certificate`], which a small verifier checks against the specification.
-//! - [`zones`] needs no recorded order. A key cannot have two versions at the same time, so this
+//! - [`witness`] replays the calls in the order of the store's log. If all results match, this
+//!   order is a [`certificate`], which a small verifier checks against the specification.
+//! - [`zones`] needs no log positions. A key cannot have two versions at the same time, so this
 //!   checker compares the times at which calls observed each version.
 //!
 //! [`verdict`] combines the two results. A [`violation`] explains a contradiction with a few calls.

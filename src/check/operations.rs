@@ -2,6 +2,7 @@
 //! a transaction with one operation.
 
 use super::history::Request;
+use super::spec::Rejection;
 use crate::entry::{Condition, Key, Operation, Ttl, Version};
 use crate::error::ErrorKind;
 use crate::value::Value;
@@ -29,8 +30,8 @@ pub(super) enum Effect<'a> {
 impl OperationRef<'_> {
     /// Returns the error of the operation if its condition fails, or None if it holds.
     ///
-    /// `current` is the version of the key, or None if the key is absent. The replay of a history
-    /// uses this function, and the specification has its own, so that an error in one is found.
+    /// `current` is the version of the key, or None if the key is absent. The specification has
+    /// separate code for conditions on purpose, so that each implementation checks the other.
     pub fn condition_error(&self, current: Option<Version>) -> Option<ErrorKind> {
         match (self.condition, current) {
             (Condition::None, _) | (Condition::Absent, None) => None,
@@ -44,8 +45,7 @@ impl OperationRef<'_> {
 
 /// Returns the operations of a put, delete or transaction in order. A read has none.
 pub(super) fn operations_of(request: &Request) -> impl Iterator<Item = OperationRef<'_>> {
-    // A put or delete is a single operation, and a transaction contains a list of them. The result
-    // is a chain of both, so that all requests return the same type of iterator.
+    // At most one of the two is filled. Chaining them gives all requests the same iterator type.
     let mut single = None;
     let mut transaction: &[Operation] = &[];
     match request {
@@ -61,6 +61,12 @@ pub(super) fn operations_of(request: &Request) -> impl Iterator<Item = Operation
         Request::Get(_) | Request::Entry(_) | Request::Has(_) | Request::List(_) => {}
     }
     single.into_iter().chain(transaction.iter().map(OperationRef::from))
+}
+
+/// Returns the index of the operation that made a write fail, counted from 0.
+pub(super) fn failed_operation_index(rejection: &Rejection) -> usize {
+    // The error of a transaction counts from 1. Other writes have only one operation.
+    rejection.index.map_or(0, |number| number.saturating_sub(1))
 }
 
 impl<'a> From<&'a Operation> for OperationRef<'a> {

@@ -1,8 +1,9 @@
 //! The specification of client sessions, which execute each command at most once.
 //!
-//! A client opens a session through the log and then numbers its commands. A command can arrive
-//! repeatedly, late or never. With each command, the client sends the lowest number that it may
-//! still repeat (`low`). Replies below `low` are removed, and commands below `low` are rejected.
+//! A client opens a session through the log and then gives each command a sequence number. A
+//! command can arrive repeatedly, late or never. With each command, the client sends the lowest
+//! number that it may still retry. The session drops the replies to lower numbers, and rejects such
+//! commands.
 //!
 //! Sessions do not expire with time. If there are too many, the least recently used one is removed.
 
@@ -12,7 +13,7 @@ use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX};
 
 pub use crate::old_names::check::session::*;
 
-/// The id of a session: epoch and log index of the command that opened it.
+/// The unique name of a session: the store's epoch and the log index at which it was opened.
 pub type SessionName = (u64, u64);
 
 /// The decision whether to execute a command of a client.
@@ -31,9 +32,9 @@ pub enum Admission<R> {
 pub enum SessionRejection {
     /// The session was never opened, or was removed.
     UnknownSession,
-    /// The number of the command is below the lowest number that the client may still repeat.
+    /// The sequence number is too old: the client has promised not to retry this command.
     TooLow,
-    /// The number of the command is so high that the session could not keep its reply.
+    /// The sequence number is too far ahead: a session caches only a limited window of replies.
     TooHigh,
 }
 
@@ -41,63 +42,64 @@ pub enum SessionRejection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sessions<R> {
     sessions: BTreeMap<SessionName, Session<R>>,
-    /// Total number of uses of sessions. It serves as a clock that orders the last uses.
-    uses: u64,
+    /// Logical clock that ticks on each access, to find the least recently used session.
+    access_clock: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Session<R> {
-    /// The lowest command number that the client may still repeat.
-    low: u64,
-    /// Replies to executed commands, by command number. All numbers are at least `low`.
+    /// The lowest sequence number that the client may still retry.
+    retry_floor: u64,
+    /// Cached replies to the commands that the client may still retry, by sequence number.
     replies: BTreeMap<u64, R>,
-    /// Value of [`Sessions::uses`] when the client used the session last.
-    last_use: u64,
+    /// Logical time of the last access to the session.
+    last_access: u64,
 }
 
 impl<R: Clone> Sessions<R> {
     /// Returns an empty set of sessions.
     #[must_use]
     pub const fn new() -> Self {
-        Self { sessions: BTreeMap::new(), uses: 0 }
+        Self { sessions: BTreeMap::new(), access_clock: 0 }
     }
 
     /// Opens a session. Removes the least recently used session if there are too many.
     pub fn open(&mut self, name: SessionName) {
-        self.uses += 1;
-        let session = Session { low: 0, replies: BTreeMap::new(), last_use: self.uses };
+        self.access_clock += 1;
+        let session =
+            Session { retry_floor: 0, replies: BTreeMap::new(), last_access: self.access_clock };
         self.sessions.insert(name, session);
 
         if self.sessions.len() > CLIENT_SESSIONS_MAX {
-            let oldest = self.sessions.iter().min_by_key(|(_, session)| session.last_use);
-            let oldest_name = *oldest.expect("there are too many sessions").0;
+            let oldest = self.sessions.iter().min_by_key(|(_, session)| session.last_access);
+            let (&oldest_name, _) = oldest.expect("at least one session exists");
             self.sessions.remove(&oldest_name);
         }
     }
 
-    /// Decides whether to execute the command with number `seq`. `low` is the lowest number that
-    /// the client may still repeat.
-    pub fn admit(&mut self, name: SessionName, seq: u64, low: u64) -> Admission<R> {
-        self.uses += 1;
+    /// Decides whether to execute the command with the sequence number `seq`. `retry_floor` is the
+    /// lowest sequence number that the client may still retry.
+    pub fn admit(&mut self, name: SessionName, seq: u64, retry_floor: u64) -> Admission<R> {
+        self.access_clock += 1;
         let Some(session) = self.sessions.get_mut(&name) else {
             return Admission::Refused(SessionRejection::UnknownSession);
         };
-        session.last_use = self.uses;
+        session.last_access = self.access_clock;
 
-        // The client never repeats a command below `low`, so the session can forget those replies.
-        // A delayed command can carry an outdated `low`, which must not lower the current one.
-        session.low = session.low.max(low);
-        session.replies.retain(|seq, _| *seq >= session.low);
+        // Drop the replies that the client no longer needs. A delayed command can carry an outdated
+        // floor, so the floor never moves back.
+        session.retry_floor = session.retry_floor.max(retry_floor);
+        session.replies.retain(|seq, _| *seq >= session.retry_floor);
 
-        // Reject the command if the session does not have its reply any more, or could not keep it.
-        if seq < session.low {
+        // Reject commands outside the window of cached replies.
+        if seq < session.retry_floor {
             return Admission::Refused(SessionRejection::TooLow);
         }
-        if seq - session.low >= SESSION_REPLIES_MAX {
+        if seq - session.retry_floor >= SESSION_REPLIES_MAX {
             return Admission::Refused(SessionRejection::TooHigh);
         }
 
-        // A client repeats a command if it received no answer. The command must not execute twice.
+        // Answer a retry from the cache, so that the command does not execute twice.
         match session.replies.get(&seq) {
             Some(reply) => Admission::Repeat(reply.clone()),
             None => Admission::Execute,

@@ -5,11 +5,11 @@
 //! | valid | | linearizable |
 //! | invalid | contradiction | violated, with the explanation from the versions |
 //! | invalid | no contradiction | violated, with the explanation from the recorded order |
-//! | labels missing | contradiction | violated |
-//! | labels missing | no contradiction | undecided |
+//! | incomplete | contradiction | violated |
+//! | incomplete | no contradiction | undecided |
 //!
 //! ```
-//! use plimsoll::check::history::{Answer, Call, History, Outcome, Request};
+//! use plimsoll::check::history::{Call, CallResult, History, Request, ReturnValue};
 //! use plimsoll::check::verdict::{Verdict, judge};
 //! use plimsoll::entry::Key;
 //! use plimsoll::keyspace::Keyspace;
@@ -24,7 +24,7 @@
 //!     command: None,
 //!     called_at: 10,
 //!     returned_at: Some(20),
-//!     outcome: Outcome::Ok(Answer::Present(true)),
+//!     outcome: CallResult::Ok(ReturnValue::Present(true)),
 //!     label: None,
 //! };
 //! let history = History { calls: vec![call], ..History::default() };
@@ -46,8 +46,8 @@ pub enum Verdict {
     Linearizable(Certificate),
     /// The history is not linearizable.
     Violated(Violation),
-    /// The check cannot decide, because the log position of a call was not recorded. The times at
-    /// which calls observed each version show no contradiction.
+    /// No contradiction was found, but a proof needs a log position that was not recorded. The
+    /// field describes the call that cannot be checked.
     Undecided(Violation),
     /// The history contains no result to check.
     Empty,
@@ -60,30 +60,26 @@ pub fn judge(history: &History) -> Verdict {
         return Verdict::Empty;
     }
 
-    // If the store recorded the position of each call in its log, these positions are the order to
-    // check. A valid order is a certificate: it proves that the history is linearizable.
-    let fault = match check_recorded_order(history) {
+    // The history is linearizable if replaying the calls in log order gives the recorded results.
+    let replay_error = match check_log_order(history) {
         Ok(certificate) => return Verdict::Linearizable(certificate),
-        Err(fault) => fault,
+        Err(error) => error,
     };
 
-    // Otherwise compare the times of the calls, for example to find a key that had two versions at
-    // once. Such a contradiction needs no recorded order, and is easier to understand.
+    // Prefer a contradiction between the times of the calls, which is easier to understand.
     if let Err(violation) = zones::check(history) {
         return Verdict::Violated(violation);
     }
 
-    // An order with missing positions proves nothing.
-    match fault {
+    match replay_error {
         WitnessError::Violation(violation) => Verdict::Violated(violation),
-        WitnessError::Unlabelled(missing_label) => Verdict::Undecided(missing_label),
+        WitnessError::Unlabelled(missing_log_position) => Verdict::Undecided(missing_log_position),
     }
 }
 
-/// Replays the calls in their recorded order, and returns this order if all results match.
-fn check_recorded_order(history: &History) -> Result<Certificate, WitnessError> {
-    // The order is a certificate, which proves that the history is linearizable. The replay that
-    // finds it is fast but complex, so a simple verifier checks the certificate again.
+/// Replays the calls in log order, and returns this order if all results match.
+fn check_log_order(history: &History) -> Result<Certificate, WitnessError> {
+    // The replay is fast but complex, so a simple verifier checks its result again.
     let certificate = witness::check(history)?;
     match verify(history, &certificate) {
         Ok(()) => Ok(certificate),

@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::history::Call;
 
-/// Maximum number of calls in a violation.
+/// Maximum number of client calls that a counterexample lists.
 pub const CALLS_MAX: usize = 4;
 
 /// The reason why a history is not linearizable.
@@ -20,22 +20,26 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Creates a violation with the first [`CALLS_MAX`] of these calls, each only once.
+    /// Creates a violation from an explanation and the calls involved. Keeps the first
+    /// [`CALLS_MAX`] distinct calls.
     #[must_use]
     pub fn new<'a>(
         explanation: impl Into<String>,
         calls: impl IntoIterator<Item = &'a Call>,
     ) -> Self {
-        let mut shown: Vec<&Call> = Vec::new();
+        let mut distinct_calls: Vec<&Call> = Vec::new();
         for call in calls {
-            let is_new = shown.iter().all(|other| other.id != call.id);
-            if is_new && shown.len() < CALLS_MAX {
-                shown.push(call);
+            let is_new = distinct_calls.iter().all(|other| other.id != call.id);
+            if is_new && distinct_calls.len() < CALLS_MAX {
+                distinct_calls.push(call);
             }
         }
 
-        shown.sort_by_key(|call| (call.called_at, call.id));
-        Self { explanation: explanation.into(), calls: shown.into_iter().cloned().collect() }
+        distinct_calls.sort_by_key(|call| (call.called_at, call.id));
+        Self {
+            explanation: explanation.into(),
+            calls: distinct_calls.into_iter().cloned().collect(),
+        }
     }
 }
 

@@ -1,5 +1,10 @@
 //! Former names in the modules of `check`.
 
+use crate::check::history::{Call, Request};
+use crate::check::spec::Spec;
+use crate::clock::UnixMillis;
+use crate::entry::Version;
+
 pub(crate) mod history {
     pub use crate::check::history::CallResult as Outcome;
     pub use crate::check::history::MaintenanceKind as Work;
@@ -31,4 +36,43 @@ pub(crate) mod spec {
 
 pub(crate) mod witness {
     pub use crate::check::witness::WitnessError as Fault;
+}
+
+impl Call {
+    /// Former name of [`Self::depends_on_state`].
+    #[must_use]
+    #[deprecated(note = "renamed to `depends_on_state`")]
+    pub fn is_observation(&self) -> bool {
+        self.depends_on_state()
+    }
+
+    /// Former name of [`Self::created_version`].
+    #[must_use]
+    #[deprecated(note = "renamed to `created_version`")]
+    pub fn version_made(&self) -> Option<Version> {
+        self.created_version()
+    }
+}
+
+impl Request {
+    /// Former name of [`Self::is_write`].
+    #[must_use]
+    #[deprecated(note = "renamed to `is_write`")]
+    pub const fn is_command(&self) -> bool {
+        self.is_write()
+    }
+}
+
+impl Spec {
+    /// Former name of [`Self::remove_expired`].
+    #[deprecated(note = "renamed to `remove_expired`")]
+    pub fn advance(&mut self, now: UnixMillis) -> usize {
+        self.remove_expired(now)
+    }
+
+    /// Former name of [`Self::advance_time`].
+    #[deprecated(note = "renamed to `advance_time`")]
+    pub fn pass(&mut self, now: UnixMillis) -> UnixMillis {
+        self.advance_time(now)
+    }
 }

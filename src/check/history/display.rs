@@ -8,8 +8,8 @@ use super::{
 use crate::check::spec::Rejection;
 use crate::entry::{Condition, Entry, ListQuery, Operation, OperationResult, Page, Ttl, Version};
 
-/// Maximum number of entries that the text of a page contains.
-const ITEMS_SHOWN: usize = 8;
+/// Maximum number of entries that are printed for the result of a `list` call.
+const PRINTED_ENTRIES_MAX: usize = 8;
 
 /// Writes the call on one line.
 impl fmt::Display for Call {
@@ -24,8 +24,8 @@ impl fmt::Display for Call {
         }
 
         write!(f, ": {} in {} -> {}", self.request, self.keyspace, self.outcome)?;
-        if let Some(label) = self.label {
-            write!(f, " [{label}]")?;
+        if let Some(log_position) = self.label {
+            write!(f, " [{log_position}]")?;
         }
         Ok(())
     }
@@ -45,12 +45,17 @@ impl fmt::Display for Request {
             Self::Has(key) => write!(f, "has {key:?}"),
             Self::Put(put) => {
                 let PutRequest { key, value, ttl, condition } = put.as_ref();
-                write!(f, "put {key:?} = {value:?}{}{}", ttl_text(*ttl), condition_text(*condition))
+                write!(
+                    f,
+                    "put {key:?} = {value:?}{}{}",
+                    ttl_suffix(*ttl),
+                    condition_suffix(*condition)
+                )
             }
             Self::Delete(delete) => {
                 let DeleteRequest { key, if_version } = delete.as_ref();
                 let condition = if_version.map_or(Condition::None, Condition::Version);
-                write!(f, "delete {key:?}{}", condition_text(condition))
+                write!(f, "delete {key:?}{}", condition_suffix(condition))
             }
             Self::List(query) => {
                 let ListQuery { prefix, after, .. } = query.as_ref();
@@ -67,26 +72,26 @@ impl fmt::Display for Request {
 
 /// Returns the text of an operation in a transaction, for example `put "a" = 1 if absent`.
 fn operation_text(operation: &Operation) -> String {
-    let condition = condition_text(operation.condition());
+    let condition = condition_suffix(operation.condition());
     match operation {
         Operation::Put { key, value, options } => {
-            format!("put {key:?} = {value:?}{}{condition}", ttl_text(options.ttl))
+            format!("put {key:?} = {value:?}{}{condition}", ttl_suffix(options.ttl))
         }
         Operation::Delete { key, .. } => format!("delete {key:?}{condition}"),
         Operation::Check { key, .. } => format!("check {key:?}{condition}"),
     }
 }
 
-/// Returns the text that follows a value with a time to live, for example ` for 50 ms`.
-fn ttl_text(ttl: Option<Ttl>) -> String {
+/// Formats a time to live as a suffix, for example ` for 50 ms`.
+fn ttl_suffix(ttl: Option<Ttl>) -> String {
     match ttl {
         Some(ttl) => format!(" for {} ms", ttl.as_ms()),
         None => String::new(),
     }
 }
 
-/// Returns the text that follows a conditional operation, for example ` if absent`.
-fn condition_text(condition: Condition) -> String {
+/// Formats a condition as a suffix, for example ` if absent`.
+fn condition_suffix(condition: Condition) -> String {
     match condition {
         Condition::None => String::new(),
         Condition::Absent => " if absent".to_owned(),
@@ -97,9 +102,9 @@ fn condition_text(condition: Condition) -> String {
 impl fmt::Display for CallResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Ok(answer) => fmt::Display::fmt(answer, f),
-            Self::Failed(refusal) => {
-                let Rejection { kind, current, index } = refusal.as_ref();
+            Self::Ok(returned) => fmt::Display::fmt(returned, f),
+            Self::Failed(rejection) => {
+                let Rejection { kind, current, index } = rejection.as_ref();
                 f.write_str(kind.constant())?;
                 if let Some(index) = index {
                     write!(f, " of operation {index}")?;
@@ -142,14 +147,14 @@ impl fmt::Display for Observation {
     }
 }
 
-/// Writes the first [`ITEMS_SHOWN`] entries of a page, and the number of the others.
+/// Writes the first [`PRINTED_ENTRIES_MAX`] entries of a page, and the number of the others.
 fn write_page(f: &mut fmt::Formatter<'_>, page: &Page) -> fmt::Result {
     let mut entries = Vec::new();
-    for Entry { key, value, version, .. } in page.items.iter().take(ITEMS_SHOWN) {
+    for Entry { key, value, version, .. } in page.items.iter().take(PRINTED_ENTRIES_MAX) {
         entries.push(format!("{key:?} = {value:?} (version {version})"));
     }
-    if page.items.len() > ITEMS_SHOWN {
-        entries.push(format!("and {} more", page.items.len() - ITEMS_SHOWN));
+    if page.items.len() > PRINTED_ENTRIES_MAX {
+        entries.push(format!("and {} more", page.items.len() - PRINTED_ENTRIES_MAX));
     }
     let end = if page.has_more { ", …]" } else { "]" };
     write!(f, "[{}{end}", entries.join(", "))
@@ -157,7 +162,7 @@ fn write_page(f: &mut fmt::Formatter<'_>, page: &Page) -> fmt::Result {
 
 /// Displays a version without its epoch, for example `v3`.
 ///
-/// Explanations use this short form, because the calls below them contain the complete version.
+/// Error messages use this short form, because they also print the calls with full versions.
 pub(crate) struct ShortVersion(pub Version);
 
 impl fmt::Display for ShortVersion {

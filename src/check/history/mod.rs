@@ -5,18 +5,19 @@
 //! 1. [`Call`]s, one for each operation of a client. If a client repeats a write under the same
 //!    [`CommandId`], all attempts are one call: from the start of the first attempt to the last
 //!    answer.
-//! 2. [`Delivery`]s, one for each revision that a watch returned.
-//! 3. [`Maintenance`]: expired entries that the store removed, and restores.
+//! 2. [`Delivery`]s, one for each revision (the changes of one command) that a watch returned.
+//! 3. [`Maintenance`]: expired entries that the store removed, and restores from a backup.
+//!    Files and public fields call it `upkeep`.
 //!
 //! All times come from one clock, in any unit, for example in nanoseconds or in steps of a
 //! simulation. One call precedes another if it returned before the other started. Calls that share
 //! an instant are concurrent.
 //!
-//! A [`LogPosition`] contains the position in the log at which a command was executed, or which a read
-//! observed. Only tests record labels, because normal clients do not receive them. A recorder that
-//! labels one command must label all executed commands, including those with an unknown outcome.
-//! Labels make a check fast and complete. The checkers do not trust them: a wrong label is a
-//! violation.
+//! A [`LogPosition`] is the place in the log at which a write was executed, or which a read
+//! observed. Files and public fields call it `label`. Only tests record log positions, because
+//! normal clients do not receive them. A recorder that records the position of one write must do so
+//! for all executed writes, including those with an unknown outcome. Log positions make a check
+//! fast and complete. The checkers do not trust them: a wrong position is a violation.
 //!
 //! A history shares its values and observations, so that a million calls fit into memory. The
 //! module `history::file` reads and writes histories as files.
@@ -44,18 +45,26 @@ pub use crate::old_names::check::history::*;
 pub struct History {
     /// The calls of all clients, in any order.
     pub calls: Vec<Call>,
-    /// The revisions that watches returned. Those of one watch must be in order.
+    /// The changes that watches delivered to clients, oldest first for each watch.
     pub deliveries: Vec<Delivery>,
-    /// Changes that the store made without a call, in any order.
+    /// Work that the store did on its own, such as removing expired entries, in any order.
     pub upkeep: Vec<Maintenance>,
 }
 
 impl History {
-    /// Returns true if the history contains nothing to check: no delivery of a watch, and no call
-    /// whose result depends on the state of the store.
+    /// Returns true if there is nothing to check: no watch delivered a change, and no call returned
+    /// a result that depends on the stored data.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.deliveries.is_empty() && !self.calls.iter().any(Call::is_observation)
+        self.deliveries.is_empty() && !self.calls.iter().any(Call::depends_on_state)
+    }
+
+    /// Returns the client call that a step refers to, or None if the step is maintenance.
+    pub(super) fn call_for(&self, step: Step) -> Option<&Call> {
+        match step {
+            Step::Call(index) => Some(&self.calls[index as usize]),
+            Step::Upkeep(_) => None,
+        }
     }
 }
 
@@ -80,7 +89,7 @@ pub struct Call {
     pub returned_at: Option<u64>,
     /// The result of the call.
     pub outcome: CallResult,
-    /// The position in the log at which the call took effect. None if it was not recorded.
+    /// The log position at which the call took effect, or None if the position was not recorded.
     pub label: Option<LogPosition>,
 }
 
@@ -95,14 +104,19 @@ impl Call {
         }
     }
 
+    /// Returns the latest time at which the call can take effect, or `u64::MAX` if it never ended.
+    pub(super) fn latest_effect_time(&self) -> u64 {
+        self.ended_at().unwrap_or(u64::MAX)
+    }
+
     /// Returns true if the result depends on the state of the store: the call succeeded, or failed
     /// because a key was not in the required state.
     #[must_use]
-    pub fn is_observation(&self) -> bool {
+    pub fn depends_on_state(&self) -> bool {
         match &self.outcome {
             CallResult::Ok(_) => true,
-            CallResult::Failed(refusal) => matches!(
-                refusal.kind,
+            CallResult::Failed(rejection) => matches!(
+                rejection.kind,
                 ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::Conflict
             ),
             CallResult::Unknown => false,
@@ -111,7 +125,7 @@ impl Call {
 
     /// Returns the version that the call created, or None if it wrote no entry.
     #[must_use]
-    pub fn version_made(&self) -> Option<Version> {
+    pub fn created_version(&self) -> Option<Version> {
         match (&self.request, &self.outcome) {
             (Request::Put(_), CallResult::Ok(ReturnValue::Entry(observation))) => {
                 Some(observation.version)
@@ -161,9 +175,9 @@ pub enum Request {
 pub struct PutRequest {
     /// The key.
     pub key: Key,
-    /// The new value. Results that contain the same value can share it, to save memory.
+    /// The value to write.
     pub value: Arc<Value>,
-    /// Time to live. It starts at the log time at which the command is executed.
+    /// Time to live, counted from the timestamp of the put's log entry.
     pub ttl: Option<Ttl>,
     /// The condition for the write.
     pub condition: Condition,
@@ -174,7 +188,9 @@ pub struct PutRequest {
 pub struct DeleteRequest {
     /// The key.
     pub key: Key,
-    /// The required version. None deletes any version, and succeeds if the key is absent.
+    /// The version that the key must have, or None for an unconditional delete.
+    ///
+    /// An unconditional delete succeeds even if the key is absent.
     pub if_version: Option<Version>,
 }
 
@@ -204,9 +220,9 @@ impl Request {
         Self::Transact(operations.into())
     }
 
-    /// Returns true for a write, which is a command in the log even if it changes nothing.
+    /// Returns true for a put, a delete or a transaction.
     #[must_use]
-    pub const fn is_command(&self) -> bool {
+    pub const fn is_write(&self) -> bool {
         matches!(self, Self::Put(_) | Self::Delete(_) | Self::Transact(_))
     }
 }
@@ -226,48 +242,49 @@ pub enum CallResult {
 }
 
 impl CallResult {
-    /// Creates the outcome of a call that failed and changed nothing.
+    /// Creates the result of a call that the store rejected.
     #[must_use]
-    pub fn failed(refusal: Rejection) -> Self {
-        Self::Failed(Box::new(refusal))
+    pub fn failed(rejection: Rejection) -> Self {
+        Self::Failed(Box::new(rejection))
     }
 }
 
 /// The return value of a successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReturnValue {
-    /// Result of a get, entry or put: the entry that the call read or wrote.
+    /// The entry that the call read or wrote.
     Entry(Arc<Observation>),
-    /// Result of a has or delete: whether the key existed.
+    /// Whether the key existed. Returned by `has` and `delete`.
     Present(bool),
-    /// Result of a list.
+    /// The page of entries that `list` returned.
     Page(Box<Page>),
     /// Results of the operations in a transaction.
     Transacted(Box<[OperationResult]>),
 }
 
 impl ReturnValue {
-    /// Creates the answer to a get, entry or put.
+    /// Creates the return value of a call that read or wrote one entry.
     #[must_use]
     pub fn entry(observation: impl Into<Arc<Observation>>) -> Self {
         Self::Entry(observation.into())
     }
 
-    /// Creates the answer to a list.
+    /// Creates the return value of a `list` call.
     #[must_use]
     pub fn page(page: Page) -> Self {
         Self::Page(Box::new(page))
     }
 
-    /// Creates the answer to a transaction.
+    /// Creates the return value of a transaction.
     #[must_use]
     pub fn transacted(results: Vec<OperationResult>) -> Self {
         Self::Transacted(results.into())
     }
 }
 
-/// An entry as a call read or wrote it. A `get` records the version too, although it returns only
-/// the value.
+/// The value, version and expiry time of a key, as a client observed them.
+///
+/// A `get` records all three, although it returns only the value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observation {
     /// The value.
@@ -278,8 +295,8 @@ pub struct Observation {
     pub expires_at: Option<UnixMillis>,
 }
 
-/// Compares two values. Most results share the value with the put that wrote it, so the function
-/// compares the pointers first.
+/// Returns true if two values are equal. Compares the pointers first, because values are often
+/// shared.
 pub(super) fn is_same_value(a: &Value, b: &Value) -> bool {
     std::ptr::eq(a, b) || a == b
 }
@@ -287,16 +304,16 @@ pub(super) fn is_same_value(a: &Value, b: &Value) -> bool {
 /// A position in the replicated log, at which a command was executed or a read took place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LogPosition {
-    /// For a command, the log index of its first execution. For a read, the index of the last
-    /// command before it, or 0.
+    /// For a write, the log index at which it was executed; retries do not count. For a read, the
+    /// index of the last command before the read, or 0.
     pub index: u64,
-    /// The time that the log assigned to the command. Entries expire by this time.
+    /// Timestamp of the log entry. The store compares it with the deadlines of entries.
     pub log_time: UnixMillis,
     /// The epoch of the store, which changes when the store is restored from a backup.
     pub epoch: u64,
 }
 
-/// One revision that a watch returned.
+/// A change that a watch delivered to its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
     /// Unique id of the watch.
@@ -309,44 +326,43 @@ pub struct Delivery {
     pub keyspace: Keyspace,
     /// The watch returns only keys with this prefix.
     pub prefix: Vec<u8>,
-    /// The previous revision of the watch, or the version at which it started. None for the first
-    /// delivery of a watch that started without a version.
+    /// The version after which the watch continued: that of its previous change, or its start
+    /// version. None for the first change of a watch without a start version.
     pub after: Option<Version>,
     /// Time of the delivery.
     pub delivered_at: u64,
-    /// The revision and its events.
+    /// The delivered change.
     pub change: Change,
 }
 
-/// A change that the store made without a call, such as the removal of expired entries.
+/// Work that the store did without a client request, such as removing expired entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Maintenance {
-    /// The position in the log at which the store made the change.
+    /// The log position at which the store did the work.
     pub label: LogPosition,
-    /// The kind of change.
+    /// The kind of maintenance work.
     pub work: MaintenanceKind,
 }
 
-/// The kind of a change that a store made without a call.
+/// The kind of work that a store did without a client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MaintenanceKind {
-    /// The store removed expired entries.
+    /// The store advanced its clock and removed the entries that had expired.
     Advance,
-    /// The store was restored from a backup, and began the epoch of the label.
+    /// The store was restored from a backup, which began a new epoch.
     Restore,
     /// The store executed the command with this id.
     ///
-    /// These records are optional. They reveal commands that the store executed twice.
+    /// Recording executions is optional. It reveals commands that the store executed twice.
     Execute(CommandId),
 }
 
-/// One step of an order of a history: a call of a client, or a change that the store made without a
-/// call.
+/// A reference to a client call or to maintenance work in a [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// The call at this position of [`History::calls`].
+    /// Index into [`History::calls`].
     Call(u32),
-    /// The upkeep at this position of [`History::upkeep`].
+    /// Index into [`History::upkeep`], the list of the store's maintenance work.
     Upkeep(u32),
 }
 

@@ -21,12 +21,12 @@
 //! sessions have a [specification of their own](super::session).
 //!
 //! ```
-//! use plimsoll::check::spec::{Name, Profile, Spec};
+//! use plimsoll::check::spec::{FullKey, Profile, Spec};
 //! use plimsoll::clock::UnixMillis;
 //! use plimsoll::entry::{Condition, Key, PutOptions, Ttl};
 //! use plimsoll::keyspace::Keyspace;
 //!
-//! let name: Name = (Keyspace::new("locks")?, Key::new("job-1")?);
+//! let name: FullKey = (Keyspace::new("locks")?, Key::new("job-1")?);
 //! let create = PutOptions { ttl: Ttl::from_ms(500)?, condition: Condition::Absent };
 //! let mut spec = Spec::new(Profile::MACHINE, 1);
 //! assert!(spec.put(UnixMillis(0), &name, "me".into(), create).is_ok());
@@ -57,7 +57,7 @@ pub use crate::old_names::check::spec::*;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
     profile: Profile,
-    /// Number that identifies the data. It changes when the store is restored from a backup.
+    /// Random number that is part of each version. A restore from a backup changes it.
     epoch: u64,
     /// Number of the newest revision. Each command that changes an entry creates one.
     revision: u64,
@@ -111,13 +111,14 @@ impl Spec {
 
     /// Returns the entry of a key, or None if the key is absent or expired.
     #[must_use]
-    pub fn entry(&self, now: UnixMillis, name: &FullKey) -> Option<Entry> {
+    pub fn entry(&self, now: UnixMillis, full_key: &FullKey) -> Option<Entry> {
         let now = self.time.max(now);
-        let stored = self.entries.get(name)?;
+        let (_, key) = full_key;
+        let stored = self.entries.get(full_key)?;
         if stored.is_expired(now) {
             return None;
         }
-        Some(stored.to_entry(&name.1))
+        Some(stored.to_entry(key))
     }
 
     /// Returns one page of the entries that a query selects in a keyspace.
@@ -125,25 +126,28 @@ impl Spec {
     pub fn list(&self, now: UnixMillis, keyspace: &Keyspace, query: &ListQuery) -> Page {
         let mut page = Page::default();
         let mut page_bytes = 0;
-        for name in self.entries.keys() {
-            // The map is sorted, so the matching keys come in bytewise order.
-            let key = name.1.as_str().as_bytes();
-            let is_match = name.0 == *keyspace
-                && key.starts_with(&query.prefix)
-                && key > query.after.as_slice();
+        // The map is sorted, so the keys come in bytewise order.
+        for full_key in self.entries.keys() {
+            let (entry_keyspace, key) = full_key;
+            let key_bytes = key.as_str().as_bytes();
+            let is_match = entry_keyspace == keyspace
+                && key_bytes.starts_with(&query.prefix)
+                && key_bytes > query.after.as_slice();
             if !is_match {
                 continue;
             }
-            // An expired entry counts as absent.
-            let Some(entry) = self.entry(now, name) else { continue };
+            // Skip expired entries.
+            let Some(entry) = self.entry(now, full_key) else { continue };
 
-            if page.items.len() == query.items_max() || page_bytes >= PAGE_BYTES_MAX {
+            let is_page_full =
+                page.items.len() == query.items_max() || page_bytes >= PAGE_BYTES_MAX;
+            if is_page_full {
                 page.has_more = true;
                 break;
             }
 
-            page_bytes += key.len() + encoded_bytes(&entry.value);
-            page.cursor = name.1.to_string();
+            page_bytes += key_bytes.len() + encoded_bytes(&entry.value);
+            page.cursor = key.to_string();
             page.items.push(entry);
         }
         page
@@ -151,8 +155,8 @@ impl Spec {
 
     /// Executes a command: all operations if all conditions hold, otherwise none.
     ///
-    /// If `remove_expired` is true, the command first removes expired entries to make room. All
-    /// changes of the command together form one revision.
+    /// If `remove_expired` is true, the command first removes expired entries, as a full store
+    /// must. All changes of the command together form one revision.
     ///
     /// # Errors
     /// The error of the first operation whose condition fails, with the position of the operation.
@@ -164,18 +168,18 @@ impl Spec {
         remove_expired: bool,
     ) -> Result<Vec<OperationResult>, Rejection> {
         // Time never goes back, so `now` is at least the time of the last write.
-        let now = self.pass(now);
+        let now = self.advance_time(now);
 
         // Check all conditions before the first change, so that a failed command changes nothing.
         self.check_conditions(now, keyspace, operations)?;
 
         // All entries that the command writes get the same version.
-        let mut events = if remove_expired { self.remove_expired(now) } else { Vec::new() };
+        let mut events = if remove_expired { self.expire_entries(now) } else { Vec::new() };
         let version = self.next_version();
         let mut results = Vec::new();
         for operation in operations {
-            let name = (keyspace.clone(), operation.key().clone());
-            results.push(self.execute(now, name, operation, version, &mut events));
+            let full_key = (keyspace.clone(), operation.key().clone());
+            results.push(self.execute(now, full_key, operation, version, &mut events));
         }
         self.add_revision(events);
         Ok(results)
@@ -188,11 +192,11 @@ impl Spec {
         keyspace: &Keyspace,
         operations: &[Operation],
     ) -> Result<(), Rejection> {
-        for (index, operation) in (1..).zip(operations) {
-            let name = (keyspace.clone(), operation.key().clone());
-            let current = self.entry(now, &name).map(|entry| entry.version);
-            if let Err(refusal) = check_condition(operation.condition(), current) {
-                return Err(refusal.at(index));
+        for (number, operation) in (1..).zip(operations) {
+            let full_key = (keyspace.clone(), operation.key().clone());
+            let current = self.entry(now, &full_key).map(|entry| entry.version);
+            if let Err(rejection) = check_condition(operation.condition(), current) {
+                return Err(rejection.at_operation(number));
             }
         }
         Ok(())
@@ -202,7 +206,7 @@ impl Spec {
     fn execute(
         &mut self,
         now: UnixMillis,
-        name: FullKey,
+        full_key: FullKey,
         operation: &Operation,
         version: Version,
         events: &mut Vec<(Keyspace, Event)>,
@@ -210,24 +214,24 @@ impl Spec {
         match operation {
             Operation::Check { .. } => OperationResult::Checked,
             Operation::Delete { .. } => {
-                let was_present = self.entry(now, &name).is_some();
+                let was_present = self.entry(now, &full_key).is_some();
                 if was_present {
-                    self.entries.remove(&name);
-                    events.push(removal(EventKind::Delete, name));
+                    self.entries.remove(&full_key);
+                    events.push(removal_event(EventKind::Delete, full_key));
                 }
                 OperationResult::Deleted(was_present)
             }
             Operation::Put { value, options, .. } => {
                 let deadline = options.ttl.map(|ttl| now.after(ttl.as_ms()));
                 let stored = StoredEntry { value: value.clone(), version, deadline };
-                let entry = stored.to_entry(&name.1);
+                let entry = stored.to_entry(operation.key());
 
                 // If the replaced entry had expired, watches see its expiry before the new entry.
-                let replaced = self.entries.insert(name.clone(), stored);
+                let replaced = self.entries.insert(full_key.clone(), stored);
                 if replaced.is_some_and(|replaced| replaced.is_expired(now)) {
-                    events.push(removal(EventKind::Expire, name.clone()));
+                    events.push(removal_event(EventKind::Expire, full_key.clone()));
                 }
-                let (keyspace, key) = name;
+                let (keyspace, key) = full_key;
                 let put = Event { kind: EventKind::Put, key, entry: Some(entry.clone()) };
                 events.push((keyspace, put));
                 OperationResult::Put(entry)
@@ -235,10 +239,12 @@ impl Spec {
         }
     }
 
-    /// Removes expired entries as one revision, at most [`REMOVALS_MAX`]. Returns their number.
-    pub fn advance(&mut self, now: UnixMillis) -> usize {
-        let now = self.pass(now);
-        let events = self.remove_expired(now);
+    /// Removes up to [`REMOVALS_MAX`] expired entries, and returns their number.
+    ///
+    /// The removals together form one revision.
+    pub fn remove_expired(&mut self, now: UnixMillis) -> usize {
+        let now = self.advance_time(now);
+        let events = self.expire_entries(now);
         let removed = events.len();
         self.add_revision(events);
         removed
@@ -246,11 +252,11 @@ impl Spec {
 
     /// Removes the expired entries with the earliest deadlines, at most [`REMOVALS_MAX`]. Returns
     /// an event for each removed entry.
-    fn remove_expired(&mut self, now: UnixMillis) -> Vec<(Keyspace, Event)> {
+    fn expire_entries(&mut self, now: UnixMillis) -> Vec<(Keyspace, Event)> {
         let mut expired: Vec<(Option<UnixMillis>, FullKey)> = Vec::new();
-        for (name, stored) in &self.entries {
+        for (full_key, stored) in &self.entries {
             if stored.is_expired(now) {
-                expired.push((stored.deadline, name.clone()));
+                expired.push((stored.deadline, full_key.clone()));
             }
         }
 
@@ -259,14 +265,14 @@ impl Spec {
         expired.truncate(REMOVALS_MAX);
 
         let mut events = Vec::new();
-        for (_, name) in expired {
-            self.entries.remove(&name);
-            events.push(removal(EventKind::Expire, name));
+        for (_, full_key) in expired {
+            self.entries.remove(&full_key);
+            events.push(removal_event(EventKind::Expire, full_key));
         }
         events
     }
 
-    /// Continues after a restore from a backup, in a new epoch.
+    /// Models a restore from a backup, which begins a new epoch.
     ///
     /// Entries keep their versions. Watches cannot continue from a revision of the old epoch.
     pub fn restore(&mut self, epoch: u64) {
@@ -277,12 +283,12 @@ impl Spec {
 
     /// Advances the time of the store to `now`, unless the store has a later time already. Returns
     /// the resulting time.
-    pub fn pass(&mut self, now: UnixMillis) -> UnixMillis {
+    pub fn advance_time(&mut self, now: UnixMillis) -> UnixMillis {
         self.time = self.time.max(now);
         self.time
     }
 
-    /// Creates a revision from the events of a command. A command without events creates none.
+    /// Numbers the events of a command as the next revision. Does nothing if there are no events.
     fn add_revision(&mut self, events: Vec<(Keyspace, Event)>) {
         if events.is_empty() {
             return;
@@ -299,7 +305,7 @@ impl Spec {
         }
     }
 
-    /// Returns all revisions after a version, from which a watch continues.
+    /// Returns the changes that a watch receives if it resumes after `version`.
     ///
     /// # Errors
     /// `INVALID` if the store no longer has all of these revisions, or if the version does not
@@ -323,7 +329,7 @@ impl Spec {
     /// Returns the number of entries that have not expired.
     #[must_use]
     pub fn live(&self, now: UnixMillis) -> usize {
-        self.entries.keys().filter(|name| self.entry(now, name).is_some()).count()
+        self.entries.keys().filter(|full_key| self.entry(now, full_key).is_some()).count()
     }
 
     /// Returns the number of entries in memory, including expired ones.
@@ -365,7 +371,7 @@ impl Spec {
         self.time
     }
 
-    /// Returns the current epoch.
+    /// Returns the epoch: the part of each version that changes with a restore from a backup.
     #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
@@ -393,7 +399,7 @@ fn check_condition(condition: Condition, current: Option<Version>) -> Result<(),
 }
 
 /// Returns the event for an entry that was deleted or has expired.
-fn removal(kind: EventKind, (keyspace, key): FullKey) -> (Keyspace, Event) {
+fn removal_event(kind: EventKind, (keyspace, key): FullKey) -> (Keyspace, Event) {
     (keyspace, Event { kind, key, entry: None })
 }
 
@@ -408,7 +414,7 @@ fn revision_bytes(revision: &Revision) -> usize {
     bytes
 }
 
-/// Returns the size of a value in the format of the engine, to which the limits apply.
+/// Returns the encoded size of a value in bytes. Size limits count these bytes.
 pub(super) fn encoded_bytes(value: &Value) -> usize {
     Encoded::new(value).expect("values are validated when they enter the engine").len()
 }

@@ -11,6 +11,14 @@ use crate::keyspace::Keyspace;
 use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::value::Value;
 
+#[derive(Clone, Copy)]
+struct EntryCounts {
+    /// Number of entries that have not expired.
+    live: usize,
+    /// Number of all entries, including expired ones that are not removed yet.
+    in_memory: usize,
+}
+
 impl Spec {
     /// Writes a value, and returns the new entry.
     ///
@@ -21,11 +29,11 @@ impl Spec {
     pub fn put(
         &mut self,
         now: UnixMillis,
-        name: &FullKey,
+        full_key: &FullKey,
         value: Value,
         options: PutOptions,
     ) -> Result<Entry, Rejection> {
-        let (keyspace, key) = name.clone();
+        let (keyspace, key) = full_key.clone();
         match self.write_single(now, &keyspace, Operation::Put { key, value, options })? {
             OperationResult::Put(entry) => Ok(entry),
             other => unreachable!("a put returns an entry, not {other:?}"),
@@ -40,10 +48,10 @@ impl Spec {
     pub fn delete(
         &mut self,
         now: UnixMillis,
-        name: &FullKey,
+        full_key: &FullKey,
         if_version: Option<Version>,
     ) -> Result<bool, Rejection> {
-        let (keyspace, key) = name.clone();
+        let (keyspace, key) = full_key.clone();
         match self.write_single(now, &keyspace, Operation::Delete { key, if_version })? {
             OperationResult::Deleted(was_present) => Ok(was_present),
             other => unreachable!("a delete returns whether the key existed, not {other:?}"),
@@ -62,16 +70,17 @@ impl Spec {
         operations: &[Operation],
     ) -> Result<Vec<OperationResult>, Rejection> {
         let invalid = Rejection::new(ErrorKind::Invalid);
-        if !self.profile.transact || operations.len() > TRANSACTION_OPERATIONS_MAX {
+        let supports_transactions = self.profile.transact;
+        if !supports_transactions || operations.len() > TRANSACTION_OPERATIONS_MAX {
             return Err(invalid);
         }
 
         // Each key may occur only once.
         let mut keys = BTreeSet::new();
-        for (index, operation) in (1..).zip(operations) {
+        for (number, operation) in (1..).zip(operations) {
             let is_new = keys.insert(operation.key());
             if !is_new {
-                return Err(invalid.at(index));
+                return Err(invalid.at_operation(number));
             }
         }
 
@@ -91,7 +100,8 @@ impl Spec {
     ) -> Result<OperationResult, Rejection> {
         match self.write(now, keyspace, &[operation]) {
             Ok(mut results) => Ok(results.remove(0)),
-            Err(refusal) => Err(Rejection { index: None, ..refusal }),
+            // Only the error of a transaction contains the index of the failed operation.
+            Err(rejection) => Err(Rejection { index: None, ..rejection }),
         }
     }
 
@@ -105,16 +115,23 @@ impl Spec {
         self.check_support(operations)?;
         self.check_conditions(now, keyspace, operations)?;
 
-        // A full store first removes expired entries, which stay in memory until then.
-        let must_remove_expired = self.check_room(now, keyspace, operations)?;
+        // A command that adds no entry succeeds even if the store is over its limit.
+        let size_max = self.profile.size_max.unwrap_or(usize::MAX);
+        let before = self.count_entries(now);
+        let after = self.count_entries_after(before, now, keyspace, operations);
+        if after.live > before.live && after.live > size_max {
+            return Err(Rejection::new(ErrorKind::Unavailable));
+        }
+
+        // Expired entries still occupy memory. Remove them if the new entries need the space.
+        let must_remove_expired = after.in_memory > before.in_memory && after.in_memory > size_max;
         self.commit(now, keyspace, operations, must_remove_expired)
     }
 
-    /// Rejects conditions that the store does not support, and versions that it cannot have
-    /// created.
+    /// Rejects unsupported conditions, and versions from another kind of store.
     fn check_support(&self, operations: &[Operation]) -> Result<(), Rejection> {
         let invalid = Rejection::new(ErrorKind::Invalid);
-        for (index, operation) in (1..).zip(operations) {
+        for (number, operation) in (1..).zip(operations) {
             // Some kinds of stores support no conditions at all.
             let condition = operation.condition();
             if condition != Condition::None && !self.profile.conditional_put {
@@ -123,50 +140,43 @@ impl Spec {
 
             // This store numbers its versions, so any other version belongs to another store.
             if let Condition::Version(Version::Unversioned | Version::Stamped { .. }) = condition {
-                return Err(invalid.at(index));
+                return Err(invalid.at_operation(number));
             }
         }
         Ok(())
     }
 
-    /// Checks that the store has room for all new entries. A delete makes room for another key.
-    /// Returns true if the command must first remove expired entries.
-    fn check_room(
+    fn count_entries(&self, now: UnixMillis) -> EntryCounts {
+        EntryCounts { live: self.live(now), in_memory: self.len() }
+    }
+
+    /// Returns the entry counts that the store would have after executing the operations.
+    fn count_entries_after(
         &self,
+        before: EntryCounts,
         now: UnixMillis,
         keyspace: &Keyspace,
         operations: &[Operation],
-    ) -> Result<bool, Rejection> {
-        // Count the entries that the store would have after the command: those that have not
-        // expired (`live`), and all that are in memory (`stored`).
-        let (live_before, stored_before) = (self.live(now), self.len());
-        let (mut live, mut stored) = (live_before, stored_before);
+    ) -> EntryCounts {
+        let mut counts = before;
         for operation in operations {
-            let name = (keyspace.clone(), operation.key().clone());
-            let is_live = self.entry(now, &name).is_some();
-            let is_stored = self.entries.contains_key(&name);
+            let full_key = (keyspace.clone(), operation.key().clone());
+            let is_live = self.entry(now, &full_key).is_some();
+            let is_in_memory = self.entries.contains_key(&full_key);
             match operation {
                 Operation::Put { .. } => {
-                    live += usize::from(!is_live);
-                    stored += usize::from(!is_stored);
+                    counts.live += usize::from(!is_live);
+                    counts.in_memory += usize::from(!is_in_memory);
                 }
-                Operation::Delete { .. } => {
-                    live -= usize::from(is_live);
-                    stored -= usize::from(is_live);
+                Operation::Delete { .. } if is_live => {
+                    counts.live -= 1;
+                    counts.in_memory -= 1;
                 }
-                Operation::Check { .. } => {}
+                // Deleting an absent or expired entry changes nothing.
+                Operation::Delete { .. } | Operation::Check { .. } => {}
             }
         }
-
-        // A command that adds no entry succeeds even if the store is over its limit.
-        let size_max = self.profile.size_max.unwrap_or(usize::MAX);
-        if live > live_before && live > size_max {
-            return Err(Rejection::new(ErrorKind::Unavailable));
-        }
-
-        // Expired entries occupy memory until a command removes them.
-        let must_remove_expired = stored > stored_before && stored > size_max;
-        Ok(must_remove_expired)
+        counts
     }
 }
 

@@ -20,7 +20,7 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// The profile of the replicated state machine, which supports all features and has no limit.
+    /// The replicated state machine: all features, and any number of entries.
     pub const MACHINE: Self = Self {
         versioned: true,
         conditional_put: true,
@@ -42,13 +42,13 @@ pub struct Rejection {
 }
 
 impl Rejection {
-    pub(super) const fn new(kind: ErrorKind) -> Self {
+    pub(crate) const fn new(kind: ErrorKind) -> Self {
         Self { kind, current: None, index: None }
     }
 
-    /// Adds the position of the failed operation, starting at 1.
-    pub(super) const fn at(self, index: usize) -> Self {
-        Self { index: Some(index), ..self }
+    /// Returns this rejection with the number of the failed operation, counted from 1.
+    pub(super) const fn at_operation(self, number: usize) -> Self {
+        Self { index: Some(number), ..self }
     }
 }
 

@@ -1,18 +1,18 @@
-//! Checks a history with the order that the store recorded.
+//! Checks a history by replaying its calls in the order of the store's log.
 //!
-//! The [labels](super::history::Label) of a history give each command and each read a position in
-//! the log. [`check`] sorts all steps by this position and then makes one pass over them:
+//! Each *step* of a history is a client call or maintenance work, and has a [`LogPosition`].
+//! [`check`] sorts all steps by this position and then makes one pass over them:
 //! 1. It replays each call, and compares the result with the recorded one (`replay`).
 //! 2. It checks that no call follows another one that started after it returned.
 //! 3. It compares the deliveries of watches with the revisions (`deliveries`).
 //!
 //! If all results match, the order is a [`Certificate`], which
-//! [`verify`](super::certificate::verify) checks again with separate code. The labels
+//! [`verify`](super::certificate::verify) checks again with separate code. The log positions
 //! themselves are not trusted: if the store recorded a wrong order or executed a command twice, the
 //! check fails.
 //!
-//! The check takes O(n log n) time. It does not search for other orders. Without labels, only the
-//! [versions](super::zones) can reveal a violation.
+//! The check takes O(n log n) time. It does not search for other orders. Without log positions,
+//! only the [versions](super::zones) can reveal a violation.
 
 mod replay;
 mod results;
@@ -21,34 +21,37 @@ use std::collections::BTreeMap;
 
 use super::certificate::Certificate;
 use super::deliveries;
-use super::history::{Call, CallResult, CommandId, History, LogPosition, MaintenanceKind, Step};
+use super::history::{
+    Call, CallResult, CommandId, History, LogPosition, Maintenance, MaintenanceKind, Step,
+};
 use super::violation::Violation;
 use crate::clock::UnixMillis;
+use crate::entry::Version;
 use replay::Replay;
 use results::Mismatch;
 
 pub use crate::old_names::check::witness::*;
 
-/// The reason why the recorded order of a history does not prove that it is linearizable.
+/// The reason why replaying a history in log order does not prove that it is linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WitnessError {
-    /// The recorded order contradicts the results or the times of the calls.
+    /// The order of the calls in the log contradicts their results or their times.
     Violation(Violation),
-    /// A label is missing, so the order is incomplete.
+    /// The log position (`label`) of a call was not recorded, so the call cannot be replayed.
     Unlabelled(Violation),
 }
 
-/// Checks the recorded order of a history.
+/// Replays a history in log order. If all results match, returns this order as proof that the
+/// history is linearizable.
 ///
 /// # Errors
-/// The first contradiction or missing label.
+/// The first contradiction, or the first call without a log position.
 pub fn check(history: &History) -> Result<Certificate, WitnessError> {
-    check_executions(history)?;
+    check_at_most_once_execution(history)?;
 
-    // The history is linearizable if its calls have the recorded results when they are repeated in
-    // the order of the store's log. This order is then the certificate.
+    // Replay the calls in the order of the store's log, and compare their results.
     let order = order(history)?;
-    let mut checker = OrderChecker::new(history);
+    let mut checker = LogOrderChecker::new(history);
     for step in &order {
         checker.check_step(*step)?;
     }
@@ -58,94 +61,100 @@ pub fn check(history: &History) -> Result<Certificate, WitnessError> {
     Ok(Certificate { order })
 }
 
-/// Returns the steps of a history in their recorded order.
+/// Returns the calls and the maintenance work of a history in log order.
 ///
 /// Commands are sorted by log index. A read follows the command whose state it observed.
 ///
 /// # Errors
-/// - [`WitnessError::Unlabelled`] if a label is missing
+/// - [`WitnessError::Unlabelled`] if a log position is missing
 /// - [`WitnessError::Violation`] if two commands have the same index
 pub fn order(history: &History) -> Result<Vec<Step>, WitnessError> {
-    // The label of a call is its position in the log. A read is not in the log. Its label is the
-    // position of the last command before it. Reads with the same label are sorted by their times.
     let mut steps = Vec::with_capacity(history.calls.len() + history.upkeep.len());
-    for (position, call) in (0..).zip(&history.calls) {
-        if let Some(label) = label_in_order(call)? {
-            let is_read = !call.request.is_command();
-            let read_times = is_read.then_some((label.log_time, call.called_at, call.id));
-            steps.push((RecordedPosition { index: label.index, read_times }, Step::Call(position)));
+    for (index, call) in (0..).zip(&history.calls) {
+        if let Some(log_position) = log_position_to_replay(call)? {
+            steps.push((SortKey::for_call(call, log_position), Step::Call(index)));
         }
     }
-
-    // Upkeep consists of changes that the store made without a call.
-    for (position, upkeep) in (0..).zip(&history.upkeep) {
-        // The execution of a command is part of the order already, as the step of its call.
-        let is_execution = matches!(upkeep.work, MaintenanceKind::Execute(_));
-        if !is_execution {
-            let log_position = RecordedPosition { index: upkeep.label.index, read_times: None };
-            steps.push((log_position, Step::Upkeep(position)));
+    for (index, maintenance) in (0..).zip(&history.upkeep) {
+        // Skip the store's records of executed writes: the loop above has added their calls.
+        if !matches!(maintenance.work, MaintenanceKind::Execute(_)) {
+            steps.push((SortKey::for_command(maintenance.label), Step::Upkeep(index)));
         }
     }
     steps.sort_unstable();
 
     // Each log index has one command, but many reads can follow the same command.
-    for [(first_position, first), (second_position, second)] in steps.array_windows() {
-        if first_position == second_position && first_position.read_times.is_none() {
-            let index = first_position.index;
-            return Err(two_commands_at_one_index(history, index, [*first, *second]));
+    for [(first_key, first), (second_key, second)] in steps.array_windows() {
+        if first_key == second_key && first_key.kind == StepKind::Command {
+            return Err(duplicate_index_error(history, first_key.log_index, [*first, *second]));
         }
     }
     Ok(steps.into_iter().map(|(_, step)| step).collect())
 }
 
-/// The position of a step in the log, by which the steps are sorted.
+/// Sorts commands by log index, and each read after the command whose state it observed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct RecordedPosition {
-    /// Log index of a command, or of the last command before a read.
-    index: u64,
-    /// Log time, start time and id of a read. None for a command, which comes before its reads.
-    read_times: Option<(UnixMillis, u64, u64)>,
+struct SortKey {
+    log_index: u64,
+    kind: StepKind,
 }
 
-/// Returns the label of a call that belongs in the order, or None for any other call.
-fn label_in_order(call: &Call) -> Result<Option<LogPosition>, WitnessError> {
-    // The checker repeats the calls in the order of the store's log, and compares their results.
-    // The label of a call is its position in this log. It is required for each result that depends
-    // on the stored entries.
-    let depends_on_entries = call.is_observation();
-    let Some(label) = call.label else {
-        if depends_on_entries {
-            let explanation =
-                format!("call {} succeeded or observed a key, but has no label", call.id);
+/// Breaks ties at the same log index: the command comes first, then the reads by time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum StepKind {
+    Command,
+    Read { log_time: UnixMillis, called_at: u64, call_id: u64 },
+}
+
+impl SortKey {
+    const fn for_command(log_position: LogPosition) -> Self {
+        Self { log_index: log_position.index, kind: StepKind::Command }
+    }
+
+    const fn for_call(call: &Call, log_position: LogPosition) -> Self {
+        if call.request.is_write() {
+            return Self::for_command(log_position);
+        }
+        let LogPosition { index, log_time, .. } = log_position;
+        let kind = StepKind::Read { log_time, called_at: call.called_at, call_id: call.id };
+        Self { log_index: index, kind }
+    }
+}
+
+/// Returns the log position at which to replay a call, or None if the call needs no replay.
+fn log_position_to_replay(call: &Call) -> Result<Option<LogPosition>, WitnessError> {
+    let Call { id, label: recorded_position, .. } = *call;
+    let Some(log_position) = recorded_position else {
+        // A result that depends on the stored data cannot be checked without a log position.
+        if call.depends_on_state() {
+            let explanation = format!("call {id} succeeded or observed a key, but has no label");
             return Err(WitnessError::Unlabelled(Violation::new(explanation, [call])));
         }
         return Ok(None);
     };
+    if call.depends_on_state() {
+        return Ok(Some(log_position));
+    }
 
-    // A read that failed for another reason, such as a timeout, has no result to check.
-    if !depends_on_entries && !call.request.is_command() {
+    // The call failed for a reason such as a timeout. A failed read has no result to check.
+    if !call.request.is_write() {
         return Ok(None);
     }
 
-    // The store must not execute a write that it rejected.
-    let is_rejected = !depends_on_entries && call.outcome != CallResult::Unknown;
-    if is_rejected {
-        let explanation = format!(
-            "call {} was executed at {label}, but its result means that it had no effect",
-            call.id
-        );
-        return Err(WitnessError::Violation(Violation::new(explanation, [call])));
+    // The store may execute a write with an unknown outcome, but not a write that it rejected.
+    if call.outcome == CallResult::Unknown {
+        return Ok(Some(log_position));
     }
-    Ok(Some(label))
+    let explanation = format!(
+        "call {id} was executed at {log_position}, but its result means that it had no effect"
+    );
+    Err(WitnessError::Violation(Violation::new(explanation, [call])))
 }
 
-/// Explains that two commands cannot have the same log index.
-fn two_commands_at_one_index(history: &History, index: u64, commands: [Step; 2]) -> WitnessError {
-    let calls = commands.into_iter().filter_map(|command| match command {
-        Step::Call(position) => Some(&history.calls[position as usize]),
-        Step::Upkeep(_) => None,
-    });
-    let explanation = format!("two commands were executed at index {index}");
+/// Returns the error for two commands that have the same log index.
+fn duplicate_index_error(history: &History, log_index: u64, commands: [Step; 2]) -> WitnessError {
+    let calls = commands.into_iter().filter_map(|command| history.call_for(command));
+    let explanation = format!("two commands were executed at index {log_index}");
     WitnessError::Violation(Violation::new(explanation, calls))
 }
 
@@ -158,69 +167,67 @@ struct Execution<'a> {
 }
 
 /// Checks that the store executed no command of a client session twice.
-fn check_executions(history: &History) -> Result<(), WitnessError> {
-    // A client repeats a command if it receives no answer, but the store must execute it only once.
-    // Two executions of the same command are neighbours in this list.
-    let executions = executions_of_calls(history);
+fn check_at_most_once_execution(history: &History) -> Result<(), WitnessError> {
+    // After sorting, two executions of the same command are neighbours.
+    let executions = executions_sorted_by_command(history);
     for [first, second] in executions.array_windows() {
         if first.command_id == second.command_id {
             let calls = [first.call, second.call];
-            return Err(executed_twice(&first.command_id, first.index, second.index, calls));
+            return Err(executed_twice_error(&first.command_id, first.index, second.index, calls));
         }
     }
     check_store_executions(history, &executions)
 }
 
-/// Checks the executions that the store recorded itself. `executions` contains those of the calls,
-/// sorted by command.
+/// Looks for commands that were executed twice according to the store's own records.
+///
+/// `client_executions` contains the executions that clients know of, sorted by command id.
 fn check_store_executions(
     history: &History,
-    executions: &[Execution<'_>],
+    client_executions: &[Execution<'_>],
 ) -> Result<(), WitnessError> {
-    // The store can record itself which commands it has executed, and at which index of its log.
-    // These records (upkeep) can reveal a second execution that no call contains.
-    let mut index_of_command = BTreeMap::new();
-    for upkeep in &history.upkeep {
-        let MaintenanceKind::Execute(command) = upkeep.work else { continue };
-        let index = upkeep.label.index;
+    let mut index_by_command = BTreeMap::new();
+    for Maintenance { label: log_position, work } in &history.upkeep {
+        let MaintenanceKind::Execute(command_id) = work else { continue };
+        let log_index = log_position.index;
 
-        // The call that sent the command must have the same index.
-        let position = executions.binary_search_by_key(&command, |execution| execution.command_id);
-        let execution = position.ok().map(|position| &executions[position]);
-        let call = execution.map(|execution| execution.call);
-        if let Some(execution) = execution
-            && execution.index != index
+        // The store and the client must agree on the log index of the command.
+        let found =
+            client_executions.binary_search_by_key(command_id, |execution| execution.command_id);
+        let client_execution = found.ok().map(|index| &client_executions[index]);
+        let call = client_execution.map(|execution| execution.call);
+        if let Some(execution) = client_execution
+            && execution.index != log_index
         {
-            return Err(executed_twice(&command, execution.index, index, call));
+            return Err(executed_twice_error(command_id, execution.index, log_index, call));
         }
 
-        if let Some(first_index) = index_of_command.insert(command, index) {
-            return Err(executed_twice(&command, first_index, index, call));
+        // The store must list each command only once.
+        if let Some(first_index) = index_by_command.insert(*command_id, log_index) {
+            return Err(executed_twice_error(command_id, first_index, log_index, call));
         }
     }
     Ok(())
 }
 
-/// Returns the executions of all commands that have an id and a label, sorted by id and log index.
-fn executions_of_calls(history: &History) -> Vec<Execution<'_>> {
-    // The label of a call is the position in the log at which the store executed its command.
+/// Returns the log index at which each client write was executed, sorted by command id and index.
+fn executions_sorted_by_command(history: &History) -> Vec<Execution<'_>> {
     let mut executions = Vec::new();
     for call in &history.calls {
         if let Some(command_id) = call.command.as_deref()
-            && let Some(label) = call.label
-            && call.request.is_command()
+            && let Some(log_position) = call.label
+            && call.request.is_write()
         {
-            executions.push(Execution { command_id: *command_id, index: label.index, call });
+            executions.push(Execution { command_id: *command_id, index: log_position.index, call });
         }
     }
 
-    // Two executions of the same command become neighbours, which makes them easy to find.
     executions.sort_unstable_by_key(|execution| (execution.command_id, execution.index));
     executions
 }
 
-/// Explains that the store executed a command at two log indexes.
-fn executed_twice<'a>(
+/// Returns the error for a command that the store executed at two log indexes.
+fn executed_twice_error<'a>(
     command: &CommandId,
     first_index: u64,
     second_index: u64,
@@ -234,57 +241,54 @@ fn executed_twice<'a>(
     WitnessError::Violation(Violation::new(explanation, calls))
 }
 
-/// Checks the steps of the recorded order one after the other.
-struct OrderChecker<'a> {
+/// Replays a history in log order, and checks the result and the timing of each call.
+struct LogOrderChecker<'a> {
     history: &'a History,
     replay: Replay<'a>,
     /// The call with the latest start among those checked so far.
     last_started_call: Option<&'a Call>,
     /// The call that was checked last.
-    previous: Option<&'a Call>,
+    previous_call: Option<&'a Call>,
 }
 
-impl<'a> OrderChecker<'a> {
+impl<'a> LogOrderChecker<'a> {
     const fn new(history: &'a History) -> Self {
         let needs_revisions = !history.deliveries.is_empty();
         let replay = Replay::new(needs_revisions);
-        Self { history, replay, last_started_call: None, previous: None }
+        Self { history, replay, last_started_call: None, previous_call: None }
     }
 
     fn check_step(&mut self, step: Step) -> Result<(), WitnessError> {
-        // Repeat the step, and compare its result with the recorded one.
         match step {
-            // The store made this change without a call, so there are no times to check.
-            Step::Upkeep(position) => {
-                let upkeep = &self.history.upkeep[position as usize];
-                let result = self.replay.replay_upkeep(step, upkeep);
-                result.map_err(|mismatch| self.explain(mismatch, None))
-            }
-            Step::Call(position) => {
-                let call = &self.history.calls[position as usize];
-                self.check_real_time(call)?;
+            Step::Call(index) => {
+                let call = &self.history.calls[index as usize];
+                self.check_real_time_order(call)?;
                 let result = self.replay.replay_call(step, call);
-                result.map_err(|mismatch| self.explain(mismatch, Some(call)))?;
-                self.previous = Some(call);
+                result.map_err(|mismatch| self.mismatch_error(mismatch, Some(call)))?;
+                self.previous_call = Some(call);
                 Ok(())
+            }
+            Step::Upkeep(index) => {
+                let maintenance = &self.history.upkeep[index as usize];
+                let result = self.replay.replay_maintenance(step, maintenance);
+                result.map_err(|mismatch| self.mismatch_error(mismatch, None))
             }
         }
     }
 
-    /// Checks that the next call did not return before an earlier call of the order started.
-    fn check_real_time(&mut self, call: &'a Call) -> Result<(), WitnessError> {
+    /// Checks real-time order: a call that returned before another call started must come first in
+    /// the log.
+    fn check_real_time_order(&mut self, call: &'a Call) -> Result<(), WitnessError> {
         let Some(latest) = self.last_started_call else {
             self.last_started_call = Some(call);
             return Ok(());
         };
 
-        // The store executes a call between its start and its return. So the order is wrong if this
-        // call returned before any earlier one started. It is enough to compare it with the earlier
-        // call that started last.
+        // Of all calls earlier in the log, only the call that started last needs a comparison.
         if let Some(ended_at) = call.ended_at()
             && ended_at < latest.called_at
         {
-            let index_of = |call: &Call| call.label.map_or(0, |label| label.index);
+            let index_of = |call: &Call| call.label.map_or(0, |position| position.index);
             let explanation = format!(
                 "call {} returned at {ended_at}, before call {} started at {}, but the recorded \
                  order has them at index {} and index {}",
@@ -303,45 +307,42 @@ impl<'a> OrderChecker<'a> {
         Ok(())
     }
 
-    /// Explains a wrong result with the calls that a reader needs: the call itself, the call that
-    /// wrote the expected entry, and the call that wrote the returned one.
-    fn explain(&self, mismatch: Mismatch, call: Option<&'a Call>) -> WitnessError {
-        // To explain a wrong result, find the calls that wrote the expected and the returned entry.
-        let calls = &self.history.calls;
-        let expected_writer = match mismatch.expected_writer {
-            Some(Step::Call(position)) => Some(&calls[position as usize]),
-            Some(Step::Upkeep(_)) | None => None,
-        };
-        let returned_writer = match mismatch.returned_version {
-            Some(version) => calls.iter().find(|writer| writer.version_made() == Some(version)),
-            None => None,
-        };
+    /// Converts a wrong result to an error. The error lists the wrong call, and the calls that
+    /// wrote the expected and the returned entry.
+    fn mismatch_error(&self, mismatch: Mismatch, call: Option<&'a Call>) -> WitnessError {
+        let expected_writer = mismatch.expected_writer.and_then(|step| self.history.call_for(step));
+        let returned_writer = mismatch.returned_version.and_then(|version| self.writer_of(version));
 
-        // Without either of them, show the previous call of the order.
+        // If neither writer is known, list the preceding call in the log for context.
         let has_writer = expected_writer.is_some() || returned_writer.is_some();
-        let previous = if has_writer { None } else { self.previous };
-        let shown = call.into_iter().chain(expected_writer).chain(returned_writer).chain(previous);
-        let violation = Violation::new(mismatch.explanation, shown);
+        let context = if has_writer { None } else { self.previous_call };
+        let calls = [call, expected_writer, returned_writer, context].into_iter().flatten();
+        let violation = Violation::new(mismatch.explanation, calls);
 
-        // The replay lacks a write if its position in the log (its label) was not recorded. If such
-        // a write can have created the returned version, the result may be correct.
-        let is_unknown_version = mismatch.is_future_version && returned_writer.is_none();
-        if is_unknown_version && self.has_unlabelled_write_before(call) {
+        // The result may be correct if the version comes from a write that the replay had to skip.
+        let is_unexplained_version = mismatch.is_newer_than_replay && returned_writer.is_none();
+        let returned_at = call.map_or(u64::MAX, Call::latest_effect_time);
+        if is_unexplained_version && self.has_skipped_write_started_by(returned_at) {
             return WitnessError::Unlabelled(violation);
         }
         WitnessError::Violation(violation)
     }
 
-    /// Returns true if a write without a label can have taken effect before a call returned.
-    fn has_unlabelled_write_before(&self, call: Option<&Call>) -> bool {
-        // A label is the recorded position of a write in the log. Successful writes have one, and
-        // failed writes had no effect. So only writes with an unknown outcome remain.
-        let ended_at = call.and_then(Call::ended_at).unwrap_or(u64::MAX);
-        self.history.calls.iter().any(|write| {
-            write.outcome == CallResult::Unknown
-                && write.label.is_none()
-                && write.request.is_command()
-                && write.called_at <= ended_at
+    /// Returns the successful call that created a version.
+    fn writer_of(&self, version: Version) -> Option<&'a Call> {
+        self.history.calls.iter().find(|call| call.created_version() == Some(version))
+    }
+
+    /// Returns true if a write with an unknown outcome and no log position had started by `time`.
+    ///
+    /// The replay skips such a write, although the store may have executed it.
+    fn has_skipped_write_started_by(&self, time: u64) -> bool {
+        self.history.calls.iter().any(|call| {
+            let has_log_position = call.label.is_some();
+            call.request.is_write()
+                && call.outcome == CallResult::Unknown
+                && !has_log_position
+                && call.called_at <= time
         })
     }
 }

@@ -9,7 +9,7 @@ use crate::clock::UnixMillis;
 use crate::entry::{Entry, Key, OperationResult, Page, Version};
 use crate::value::Value;
 
-/// An entry of the replayed store. It borrows its key and value from the history.
+/// An entry in the checker's copy of the store. It borrows its key and value from the history.
 #[derive(Clone, Copy)]
 pub(super) struct StoredEntry<'a> {
     pub key: &'a Key,
@@ -17,7 +17,7 @@ pub(super) struct StoredEntry<'a> {
     pub version: Version,
     /// Time from which the entry counts as absent. None if it never expires.
     pub deadline: Option<UnixMillis>,
-    /// The step of the recorded order that wrote the entry.
+    /// The call that wrote the entry.
     pub written_by: Step,
 }
 
@@ -28,15 +28,15 @@ impl StoredEntry<'_> {
     }
 }
 
-/// A difference between the recorded result of a call and the replayed one.
+/// A difference between the recorded result of a call and the result that the checker expects.
 pub(super) struct Mismatch {
     pub explanation: String,
-    /// The step that wrote the entry that the call should have observed.
+    /// The call that wrote the expected entry.
     pub expected_writer: Option<Step>,
-    /// The version that the call returned instead.
+    /// The version that the call returned, if it differs from the expected version.
     pub returned_version: Option<Version>,
-    /// True if the returned version is newer than all versions that the replay has created.
-    pub is_future_version: bool,
+    /// True if the returned version is newer than every version that the checker has created.
+    pub is_newer_than_replay: bool,
 }
 
 impl Mismatch {
@@ -45,72 +45,77 @@ impl Mismatch {
             explanation,
             expected_writer: None,
             returned_version: None,
-            is_future_version: false,
+            is_newer_than_replay: false,
         }
     }
 }
 
-/// Success if a recorded result equals the replayed one.
-pub(super) type Comparison = Result<(), Mismatch>;
-
-/// The replayed result of one operation.
+/// The result that a correct store returns for one operation of a write.
 #[derive(Clone, Copy)]
-pub(super) enum Replayed<'a> {
+pub(super) enum ExpectedResult<'a> {
     /// A put wrote this entry.
     Put(StoredEntry<'a>),
     /// A delete was executed. True if the key was present.
     Deleted(bool),
-    /// The condition of a check holds.
+    /// An operation that only checks a condition has succeeded.
     Checked,
 }
 
-/// Returns true if the recorded result of an operation equals the replayed one, or is unknown.
-pub(super) fn is_recorded_result(call: &Call, position: usize, replayed: Replayed<'_>) -> bool {
-    // To check a recorded call, the replay has executed its operations again. `position` is the
-    // index of the operation in its transaction.
-    match (&call.outcome, &call.request) {
-        (CallResult::Unknown, _) => true,
-        (CallResult::Ok(ReturnValue::Transacted(results)), Request::Transact(_)) => {
-            match (&results[position], replayed) {
-                (OperationResult::Put(entry), Replayed::Put(written)) => {
-                    entry_matches(entry, written)
-                }
-                (OperationResult::Deleted(recorded), Replayed::Deleted(replayed)) => {
-                    *recorded == replayed
-                }
-                (OperationResult::Checked, Replayed::Checked) => true,
-                _ => false,
-            }
+/// Returns true if the operation at `index` of a write returned the expected result.
+///
+/// A write with an unknown outcome matches any result.
+pub(super) fn result_matches(call: &Call, index: usize, expected: ExpectedResult<'_>) -> bool {
+    let returned = match &call.outcome {
+        CallResult::Ok(returned) => returned,
+        CallResult::Failed(_) => return false,
+        CallResult::Unknown => return true,
+    };
+    match (&call.request, returned, expected) {
+        (Request::Put(_), ReturnValue::Entry(observation), ExpectedResult::Put(stored)) => {
+            observation_matches(observation, stored)
         }
-        (CallResult::Ok(ReturnValue::Entry(returned)), Request::Put(_)) => {
-            matches!(replayed, Replayed::Put(written) if observation_matches(returned, written))
+        (Request::Delete(_), ReturnValue::Present(found), ExpectedResult::Deleted(existed)) => {
+            *found == existed
         }
-        (CallResult::Ok(ReturnValue::Present(recorded)), Request::Delete(_)) => {
-            matches!(replayed, Replayed::Deleted(replayed) if *recorded == replayed)
+        (Request::Transact(_), ReturnValue::Transacted(results), _) => {
+            transaction_result_matches(&results[index], expected)
         }
         _ => false,
     }
 }
 
-/// Returns true unless a successful transaction returned too few or too many results.
-pub(super) fn has_result_of_each_operation(call: &Call) -> bool {
-    match (&call.request, &call.outcome) {
-        (Request::Transact(operations), CallResult::Ok(ReturnValue::Transacted(results))) => {
-            operations.len() == results.len()
-        }
-        _ => true,
+fn transaction_result_matches(returned: &OperationResult, expected: ExpectedResult<'_>) -> bool {
+    match (returned, expected) {
+        (OperationResult::Put(entry), ExpectedResult::Put(stored)) => entry_matches(entry, stored),
+        (OperationResult::Deleted(found), ExpectedResult::Deleted(existed)) => *found == existed,
+        (OperationResult::Checked, ExpectedResult::Checked) => true,
+        _ => false,
     }
 }
 
-/// Checks `has_more` and the cursor of a returned page. `has_more` is the expected value.
-pub(super) fn check_page_end(call: &Call, page: &Page, has_more: bool) -> Comparison {
-    let cursor = page.items.last().map_or("", |last| last.key.as_str());
-    if page.has_more == has_more && page.cursor == cursor {
+/// Returns true if the call is a transaction that returned too few or too many results.
+pub(super) fn has_wrong_result_count(call: &Call) -> bool {
+    match (&call.request, &call.outcome) {
+        (Request::Transact(operations), CallResult::Ok(ReturnValue::Transacted(results))) => {
+            operations.len() != results.len()
+        }
+        _ => false,
+    }
+}
+
+/// Checks the `has_more` flag and the cursor of a page that `list` returned.
+pub(super) fn check_page_end(
+    call: &Call,
+    page: &Page,
+    expected_has_more: bool,
+) -> Result<(), Mismatch> {
+    let expected_cursor = page.items.last().map_or("", |last| last.key.as_str());
+    if page.has_more == expected_has_more && page.cursor == expected_cursor {
         return Ok(());
     }
     Err(Mismatch::new(format!(
-        "call {} returned a page with has_more {} and cursor {:?}; expected has_more {has_more} \
-         and cursor {cursor:?}",
+        "call {} returned a page with has_more {} and cursor {:?}; expected has_more \
+         {expected_has_more} and cursor {expected_cursor:?}",
         call.id, page.has_more, page.cursor,
     )))
 }
@@ -131,7 +136,7 @@ pub(super) fn entry_matches(entry: &Entry, stored: StoredEntry<'_>) -> bool {
 }
 
 /// Describes the state of a key, for example `at v3 with the value 7`, or `absent`.
-pub(super) fn describe(stored: Option<StoredEntry<'_>>) -> String {
+pub(super) fn describe_key_state(stored: Option<StoredEntry<'_>>) -> String {
     match stored {
         Some(stored) => {
             format!("at {} with the value {:?}", ShortVersion(stored.version), stored.value)

@@ -2,23 +2,26 @@
 //!
 //! A *chain* contains versions that replaced each other directly: each put required the version
 //! before its own. A version that replaced no other one directly starts a chain of its own.
+//!
+//! If one call that used a chain returned before another one started, the key certainly had a
+//! version of the chain between the two times. This period is the *zone* of the chain.
 
 use super::key_facts::{CallIndex, KeyFacts, VersionFacts};
 use crate::check::history::{Call, ShortVersion};
 use crate::check::violation::Violation;
 
-/// Versions of a key that replaced each other directly.
-pub(super) struct Chain {
-    /// Positions of the versions in [`KeyFacts::versions`], oldest first.
+/// Consecutive versions of a key: a conditional put replaced each version with the next.
+pub(super) struct VersionChain {
+    /// Indexes into [`KeyFacts::versions`], oldest version first.
     pub versions: Vec<usize>,
-    /// Times of the calls that wrote, observed or deleted the versions.
+    /// Time bounds of the calls that wrote, observed or deleted a version of the chain.
     pub times: CallTimes,
 }
 
-/// The first return and the last start among the calls that used a version or a chain.
+/// The earliest return time and the latest start time in a group of calls.
 ///
-/// If the first return is earlier than the last start, the key certainly had the version, or one of
-/// the chain, between the two times. This period is the *zone* of the version or chain.
+/// If the calls used the same version and `first_return < last_start`, the key certainly had this
+/// version between the two times.
 #[derive(Clone, Copy)]
 pub(super) struct CallTimes {
     /// Earliest time at which one of the calls returned.
@@ -39,7 +42,7 @@ impl CallTimes {
         last_started_call: None,
     };
 
-    /// Returns the times of the calls that wrote or observed a version.
+    /// Returns the earliest return and the latest start among a version's writer and observers.
     pub fn for_version(key: &KeyFacts<'_>, version: &VersionFacts<'_>) -> Self {
         let mut times = Self::EMPTY;
         for index in version.writer.iter().chain(&version.observers) {
@@ -49,9 +52,7 @@ impl CallTimes {
     }
 
     fn add_call(&mut self, index: CallIndex, call: &Call) {
-        // All these calls used the same version or chain of a key. If one of them returned before
-        // another one started, the key certainly had it between these two times.
-        let ended_at = call.ended_at().unwrap_or(u64::MAX);
+        let ended_at = call.latest_effect_time();
         if self.first_returned_call.is_none() || ended_at < self.first_return {
             self.first_return = ended_at;
             self.first_returned_call = Some(index);
@@ -62,19 +63,20 @@ impl CallTimes {
         }
     }
 
-    /// Returns true if there is a time at which the key certainly had the version or chain.
-    const fn have_zone(&self) -> bool {
-        self.first_return < self.last_start
+    /// Returns true if all calls overlap in time: no call returned before another call started.
+    const fn all_calls_overlap(&self) -> bool {
+        self.last_start <= self.first_return
     }
 }
 
-/// Returns the chains of a key.
+/// Groups the versions of a key into chains, in which conditional puts replaced each version with
+/// the next.
 ///
 /// # Errors
-/// A contradiction between the order of a chain and the times of its calls.
-pub(super) fn find(key: &KeyFacts<'_>) -> Result<Vec<Chain>, Violation> {
-    // A put can require the version that it replaces. This gives the two versions an order. A chain
-    // contains all versions that replaced each other in this way.
+/// A contradiction between the order of the versions and the times of the calls.
+pub(super) fn find_version_chains(key: &KeyFacts<'_>) -> Result<Vec<VersionChain>, Violation> {
+    // A conditional put links the version that it replaced to the new version. Follow these links
+    // from each version that has no predecessor.
     let mut chains = Vec::new();
     let mut versions_in_chains = 0;
     for (first, version) in key.versions.iter().enumerate() {
@@ -83,89 +85,83 @@ pub(super) fn find(key: &KeyFacts<'_>) -> Result<Vec<Chain>, Violation> {
         }
         let mut versions = vec![first];
         let mut next = version.successor;
-        while let Some(position) = next {
-            versions.push(position);
-            next = key.versions[position].successor;
+        while let Some(version_index) = next {
+            versions.push(version_index);
+            next = key.versions[version_index].successor;
         }
 
         versions_in_chains += versions.len();
-        let times = check_order(key, &versions)?;
-        chains.push(Chain { versions, times });
+        let times = check_real_time_order(key, &versions)?;
+        chains.push(VersionChain { versions, times });
     }
 
     // A cycle has no first version, so the loop above does not find it.
     if versions_in_chains < key.versions.len() {
-        return Err(replacement_cycle(key));
+        return Err(replacement_cycle_violation(key));
     }
     Ok(chains)
 }
 
-/// Checks that the calls along a chain respect its order, and returns the times of these calls.
-fn check_order(key: &KeyFacts<'_>, chain: &[usize]) -> Result<CallTimes, Violation> {
-    // A chain contains versions that replaced each other. The put that wrote a version comes first,
-    // then the calls that observed it, and then the write that replaced or deleted it.
+/// Checks that the calls that used consecutive versions of a key respect real-time order. Returns
+/// the time bounds of these calls.
+fn check_real_time_order(key: &KeyFacts<'_>, chain: &[usize]) -> Result<CallTimes, Violation> {
+    // For each version, the writer comes first, then the observers, then the write that removed it.
     let mut earlier_calls = CallTimes::EMPTY;
-    for position in chain {
-        let version = &key.versions[*position];
+    for version_index in chain {
+        let version = &key.versions[*version_index];
         if let Some(writer) = version.writer {
-            check_follows(key, chain, &earlier_calls, writer)?;
+            check_may_come_after(key, chain, &earlier_calls, writer)?;
             earlier_calls.add_call(writer, key.call(writer));
         }
 
-        // The observers of a version can be in any order, so they do not follow each other.
+        // Observers can be in any order, so compare each only with the calls before all observers.
         let before_observers = earlier_calls;
         for observer in &version.observers {
-            check_follows(key, chain, &before_observers, *observer)?;
+            check_may_come_after(key, chain, &before_observers, *observer)?;
             earlier_calls.add_call(*observer, key.call(*observer));
         }
         if version.writer.is_none() {
             check_observed_after_creation(key, version)?;
         }
 
-        // The put that replaced this version is the writer of the next one. Only a delete is left.
+        // Check a final delete. A replacing put is checked as the writer of the next version.
         if let Some(delete) = version.removed_by
             && version.successor.is_none()
         {
-            check_follows(key, chain, &earlier_calls, delete)?;
+            check_may_come_after(key, chain, &earlier_calls, delete)?;
             earlier_calls.add_call(delete, key.call(delete));
         }
     }
     Ok(earlier_calls)
 }
 
-/// Checks that the next call of a chain did not return before an earlier call of the chain started.
-fn check_follows(
+/// Checks that the times of a call allow it to take effect after all `earlier_calls`.
+fn check_may_come_after(
     key: &KeyFacts<'_>,
     chain: &[usize],
     earlier_calls: &CallTimes,
-    next_index: CallIndex,
+    later_index: CallIndex,
 ) -> Result<(), Violation> {
-    // A call that used a later version cannot have returned before a call that used an earlier one
-    // started. It is enough to compare it with the earlier call that started last.
-    let Some(last_index) = earlier_calls.last_started_call else { return Ok(()) };
-    let next = key.call(next_index);
-    let last = key.call(last_index);
-    let Some(ended_at) = next.ended_at() else { return Ok(()) };
-    if ended_at >= last.called_at {
+    // Of the earlier calls, only the call that started last needs a comparison.
+    let Some(earlier_index) = earlier_calls.last_started_call else { return Ok(()) };
+    let earlier = key.call(earlier_index);
+    let later = key.call(later_index);
+    let Some(ended_at) = later.ended_at() else { return Ok(()) };
+    if ended_at >= earlier.called_at {
         return Ok(());
     }
 
+    let later_role = describe_role(key, chain, later_index);
+    let earlier_role = describe_role(key, chain, earlier_index);
     let explanation = format!(
-        "call {} of client {} {} of {:?} and returned at {ended_at}, before call {} of client {} \
-         started at {}, which {}",
-        next.id,
-        next.client,
-        describe_role(key, chain, next_index),
-        key.key,
-        last.id,
-        last.client,
-        last.called_at,
-        describe_role(key, chain, last_index),
+        "call {} of client {} {later_role} of {:?} and returned at {ended_at}, before call {} of \
+         client {} started at {}, which {earlier_role}",
+        later.id, later.client, key.key, earlier.id, earlier.client, earlier.called_at,
     );
-    Err(Violation::new(explanation, [next, last]))
+    Err(Violation::new(explanation, [later, earlier]))
 }
 
-/// Checks that no call observed a version before any possible writer started.
+/// Checks that no observer of a version returned before the version's earliest creation time.
 fn check_observed_after_creation(
     key: &KeyFacts<'_>,
     version: &VersionFacts<'_>,
@@ -186,14 +182,13 @@ fn check_observed_after_creation(
     Ok(())
 }
 
-/// Describes what a call did to the versions of a chain, for example `replaced v1 with v2`.
-fn describe_role(key: &KeyFacts<'_>, chain: &[usize], index: CallIndex) -> String {
-    // A chain contains versions that replaced each other. Find those that this call used.
-    let versions: Vec<_> = chain.iter().map(|position| &key.versions[*position]).collect();
+/// Describes what a call did to the given versions of a key, for example `replaced v1 with v2`.
+fn describe_role(key: &KeyFacts<'_>, version_indexes: &[usize], call: CallIndex) -> String {
+    let versions: Vec<_> = version_indexes.iter().map(|index| &key.versions[*index]).collect();
     let name = |version: &&VersionFacts<'_>| ShortVersion(version.version);
-    let written = versions.iter().find(|version| version.writer == Some(index)).map(name);
-    let removed = versions.iter().find(|version| version.removed_by == Some(index)).map(name);
-    let observed = versions.iter().find(|version| version.observers.contains(&index)).map(name);
+    let written = versions.iter().find(|version| version.writer == Some(call)).map(name);
+    let removed = versions.iter().find(|version| version.removed_by == Some(call)).map(name);
+    let observed = versions.iter().find(|version| version.observers.contains(&call)).map(name);
 
     // A conditional put has two roles: it writes one version and removes another.
     match (written, removed, observed) {
@@ -205,8 +200,8 @@ fn describe_role(key: &KeyFacts<'_>, chain: &[usize], index: CallIndex) -> Strin
     }
 }
 
-/// Explains that versions of a key replaced each other in a cycle, which is impossible.
-fn replacement_cycle(key: &KeyFacts<'_>) -> Violation {
+/// Returns the violation for conditional puts that form a cycle, such as v1 to v2 and v2 to v1.
+fn replacement_cycle_violation(key: &KeyFacts<'_>) -> Violation {
     let mut writers = Vec::new();
     for version in &key.versions {
         if version.has_predecessor && version.successor.is_some() {
@@ -216,41 +211,47 @@ fn replacement_cycle(key: &KeyFacts<'_>) -> Violation {
     Violation::new(format!("the versions of {:?} replaced each other in a cycle", key.key), writers)
 }
 
-/// Checks that the key never had versions of two chains at the same time, and that no call found or
-/// left the key absent while it had a version.
-pub(super) fn check_zones(key: &KeyFacts<'_>, chains: &[Chain]) -> Result<(), Violation> {
-    // A chain contains versions that replaced each other. If one of its calls returned before
-    // another one started, the key certainly had these versions between the two times. This period
-    // is the zone of the chain. A key has one version at a time, so zones must not overlap.
-    let (mut with_zone, without_zone): (Vec<&Chain>, Vec<&Chain>) =
-        chains.iter().partition(|chain| chain.times.have_zone());
+/// Checks that the key was never in two states at once: two versions, or present and absent.
+pub(super) fn check_no_overlap(
+    key: &KeyFacts<'_>,
+    chains: &[VersionChain],
+) -> Result<(), Violation> {
+    // If one call returned before another started, the key certainly had their chain of versions
+    // between the two times (the zone). If all calls overlap, a single instant may be enough.
+    let (momentary, mut with_zone): (Vec<&VersionChain>, Vec<&VersionChain>) =
+        chains.iter().partition(|chain| chain.times.all_calls_overlap());
+
+    // Zones must not overlap.
     with_zone.sort_by_key(|chain| (chain.times.first_return, chain.times.last_start));
     for [first, second] in with_zone.array_windows() {
         if second.times.first_return < first.times.last_start {
-            return Err(overlap(key, first, second));
+            return Err(overlap_violation(key, first, second));
         }
     }
 
-    // The calls of any other chain overlap. The key had this chain at some time between their last
-    // start and their first return, which must not be completely within the zone of another chain.
-    for chain in without_zone {
+    // Each momentary chain needs an instant outside all zones, while all its calls are running.
+    for chain in momentary {
         let CallTimes { first_return, last_start, .. } = chain.times;
-        if let Some(other) = chain_during(&with_zone, last_start, first_return) {
-            return Err(overlap(key, other, chain));
+        if let Some(other) = chain_covering(&with_zone, last_start, first_return) {
+            return Err(overlap_violation(key, other, chain));
         }
     }
 
-    // Calls that found the key absent, and deletes, which left it absent, can contradict a zone.
+    // The key cannot be absent within a zone.
     check_absent_calls(key, &with_zone, &key.found_absent, "found")?;
     check_absent_calls(key, &with_zone, &key.deletes, "left")
 }
 
-/// Returns the chain that a key certainly had from `start` to `end`, or None if there is none.
+/// Returns the versions that the key certainly had during the whole time from `start` to `end`.
 ///
-/// The chains must be sorted by their zones, which must not overlap.
-fn chain_during<'a>(with_zone: &[&'a Chain], start: u64, end: u64) -> Option<&'a Chain> {
-    let last = *last_where(with_zone, |chain| chain.times.first_return < start)?;
-    if end < last.times.last_start { Some(last) } else { None }
+/// The periods of `sorted_chains` must be in ascending order, and must not overlap.
+fn chain_covering<'a>(
+    sorted_chains: &[&'a VersionChain],
+    start: u64,
+    end: u64,
+) -> Option<&'a VersionChain> {
+    let candidate = *last_where(sorted_chains, |chain| chain.times.first_return < start)?;
+    if end < candidate.times.last_start { Some(candidate) } else { None }
 }
 
 /// Returns the last item that meets a condition. All items before it must meet the condition too.
@@ -259,22 +260,20 @@ pub(super) fn last_where<T>(sorted: &[T], condition: impl Fn(&T) -> bool) -> Opt
     sorted[..count].last()
 }
 
-/// Checks that no call found or left the key absent while the key certainly had a version.
+/// Checks that the key can have been absent at some instant during each of `calls`.
 ///
 /// `verb` is `found` for calls that found the key absent, and `left` for deletes.
 fn check_absent_calls(
     key: &KeyFacts<'_>,
-    chains: &[&Chain],
+    chains: &[&VersionChain],
     calls: &[CallIndex],
     verb: &str,
 ) -> Result<(), Violation> {
     for index in calls {
-        // The key was absent at some time between the start and the end of this call. So other
-        // calls must not prove that it had a version during this whole time. A chain contains
-        // versions that replaced each other.
+        // The call is wrong if the key certainly had a version from the call's start to its end.
         let call = key.call(*index);
         let Some(ended_at) = call.ended_at() else { continue };
-        let Some(chain) = chain_during(chains, call.called_at, ended_at) else { continue };
+        let Some(chain) = chain_covering(chains, call.called_at, ended_at) else { continue };
 
         let explanation = format!(
             "call {} of client {} {verb} {:?} absent between {} and {ended_at}, but the key had {}",
@@ -282,41 +281,41 @@ fn check_absent_calls(
             call.client,
             key.key,
             call.called_at,
-            describe_times(key, chain),
+            describe_period(key, chain),
         );
-        let calls = [call].into_iter().chain(first_and_last_call(key, chain));
+        let calls = [call].into_iter().chain(bounding_calls(key, chain));
         return Err(Violation::new(explanation, calls));
     }
     Ok(())
 }
 
-/// Explains that the key had versions of two chains at the same time.
-fn overlap(key: &KeyFacts<'_>, first: &Chain, second: &Chain) -> Violation {
-    let first_period = describe_times(key, first);
-    let second_period = describe_times(key, second);
+/// Returns the violation for a key that had two different versions at the same time.
+fn overlap_violation(key: &KeyFacts<'_>, first: &VersionChain, second: &VersionChain) -> Violation {
+    let first_period = describe_period(key, first);
+    let second_period = describe_period(key, second);
     let explanation = format!("{:?} had {first_period}, but also {second_period}", key.key);
-    let calls = first_and_last_call(key, first).chain(first_and_last_call(key, second));
+    let calls = bounding_calls(key, first).chain(bounding_calls(key, second));
     Violation::new(explanation, calls)
 }
 
-/// Returns the call of a chain that returned first, and the one that started last.
-fn first_and_last_call<'a>(key: &KeyFacts<'a>, chain: &Chain) -> impl Iterator<Item = &'a Call> {
+/// Returns the two calls that bound the period of some versions: the first to return, and the last
+/// to start.
+fn bounding_calls<'a>(key: &KeyFacts<'a>, chain: &VersionChain) -> impl Iterator<Item = &'a Call> {
     let CallTimes { first_returned_call, last_started_call, .. } = chain.times;
     first_returned_call.into_iter().chain(last_started_call).map(|index| key.call(index))
 }
 
-/// Describes when the key had a chain, for example `v1 at some time between 20 and 30`.
-fn describe_times(key: &KeyFacts<'_>, chain: &Chain) -> String {
-    let version = |position: &usize| ShortVersion(key.versions[*position].version);
+/// Describes when the key had some versions, for example `v1 at some time between 20 and 30`.
+fn describe_period(key: &KeyFacts<'_>, chain: &VersionChain) -> String {
+    let version = |version_index: &usize| ShortVersion(key.versions[*version_index].version);
     let versions = match chain.versions.as_slice() {
         [] => unreachable!("a chain has at least one version"),
         [only] => version(only).to_string(),
         [first, .., last] => format!("the versions {} to {}", version(first), version(last)),
     };
 
-    // If all calls that used the versions overlap, the last one started before the first returned.
     let CallTimes { first_return, last_start, .. } = chain.times;
-    if !chain.times.have_zone() {
+    if chain.times.all_calls_overlap() {
         return format!("{versions} at some time between {last_start} and {first_return}");
     }
     let id = |index: Option<CallIndex>| index.map_or(0, |index| key.call(index).id);

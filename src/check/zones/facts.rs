@@ -8,27 +8,27 @@ use std::ops::Bound::{Included, Unbounded};
 
 use super::key_facts::{CallIndex, KeyFacts, ObservedEntry, Put};
 use crate::check::history::{Call, CallResult, History, Request, ReturnValue, ShortVersion};
-use crate::check::operations::{Effect, OperationRef, operations_of};
+use crate::check::operations::{Effect, OperationRef, failed_operation_index, operations_of};
 use crate::check::spec::Rejection;
 use crate::check::violation::Violation;
 use crate::entry::{Condition, Entry, Key, ListQuery, OperationResult, Page, Version};
 use crate::error::ErrorKind;
 use crate::keyspace::Keyspace;
 
-/// All that the calls of a history prove about its keys.
+/// The calls of a history, grouped by the keys and versions that they wrote or observed.
 pub(super) struct Facts<'a> {
     history: &'a History,
     pub keys: Vec<KeyFacts<'a>>,
-    /// True if a call used several keys. Such calls relate the orders of different keys.
+    /// True if the history contains a `list` result, or a transaction with several operations.
     pub has_multi_key_calls: bool,
-    /// Position of each key in `keys`.
-    positions: BTreeMap<&'a Keyspace, BTreeMap<&'a [u8], usize>>,
+    /// Index into `keys`, by keyspace and key.
+    key_indexes: BTreeMap<&'a Keyspace, BTreeMap<&'a [u8], usize>>,
     /// The call that created each version, by epoch and revision.
     writers: BTreeMap<(u64, u64), CallIndex>,
 }
 
 impl<'a> Facts<'a> {
-    /// Collects the facts of all calls.
+    /// Groups the calls of a history by key and version.
     ///
     /// # Errors
     /// A contradiction between calls that observed the same version.
@@ -37,27 +37,26 @@ impl<'a> Facts<'a> {
             history,
             keys: Vec::new(),
             has_multi_key_calls: false,
-            positions: BTreeMap::new(),
+            key_indexes: BTreeMap::new(),
             writers: BTreeMap::new(),
         };
 
-        // The result of each call proves something about its keys, for example which version a key
-        // had. The checker then looks for calls that contradict each other.
+        // Record what the result of each call reveals about its keys, such as their versions.
         for (index, call) in (0..).zip(&history.calls) {
-            if call.request.is_command() {
-                facts.add_command(index, call)?;
+            if call.request.is_write() {
+                facts.record_write(index, call)?;
             } else {
-                facts.add_read(index, call)?;
+                facts.record_single_key_read(index, call)?;
             }
         }
 
-        // A page also proves that the keys that it lacks were absent. To know these keys, all other
-        // calls must come first.
+        // Record `list` calls last. A page proves that the keys missing from it were absent, and
+        // only now are those keys known.
         for (index, call) in (0..).zip(&history.calls) {
             if let Request::List(query) = &call.request
                 && let CallResult::Ok(ReturnValue::Page(page)) = &call.outcome
             {
-                facts.add_page(index, call, query, page)?;
+                facts.record_page(index, call, query, page)?;
             }
         }
 
@@ -77,46 +76,50 @@ impl<'a> Facts<'a> {
         &self.history.calls
     }
 
-    /// Returns the facts about a key. Adds the key if it is new.
-    fn key_mut(&mut self, keyspace: &'a Keyspace, key: &'a Key) -> &mut KeyFacts<'a> {
-        let positions = self.positions.entry(keyspace).or_default();
-        let position = *positions.entry(key.as_str().as_bytes()).or_insert_with(|| {
+    /// Returns the calls recorded for a key so far. Adds an empty record if the key is new.
+    fn facts_for(&mut self, keyspace: &'a Keyspace, key: &'a Key) -> &mut KeyFacts<'a> {
+        let key_indexes = self.key_indexes.entry(keyspace).or_default();
+        let key_index = *key_indexes.entry(key.as_str().as_bytes()).or_insert_with(|| {
             self.keys.push(KeyFacts::new(self.history, key));
             self.keys.len() - 1
         });
-        &mut self.keys[position]
+        &mut self.keys[key_index]
     }
 
-    /// Adds the facts of a `get`, `entry` or `has`.
-    fn add_read(&mut self, index: CallIndex, call: &'a Call) -> Result<(), Violation> {
-        // The recorded result of a `get` reveals the entry of its key, but that of a `has` only
-        // whether there was one. A timeout reveals nothing.
+    /// Records the entry that a read returned, or whether the read found its key.
+    fn record_single_key_read(
+        &mut self,
+        index: CallIndex,
+        call: &'a Call,
+    ) -> Result<(), Violation> {
         match (&call.request, &call.outcome) {
             (
                 Request::Get(key) | Request::Entry(key),
                 CallResult::Ok(ReturnValue::Entry(returned)),
             ) => {
                 let entry = returned.as_ref().into();
-                self.key_mut(&call.keyspace, key).add_observation(index, entry)?;
+                self.facts_for(&call.keyspace, key).record_read(index, entry)?;
             }
-            (Request::Get(key) | Request::Entry(key), CallResult::Failed(refusal))
-                if refusal.kind == ErrorKind::NotFound =>
+            (Request::Get(key) | Request::Entry(key), CallResult::Failed(rejection))
+                if rejection.kind == ErrorKind::NotFound =>
             {
-                self.key_mut(&call.keyspace, key).found_absent.push(index);
+                self.facts_for(&call.keyspace, key).found_absent.push(index);
             }
             (Request::Has(key), CallResult::Ok(ReturnValue::Present(true))) => {
-                self.key_mut(&call.keyspace, key).found_present.push(index);
+                self.facts_for(&call.keyspace, key).found_present.push(index);
             }
             (Request::Has(key), CallResult::Ok(ReturnValue::Present(false))) => {
-                self.key_mut(&call.keyspace, key).found_absent.push(index);
+                self.facts_for(&call.keyspace, key).found_absent.push(index);
             }
+            // A timeout reveals nothing, and `list` calls are recorded separately.
             _ => {}
         }
         Ok(())
     }
 
-    /// Adds the facts of a page.
-    fn add_page(
+    /// Records that a `list` call found the entries on its page, and found all other keys in the
+    /// page's range absent.
+    fn record_page(
         &mut self,
         index: CallIndex,
         call: &'a Call,
@@ -124,150 +127,148 @@ impl<'a> Facts<'a> {
         page: &'a Page,
     ) -> Result<(), Violation> {
         self.has_multi_key_calls = true;
-        let start = query.prefix.as_slice().max(query.after.as_slice());
-        let last = page.items.last().map_or(start, key_bytes);
+        let cursor = query.after.as_slice();
+        let range_start = query.prefix.as_slice().max(cursor);
+        let last_returned_key = page.items.last().map_or(range_start, key_bytes);
 
-        // The result of a `list` proves that the keys on the page were present, and that all other
-        // keys in its range were absent. `positions` contains the keys that other calls have used.
-        // These keys and the items of the page are sorted, so one pass compares them.
+        // Both the keys known from other calls and the page are sorted, so walk them side by side.
+        let known_keys = self.key_indexes.entry(&call.keyspace).or_default();
         let mut items = page.items.iter().peekable();
         let mut items_with_new_keys = Vec::new();
-        let positions = self.positions.entry(&call.keyspace).or_default();
-        for (key, position) in positions.range::<[u8], _>((Included(start), Unbounded)) {
-            let is_on_later_page = page.has_more && *key > last;
-            if is_on_later_page || !key.starts_with(&query.prefix) {
+        for (&known_key, &key_index) in
+            known_keys.range::<[u8], _>((Included(range_start), Unbounded))
+        {
+            let is_on_later_page = page.has_more && known_key > last_returned_key;
+            if is_on_later_page || !known_key.starts_with(&query.prefix) {
                 break;
             }
-            while let Some(item) = items.next_if(|item| key_bytes(item) < *key) {
+            while let Some(item) = items.next_if(|item| key_bytes(item) < known_key) {
                 items_with_new_keys.push(item);
             }
-            if let Some(item) = items.next_if(|item| key_bytes(item) == *key) {
-                self.keys[*position].add_observation(index, item.into())?;
-            } else if *key > query.after.as_slice() {
-                self.keys[*position].found_absent.push(index);
+
+            let key_facts = &mut self.keys[key_index];
+            let is_on_earlier_page = known_key <= cursor;
+            match items.next_if(|item| key_bytes(item) == known_key) {
+                Some(item) => key_facts.record_read(index, item.into())?,
+                None if is_on_earlier_page => {}
+                None => key_facts.found_absent.push(index),
             }
         }
 
         // Add the keys that no other call has used.
         items_with_new_keys.extend(items);
         for item in items_with_new_keys {
-            self.key_mut(&call.keyspace, &item.key).add_observation(index, item.into())?;
+            self.facts_for(&call.keyspace, &item.key).record_read(index, item.into())?;
         }
         Ok(())
     }
 
-    /// Adds the facts of a put, delete or transaction.
-    fn add_command(&mut self, index: CallIndex, call: &'a Call) -> Result<(), Violation> {
+    /// Records what the result of a put, delete or transaction reveals about its keys.
+    fn record_write(&mut self, index: CallIndex, call: &'a Call) -> Result<(), Violation> {
         let is_multi_key_call = operations_of(&call.request).count() > 1;
         self.has_multi_key_calls |= is_multi_key_call;
 
-        // A client does not know the outcome of a write that timed out, for example.
         match &call.outcome {
             CallResult::Unknown => {
-                self.add_unconfirmed_writes(index, call);
+                self.record_write_with_unknown_outcome(index, call);
                 Ok(())
             }
-            CallResult::Failed(refusal) => self.add_failure(index, call, refusal),
-            CallResult::Ok(answer) => self.add_success(index, call, answer),
+            CallResult::Failed(rejection) => self.record_failed_write(index, call, rejection),
+            CallResult::Ok(returned) => self.record_successful_write(index, call, returned),
         }
     }
 
-    /// Adds the operations of a command with an unknown outcome.
-    fn add_unconfirmed_writes(&mut self, index: CallIndex, call: &'a Call) {
-        // The client does not know whether the store has executed these operations. If it has, they
-        // can explain what other calls observed.
+    /// Records the puts and deletes of a call that the store may or may not have executed.
+    ///
+    /// These operations can explain what other calls observed.
+    fn record_write_with_unknown_outcome(&mut self, index: CallIndex, call: &'a Call) {
         for OperationRef { key, condition, effect } in operations_of(&call.request) {
-            let key = self.key_mut(&call.keyspace, key);
+            let key_facts = self.facts_for(&call.keyspace, key);
             match effect {
                 Effect::Put { value, ttl } => {
                     let put = Put { call: index, value, has_ttl: ttl.is_some(), condition };
-                    key.unconfirmed_puts.push(put);
+                    key_facts.unknown_outcome_puts.push(put);
                 }
-                Effect::Delete => key.unconfirmed_deletes.push(index),
+                Effect::Delete => key_facts.unknown_outcome_deletes.push(index),
                 Effect::Check => {}
             }
         }
     }
 
-    /// Adds the facts of a command that failed because the condition of one operation did not hold.
-    fn add_failure(
+    /// Records what the error of a failed write reveals about the state of its keys.
+    fn record_failed_write(
         &mut self,
         index: CallIndex,
         call: &'a Call,
-        refusal: &Rejection,
+        rejection: &Rejection,
     ) -> Result<(), Violation> {
-        // Other errors, such as a timeout, contain no facts.
-        if !call.is_observation() {
+        // An error such as a timeout reveals nothing about the keys.
+        if !call.depends_on_state() {
             return Ok(());
         }
 
-        // The error of a transaction names the failed operation, counted from 1. The store checks
-        // the operations in order, so the conditions before the failed one held.
-        let failed = refusal.index.unwrap_or(1).saturating_sub(1);
-        for operation in operations_of(&call.request).take(failed) {
-            self.add_satisfied_condition(index, call, operation);
+        // The store checks conditions in order, so all conditions before the failed one held.
+        let failed_index = failed_operation_index(rejection);
+        for operation in operations_of(&call.request).take(failed_index) {
+            self.record_satisfied_condition(index, call, operation);
         }
 
-        // The error also reveals the state of the key whose condition failed: the key was absent,
-        // or present, with the version `current` if the error contains it.
-        let Some(operation) = operations_of(&call.request).nth(failed) else { return Ok(()) };
-        let key = self.key_mut(&call.keyspace, operation.key);
-        match refusal.current {
-            _ if refusal.kind == ErrorKind::NotFound => key.found_absent.push(index),
-            None => key.found_present.push(index),
+        // The error reveals whether the key of the failed operation existed, and maybe its version.
+        let Some(operation) = operations_of(&call.request).nth(failed_index) else { return Ok(()) };
+        let key_facts = self.facts_for(&call.keyspace, operation.key);
+        match rejection.current {
+            _ if rejection.kind == ErrorKind::NotFound => key_facts.found_absent.push(index),
+            None => key_facts.found_present.push(index),
             Some(current) => {
                 let has_required_version = operation.condition == Condition::Version(current);
-                if has_required_version && refusal.kind == ErrorKind::Conflict {
-                    return Err(unjustified_conflict(call, operation.key, current));
+                if has_required_version && rejection.kind == ErrorKind::Conflict {
+                    return Err(unjustified_conflict_violation(call, operation.key, current));
                 }
-                key.add_version(index, current);
+                key_facts.record_version_read(index, current);
             }
         }
         Ok(())
     }
 
-    /// Adds the state that a key must have had because the condition of an operation held.
-    fn add_satisfied_condition(
+    /// Records that a call found its key in the state that its condition requires.
+    fn record_satisfied_condition(
         &mut self,
         index: CallIndex,
         call: &'a Call,
         operation: OperationRef<'a>,
     ) {
-        // The store found the condition satisfied, so the key was in the required state.
-        let key = self.key_mut(&call.keyspace, operation.key);
+        let key_facts = self.facts_for(&call.keyspace, operation.key);
         match operation.condition {
             Condition::None => {}
-            Condition::Absent => key.found_absent.push(index),
-            Condition::Version(version) => key.add_version(index, version),
+            Condition::Absent => key_facts.found_absent.push(index),
+            Condition::Version(version) => key_facts.record_version_read(index, version),
         }
     }
 
-    /// Adds the facts of a command that succeeded.
-    fn add_success(
+    /// Records the conditions, new versions and deletions of a successful write.
+    fn record_successful_write(
         &mut self,
         index: CallIndex,
         call: &'a Call,
-        answer: &'a ReturnValue,
+        returned: &'a ReturnValue,
     ) -> Result<(), Violation> {
         for (position, operation) in operations_of(&call.request).enumerate() {
-            // The store executes a write only if the conditions of all its operations hold. So each
-            // key was in the required state before.
-            self.add_satisfied_condition(index, call, operation);
+            // The write succeeded, so the condition of each operation held.
+            self.record_satisfied_condition(index, call, operation);
 
-            // The answer contains the new entry of each put, and whether each delete found its key.
             let OperationRef { key, condition, effect } = operation;
             match effect {
                 Effect::Put { value, ttl } => {
-                    // An answer that lacks the entry reveals nothing about the new version.
-                    let Some(written) = written_entry(answer, position) else { continue };
+                    // A result without the written entry reveals nothing about the new version.
+                    let Some(written) = written_entry(returned, position) else { continue };
                     self.record_new_version(index, call, written.version)?;
                     let put = Put { call: index, value, has_ttl: ttl.is_some(), condition };
-                    self.key_mut(&call.keyspace, key).add_put(put, written)?;
+                    self.facts_for(&call.keyspace, key).record_put(put, written)?;
                 }
                 Effect::Delete => {
-                    let was_present = was_deleted_key_present(answer, position);
-                    let key = self.key_mut(&call.keyspace, key);
-                    key.add_delete(index, condition, was_present)?;
+                    let was_present = was_deleted_key_present(returned, position);
+                    let key_facts = self.facts_for(&call.keyspace, key);
+                    key_facts.record_delete(index, condition, was_present)?;
                 }
                 Effect::Check => {}
             }
@@ -285,17 +286,19 @@ impl<'a> Facts<'a> {
     ) -> Result<(), Violation> {
         // The store must give each write a new version. Only the puts of one transaction share it.
         let Version::Numbered { epoch, revision } = version else { return Ok(()) };
-        let Some(other) = self.writers.insert((epoch, revision), index) else { return Ok(()) };
-        if other == index {
-            return Ok(());
-        }
+        let previous_writer = self.writers.insert((epoch, revision), index);
+        let other_writer = match previous_writer {
+            Some(writer) if writer != index => writer,
+            _ => return Ok(()),
+        };
+
         let explanation = format!("two calls created the same version {}", ShortVersion(version));
-        Err(Violation::new(explanation, [self.call(other), call]))
+        Err(Violation::new(explanation, [self.call(other_writer), call]))
     }
 }
 
-/// Explains that a write failed with a conflict, although the key had the required version.
-fn unjustified_conflict(call: &Call, key: &Key, current: Version) -> Violation {
+/// Returns the violation for a conflict error on a key that had the required version.
+fn unjustified_conflict_violation(call: &Call, key: &Key, current: Version) -> Violation {
     let explanation = format!(
         "call {} failed with a conflict, although {key:?} had the required version {}",
         call.id,
@@ -308,10 +311,11 @@ fn key_bytes(entry: &Entry) -> &[u8] {
     entry.key.as_str().as_bytes()
 }
 
-/// Returns the entry that a put wrote, or None if the answer lacks it. `position` is the index of
-/// the put in its transaction.
-fn written_entry(answer: &ReturnValue, position: usize) -> Option<ObservedEntry<'_>> {
-    match answer {
+/// Extracts the entry that a put wrote from the return value of its call.
+///
+/// `position` is the index of the put in its transaction.
+fn written_entry(returned: &ReturnValue, position: usize) -> Option<ObservedEntry<'_>> {
+    match returned {
         ReturnValue::Entry(written) => Some(written.as_ref().into()),
         ReturnValue::Transacted(results) => match results.get(position) {
             Some(OperationResult::Put(written)) => Some(written.into()),
@@ -321,10 +325,11 @@ fn written_entry(answer: &ReturnValue, position: usize) -> Option<ObservedEntry<
     }
 }
 
-/// Returns true if a delete found its key present, or None if the answer does not contain this.
+/// Extracts from the return value of a call whether a delete found its key.
+///
 /// `position` is the index of the delete in its transaction.
-fn was_deleted_key_present(answer: &ReturnValue, position: usize) -> Option<bool> {
-    match answer {
+fn was_deleted_key_present(returned: &ReturnValue, position: usize) -> Option<bool> {
+    match returned {
         ReturnValue::Present(was_present) => Some(*was_present),
         ReturnValue::Transacted(results) => match results.get(position) {
             Some(OperationResult::Deleted(was_present)) => Some(*was_present),

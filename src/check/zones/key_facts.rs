@@ -9,10 +9,10 @@ use crate::clock::UnixMillis;
 use crate::entry::{Condition, Entry, Key, Version};
 use crate::value::Value;
 
-/// The position of a call in [`History::calls`].
+/// Index into [`History::calls`].
 pub(super) type CallIndex = u32;
 
-/// An entry in the result of a call that read or wrote it.
+/// An entry that the store returned to a client.
 #[derive(Clone, Copy)]
 pub(super) struct ObservedEntry<'a> {
     pub version: Version,
@@ -34,7 +34,7 @@ impl<'a> From<&'a Observation> for ObservedEntry<'a> {
     }
 }
 
-/// All that the calls of a history prove about one key.
+/// The client calls that used one key, grouped by what they did or found.
 pub(super) struct KeyFacts<'a> {
     history: &'a History,
     pub key: &'a Key,
@@ -49,14 +49,14 @@ pub(super) struct KeyFacts<'a> {
     /// Successful deletes that removed an entry.
     pub deletes_with_effect: Vec<CallIndex>,
     /// Puts with an unknown outcome, which may have created a version.
-    pub unconfirmed_puts: Vec<Put<'a>>,
+    pub unknown_outcome_puts: Vec<Put<'a>>,
     /// Deletes with an unknown outcome.
-    pub unconfirmed_deletes: Vec<CallIndex>,
-    /// Position of each version in `versions`, by epoch and revision.
-    positions: BTreeMap<(u64, u64), usize>,
+    pub unknown_outcome_deletes: Vec<CallIndex>,
+    /// Index into `versions`, by epoch and revision.
+    version_indexes: BTreeMap<(u64, u64), usize>,
 }
 
-/// A put of the key, alone or in a transaction.
+/// A put operation, alone or in a transaction.
 #[derive(Clone, Copy)]
 pub(super) struct Put<'a> {
     pub call: CallIndex,
@@ -65,31 +65,29 @@ pub(super) struct Put<'a> {
     pub condition: Condition,
 }
 
-/// All that the calls of a history prove about one version of a key.
+/// The client calls that wrote, observed and removed one version of a key.
 pub(super) struct VersionFacts<'a> {
     pub version: Version,
     /// The call that created the version, or None if several calls can have created it.
     pub writer: Option<CallIndex>,
-    /// Earliest time at which the store can have created the version.
+    /// Lower bound for the time at which the store created the version.
     pub earliest_creation: u64,
     /// Calls that observed the version.
     pub observers: Vec<CallIndex>,
-    /// The successful put or delete that required this version, and thereby removed it.
+    /// The conditional put or delete (`if_version`) that replaced or deleted this version.
     pub removed_by: Option<CallIndex>,
-    /// Position in [`KeyFacts::versions`] of the version whose put required this version.
+    /// The version that replaced this one in a conditional put. Index into [`KeyFacts::versions`].
     pub successor: Option<usize>,
-    /// True if the put of this version required another version, which it replaced.
+    /// True if a conditional put (`if_version`) created this version in place of another.
     pub has_predecessor: bool,
-    /// True if the entry has a deadline, or may have one.
+    /// True if a call returned a deadline for the version, or a possible writer set a time to live.
     pub can_expire: bool,
-    /// The entry, or None if calls observed only its version.
+    /// The value and deadline, or None if no call returned more than the version number.
     entry: Option<ObservedEntry<'a>>,
 }
 
 impl<'a> KeyFacts<'a> {
     pub const fn new(history: &'a History, key: &'a Key) -> Self {
-        // The checker sorts the recorded calls that used this key into lists, by what their results
-        // reveal. An unconfirmed write has an unknown outcome, for example after a timeout.
         Self {
             history,
             key,
@@ -98,9 +96,9 @@ impl<'a> KeyFacts<'a> {
             found_present: Vec::new(),
             deletes: Vec::new(),
             deletes_with_effect: Vec::new(),
-            unconfirmed_puts: Vec::new(),
-            unconfirmed_deletes: Vec::new(),
-            positions: BTreeMap::new(),
+            unknown_outcome_puts: Vec::new(),
+            unknown_outcome_deletes: Vec::new(),
+            version_indexes: BTreeMap::new(),
         }
     }
 
@@ -109,11 +107,10 @@ impl<'a> KeyFacts<'a> {
         &self.history.calls[index as usize]
     }
 
-    /// Returns the position of a version in `versions`, and adds the version if it is new.
+    /// Returns the index of a version in `versions`, and adds the version if it is new.
     fn find_or_add_version(&mut self, version: Version) -> usize {
         let versions = &mut self.versions;
-        *self.positions.entry(epoch_and_revision(version)).or_insert_with(|| {
-            // Other calls will show who wrote, observed and removed this version of the key.
+        *self.version_indexes.entry(epoch_and_revision(version)).or_insert_with(|| {
             versions.push(VersionFacts {
                 version,
                 writer: None,
@@ -129,48 +126,53 @@ impl<'a> KeyFacts<'a> {
         })
     }
 
-    /// Adds a call that observed a version of the key, but not its value.
-    pub fn add_version(&mut self, observer: CallIndex, version: Version) {
-        let position = self.find_or_add_version(version);
-        self.versions[position].observers.push(observer);
+    /// Records that a call observed a version of the key, but not its value.
+    pub fn record_version_read(&mut self, observer: CallIndex, version: Version) {
+        let version_index = self.find_or_add_version(version);
+        self.versions[version_index].observers.push(observer);
     }
 
-    /// Adds a call that read the entry of the key.
-    pub fn add_observation(
+    /// Records that a call read an entry. Fails if another call saw the same version differently.
+    pub fn record_read(
         &mut self,
         observer: CallIndex,
         entry: ObservedEntry<'a>,
     ) -> Result<(), Violation> {
-        let position = self.add_entry(observer, entry)?;
-        self.versions[position].observers.push(observer);
+        let version_index = self.record_entry(observer, entry)?;
+        self.versions[version_index].observers.push(observer);
         Ok(())
     }
 
-    /// Adds a successful put and the entry that it returned.
-    pub fn add_put(&mut self, put: Put<'a>, returned: ObservedEntry<'a>) -> Result<(), Violation> {
-        // A successful put returns the entry that it wrote. The store created the version of this
-        // entry after the put had started.
+    /// Records a successful put as the writer of the version that it returned.
+    pub fn record_put(
+        &mut self,
+        put: Put<'a>,
+        returned: ObservedEntry<'a>,
+    ) -> Result<(), Violation> {
         let started_at = self.call(put.call).called_at;
-        let position = self.add_entry(put.call, returned)?;
-        let version = &mut self.versions[position];
+        let version_index = self.record_entry(put.call, returned)?;
+        let version = &mut self.versions[version_index];
         version.writer = Some(put.call);
         version.earliest_creation = started_at;
         version.can_expire |= put.has_ttl;
 
-        // A put that required a version has replaced exactly this version.
+        // A conditional put has replaced exactly the version in its condition.
         if let Condition::Version(required) = put.condition {
-            self.record_replacement(put.call, required, position)?;
+            self.record_replacement(put.call, required, version_index)?;
         }
 
-        // The store is wrong if it returned another value than the client wrote.
+        // The put must return the value that the client wrote.
         if !is_same_value(returned.value, put.value) {
-            return Err(self.contradiction(put.call, position, "has two values"));
+            return Err(self.disagreement_violation(put.call, version_index, "has two values"));
         }
         Ok(())
     }
 
-    /// Adds a successful delete. `was_present` is its result, or None if the result is missing.
-    pub fn add_delete(
+    /// Records a successful delete.
+    ///
+    /// `was_present` is whether the delete found an entry, or None if the recorded result is
+    /// malformed.
+    pub fn record_delete(
         &mut self,
         index: CallIndex,
         condition: Condition,
@@ -179,7 +181,7 @@ impl<'a> KeyFacts<'a> {
         // A successful delete leaves the key absent, even if it found no entry.
         self.deletes.push(index);
 
-        // A delete that required a version has removed exactly this version.
+        // A conditional delete has removed exactly the version in its condition.
         if let Condition::Version(required) = condition {
             self.record_removal(index, required)?;
             self.deletes_with_effect.push(index);
@@ -192,7 +194,7 @@ impl<'a> KeyFacts<'a> {
             return Ok(());
         }
 
-        // Any other delete reveals at most whether the key was present, but not its version.
+        // An unconditional delete reveals whether the key was present, but not its version.
         match was_present {
             Some(true) => {
                 self.found_present.push(index);
@@ -204,31 +206,38 @@ impl<'a> KeyFacts<'a> {
         Ok(())
     }
 
-    /// Adds an entry that a call read or wrote. Returns the position of its version in `versions`.
-    fn add_entry(
+    /// Records the value and deadline of a version, and returns the version's index in `versions`.
+    fn record_entry(
         &mut self,
         index: CallIndex,
         entry: ObservedEntry<'a>,
     ) -> Result<usize, Violation> {
-        let position = self.find_or_add_version(entry.version);
-        let version = &mut self.versions[position];
+        let version_index = self.find_or_add_version(entry.version);
+        let version = &mut self.versions[version_index];
         version.can_expire |= entry.deadline.is_some();
 
         // The store writes each version only once, so all calls that return this version must
         // return the same value and deadline.
-        let known = *version.entry.get_or_insert(entry);
-        if !is_same_value(known.value, entry.value) {
-            return Err(self.contradiction(index, position, "has two values"));
+        let first_seen = *version.entry.get_or_insert(entry);
+        if !is_same_value(first_seen.value, entry.value) {
+            return Err(self.disagreement_violation(index, version_index, "has two values"));
         }
-        if known.deadline != entry.deadline {
-            return Err(self.contradiction(index, position, "has two deadlines"));
+        if first_seen.deadline != entry.deadline {
+            return Err(self.disagreement_violation(index, version_index, "has two deadlines"));
         }
-        Ok(position)
+        Ok(version_index)
     }
 
-    /// Explains that two calls disagree about a version. `problem` is for example `has two values`.
-    fn contradiction(&self, index: CallIndex, position: usize, problem: &str) -> Violation {
-        let version = &self.versions[position];
+    /// Returns the violation for two calls that disagree about a version.
+    ///
+    /// `problem` is for example `has two values`.
+    fn disagreement_violation(
+        &self,
+        index: CallIndex,
+        version_index: usize,
+        problem: &str,
+    ) -> Violation {
+        let version = &self.versions[version_index];
         let mut others = version.writer.into_iter().chain(version.observers.iter().copied());
         let other = others.find(|other| *other != index);
         let explanation = format!("{} of {:?} {problem}", ShortVersion(version.version), self.key);
@@ -236,94 +245,97 @@ impl<'a> KeyFacts<'a> {
         Violation::new(explanation, calls.map(|index| self.call(index)))
     }
 
-    /// Records that a put replaced the version that it required with the one at `new_position`.
+    /// Records that a conditional put replaced the version `required`. `new_index` identifies the
+    /// new version.
     fn record_replacement(
         &mut self,
         put: CallIndex,
         required: Version,
-        new_position: usize,
+        new_index: usize,
     ) -> Result<(), Violation> {
         // The put succeeded, so the key had the required version until the put wrote the new one.
-        let old_position = self.record_removal(put, required)?;
-        self.versions[old_position].successor = Some(new_position);
-        self.versions[new_position].has_predecessor = true;
+        let old_index = self.record_removal(put, required)?;
+        self.versions[old_index].successor = Some(new_index);
+        self.versions[new_index].has_predecessor = true;
         Ok(())
     }
 
-    /// Records a put or delete that required a version and succeeded. Returns the position of the
-    /// removed version.
-    fn record_removal(&mut self, write: CallIndex, required: Version) -> Result<usize, Violation> {
-        // A write that requires a version replaces or deletes it, so no second one can succeed.
-        let position = self.find_or_add_version(required);
-        let earlier_write = self.versions[position].removed_by.replace(write);
-        let Some(earlier_write) = earlier_write else { return Ok(position) };
+    /// Records that a conditional write replaced or deleted a version. Returns the version's index
+    /// in `versions`.
+    fn record_removal(&mut self, write: CallIndex, removed: Version) -> Result<usize, Violation> {
+        let version_index = self.find_or_add_version(removed);
 
-        let version = ShortVersion(required);
-        let explanation =
-            format!("two writes required {version} of {:?}, and both succeeded", self.key);
-        Err(Violation::new(explanation, [earlier_write, write].map(|index| self.call(index))))
+        // Of all writes that are conditional on the same version, only one can succeed.
+        if let Some(other_write) = self.versions[version_index].removed_by {
+            let version = ShortVersion(removed);
+            let explanation =
+                format!("two writes required {version} of {:?}, and both succeeded", self.key);
+            return Err(Violation::new(explanation, [self.call(other_write), self.call(write)]));
+        }
+        self.versions[version_index].removed_by = Some(write);
+        Ok(version_index)
     }
 
-    /// Finds the writer of each version that no successful put created. Returns an error if no put
-    /// can have created it, or if one put must have created two versions.
+    /// Attributes each observed version without a known writer to the puts with an unknown outcome.
+    ///
+    /// Fails if no put fits a version, or if two versions fit only the same put.
     pub fn infer_writers(&mut self) -> Result<(), Violation> {
-        // A client can read a version that no successful put returned. Then an unconfirmed put,
-        // such as one that timed out, must have written it.
-        let mut version_of_put = BTreeMap::new();
-        for position in 0..self.versions.len() {
-            if self.versions[position].writer.is_some() {
+        let mut version_index_by_writer = BTreeMap::new();
+        for version_index in 0..self.versions.len() {
+            if self.versions[version_index].writer.is_some() {
                 continue;
             }
 
-            // The version did not exist before the first candidate started.
-            let candidates = self.possible_writers(&self.versions[position]);
+            // The writer is one of the puts with an unknown outcome, such as a put that timed out.
+            let candidates = self.possible_writers(&self.versions[version_index]);
             let starts = candidates.iter().map(|put| self.call(put.call).called_at);
             let Some(earliest_start) = starts.min() else {
-                return Err(self.missing_writer(position));
+                return Err(self.missing_writer_violation(version_index));
             };
-            let version = &mut self.versions[position];
+            let version = &mut self.versions[version_index];
             version.earliest_creation = earliest_start;
             version.can_expire |= candidates.iter().any(|put| put.has_ttl);
 
-            // A single candidate must be the writer. It has written only one version of the key.
+            // A sole candidate must be the writer, and cannot have written a second version.
             let [writer] = candidates.as_slice() else { continue };
             version.writer = Some(writer.call);
-            if let Some(other) = version_of_put.insert(writer.call, position) {
-                return Err(self.two_versions_of_one_put(writer.call, other, position));
+            if let Some(other) = version_index_by_writer.insert(writer.call, version_index) {
+                return Err(self.double_write_violation(writer.call, other, version_index));
             }
+
+            // A conditional writer has replaced the version in its condition, if that is known.
             if let Condition::Version(required) = writer.condition
-                && self.positions.contains_key(&epoch_and_revision(required))
+                && self.version_indexes.contains_key(&epoch_and_revision(required))
             {
-                self.record_replacement(writer.call, required, position)?;
+                self.record_replacement(writer.call, required, version_index)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the puts with an unknown outcome that can have created a version.
+    /// Returns the candidates for the writer of a version, among the puts with an unknown outcome.
     fn possible_writers(&self, version: &VersionFacts<'_>) -> Vec<Put<'a>> {
-        // Calls observed this version, but no successful put returned it. Its put must have started
-        // before the first of these calls ended.
+        // The writer must have started by the time that the first observer of the version ended.
         let ends = version.observers.iter().filter_map(|index| self.call(*index).ended_at());
-        let first_end = ends.min().unwrap_or(u64::MAX);
+        let first_observer_end = ends.min().unwrap_or(u64::MAX);
 
         let mut writers = Vec::new();
-        for put in &self.unconfirmed_puts {
-            let is_early_enough = self.call(put.call).called_at <= first_end;
-            // Some calls observe only the number of a version, so its entry may not be known.
-            let has_written_entry = version.entry.is_none_or(|entry| {
+        for put in &self.unknown_outcome_puts {
+            let started_in_time = self.call(put.call).called_at <= first_observer_end;
+            // If no call returned the value of the version, any put is compatible.
+            let is_entry_compatible = version.entry.is_none_or(|entry| {
                 entry.value == put.value && entry.deadline.is_some() == put.has_ttl
             });
-            if is_early_enough && has_written_entry {
+            if started_in_time && is_entry_compatible {
                 writers.push(*put);
             }
         }
         writers
     }
 
-    /// Explains that no call can have created an observed version.
-    fn missing_writer(&self, position: usize) -> Violation {
-        let version = &self.versions[position];
+    /// Returns the violation for a version that a call observed but no call wrote.
+    fn missing_writer_violation(&self, version_index: usize) -> Violation {
+        let version = &self.versions[version_index];
         let explanation = format!(
             "a call observed {} of {:?}, but no call can have written it",
             ShortVersion(version.version),
@@ -333,10 +345,10 @@ impl<'a> KeyFacts<'a> {
         Violation::new(explanation, observers.map(|index| self.call(*index)))
     }
 
-    /// Explains that only one put can have created two observed versions, which is impossible.
-    fn two_versions_of_one_put(&self, writer: CallIndex, first: usize, second: usize) -> Violation {
+    /// Returns the violation for two versions whose only possible writer is the same put.
+    fn double_write_violation(&self, writer: CallIndex, first: usize, second: usize) -> Violation {
         let [first, second] =
-            [first, second].map(|position| ShortVersion(self.versions[position].version));
+            [first, second].map(|version_index| ShortVersion(self.versions[version_index].version));
         let explanation = format!(
             "calls observed {first} and {second} of {:?}, but only one write can have created them",
             self.key
@@ -345,7 +357,7 @@ impl<'a> KeyFacts<'a> {
     }
 }
 
-/// Returns the numbers of a version, which are unique in a history.
+/// Returns the epoch and the revision, which together identify a version.
 const fn epoch_and_revision(version: Version) -> (u64, u64) {
     match version {
         Version::Numbered { epoch, revision } => (epoch, revision),

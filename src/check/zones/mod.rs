@@ -1,4 +1,4 @@
-//! Checks a history by the times at which calls observed each version. It needs no labels.
+//! Checks a history by the times at which calls observed each version. It needs no log positions.
 //!
 //! A version is never reused, so a key has each version during one uninterrupted period. All calls
 //! that wrote or observed the version took effect in this period. If the first of these calls
@@ -19,7 +19,7 @@
 //! 3. `presence` checks that a key disappears only after a delete or an expiry, and exists only
 //!    after a write.
 //! 4. `cycle` checks calls that use several keys. The orders that their keys require must not
-//!    contradict each other.
+//!    contradict each other. `graph` finds the cycles.
 //!
 //! **Each contradiction proves a violation.** If a time to live or an unknown outcome allows
 //! several explanations, the checker assumes a valid one. The absence of contradictions proves
@@ -31,6 +31,7 @@
 mod chains;
 mod cycle;
 mod facts;
+mod graph;
 mod key_facts;
 mod presence;
 
@@ -38,27 +39,25 @@ use super::history::History;
 use super::violation::Violation;
 use facts::Facts;
 
-/// Looks for contradictions between the versions and the times of a history.
+/// Looks for results that are impossible given the start and end times of the calls.
 ///
 /// # Errors
 /// The first contradiction.
 pub fn check(history: &History) -> Result<(), Violation> {
-    // Each write gives its key a new version, and a key has one version at a time. So calls that
-    // observed one version, and calls that observed another, must fit one after the other.
+    // Group the calls by the key and the version that they wrote or observed.
     let facts = Facts::collect(history)?;
     let mut chains_by_key = Vec::with_capacity(facts.keys.len());
     for key in &facts.keys {
-        // A chain contains versions that replaced each other. Its zone is the period in which the
-        // key certainly had one of them.
-        let chains = chains::find(key)?;
-        chains::check_zones(key, &chains)?;
+        // A key has one version at a time, so the periods of its versions must not overlap.
+        let chains = chains::find_version_chains(key)?;
+        chains::check_no_overlap(key, &chains)?;
 
         // The key exists only after a write, and disappears only after a delete or an expiry.
         presence::check(key)?;
         chains_by_key.push(chains);
     }
 
-    // Pages and transactions relate the orders of several keys, which can contradict each other.
+    // The orders that different keys require of a `list` or a transaction must agree.
     if facts.has_multi_key_calls {
         cycle::check(&facts, &chains_by_key)?;
     }

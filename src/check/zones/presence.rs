@@ -5,161 +5,116 @@
 
 use super::chains::{CallTimes, last_where};
 use super::key_facts::{CallIndex, KeyFacts};
-use crate::check::history::ShortVersion;
+use crate::check::history::{Call, ShortVersion};
 use crate::check::violation::Violation;
 
-/// Checks the calls that found a key absent or present.
+/// Checks that the recorded writes can explain each call that found the key absent or present.
 pub(super) fn check(key: &KeyFacts<'_>) -> Result<(), Violation> {
-    let creations = creations(key);
+    let creations = creation_windows(key);
     check_absences(key, &creations)?;
     check_presences(key, &creations)?;
     check_number_of_deletes(key)
 }
 
-/// The creation of a version by a put. Its exact time is not known.
-struct Creation {
-    /// Position of the version in [`KeyFacts::versions`]. None for a put with an unknown outcome,
-    /// which may have created a version that no call observed.
-    version: Option<usize>,
-    /// Earliest possible time of the creation.
+/// The time window in which a put created a version. Windows are ordered by their start.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CreationWindow {
+    /// Earliest time at which the version may have been created.
     earliest: u64,
-    /// Latest possible time of the creation. The version certainly existed at this time.
+    /// Time by which the version had certainly been created.
     latest: u64,
+    /// Index into [`KeyFacts::versions`]. None for a put with an unknown outcome, which may have
+    /// created a version that no call observed.
+    version_index: Option<usize>,
     /// Time at which the put returned, or [`u64::MAX`] if this is not known.
     put_returned: u64,
-    /// True if the version can expire.
     can_expire: bool,
 }
 
-/// Returns the creations of all versions of a key, and those by puts with an unknown outcome.
-fn creations(key: &KeyFacts<'_>) -> Vec<Creation> {
-    // A history contains the times of calls, but not the time at which the store created a version.
-    // It lies between the start of the put and the first return of a call that wrote or observed
-    // the version.
-    let mut creations = Vec::with_capacity(key.versions.len() + key.unconfirmed_puts.len());
-    for (position, version) in key.versions.iter().enumerate() {
-        let put_returned = version.writer.and_then(|writer| key.call(writer).ended_at());
-        creations.push(Creation {
-            version: Some(position),
+/// Returns a creation window for each version of a key, and for each put with an unknown outcome.
+fn creation_windows(key: &KeyFacts<'_>) -> Vec<CreationWindow> {
+    let mut windows = Vec::with_capacity(key.versions.len() + key.unknown_outcome_puts.len());
+    for (index, version) in key.versions.iter().enumerate() {
+        let put = version.writer.map(|writer| key.call(writer));
+        windows.push(CreationWindow {
             earliest: version.earliest_creation,
+            // The version existed as soon as any call that wrote or observed it had returned.
             latest: CallTimes::for_version(key, version).first_return,
-            put_returned: put_returned.unwrap_or(u64::MAX),
+            version_index: Some(index),
+            put_returned: put.map_or(u64::MAX, Call::latest_effect_time),
             can_expire: version.can_expire,
         });
     }
 
     // The store may execute a put with an unknown outcome at any time after its start.
-    for put in &key.unconfirmed_puts {
-        creations.push(Creation {
-            version: None,
+    for put in &key.unknown_outcome_puts {
+        windows.push(CreationWindow {
             earliest: key.call(put.call).called_at,
             latest: u64::MAX,
+            version_index: None,
             put_returned: u64::MAX,
             can_expire: put.has_ttl,
         });
     }
-    creations
+    windows
 }
 
-/// Checks each call that found the key absent. If the key existed before, a delete or an expiry
-/// must have removed it.
-fn check_absences(key: &KeyFacts<'_>, creations: &[Creation]) -> Result<(), Violation> {
-    let newest_versions = newest_versions(creations);
-    let causes = causes_of_absence(key, creations);
-    for index in &key.found_absent {
-        // This call found the key absent. If a version certainly existed before the call started,
-        // a delete or an expiry must have removed the newest one.
-        let call = key.call(*index);
-        let newest = last_where(&newest_versions, |newest| newest.time < call.called_at);
-        let Some(NewestVersion { creation, .. }) = newest else { continue };
+/// Checks that a delete or an expiry can explain each call that found an earlier entry gone.
+fn check_absences(key: &KeyFacts<'_>, creations: &[CreationWindow]) -> Result<(), Violation> {
+    let observed = creations.iter().filter(|creation| creation.version_index.is_some());
+    let newest_creation =
+        RunningMax::new(observed.map(|creation| (creation.latest, creation)).collect());
+    let latest_removal_end = RunningMax::new(possible_removals(key, creations));
 
-        // The cause must have started before the call returned, and ended after the creation of the
-        // version. Of all causes that started by then, the last one contains the latest end.
-        let ended_at = call.ended_at().unwrap_or(u64::MAX);
-        let cause = last_where(&causes, |cause| cause.start <= ended_at);
-        let is_explained = cause.is_some_and(|cause| cause.latest_end >= creation.earliest);
+    for index in &key.found_absent {
+        // Find the newest version that had certainly been created before the call started.
+        let call = key.call(*index);
+        let Some(creation) = newest_creation.before(call.called_at) else { continue };
+
+        // Some removal must have started before the call ended, and ended after the creation.
+        let removal_end = latest_removal_end.up_to(call.latest_effect_time());
+        let is_explained = removal_end.is_some_and(|end| end >= creation.earliest);
         if !is_explained {
-            return Err(unexplained_absence(key, *index, creation));
+            return Err(unexplained_absence_violation(key, *index, creation));
         }
     }
     Ok(())
 }
 
-/// The newest version of a key that certainly existed at a time.
-struct NewestVersion<'a> {
-    time: u64,
-    creation: &'a Creation,
-}
-
-/// Returns the newest version at each time at which a version certainly existed, sorted by time.
-fn newest_versions(creations: &[Creation]) -> Vec<NewestVersion<'_>> {
-    // The time at which the store created a version lies between `earliest` and `latest`. Calls
-    // observed or wrote each of these versions, so it certainly existed at `latest`.
-    let mut observed: Vec<&Creation> =
-        creations.iter().filter(|creation| creation.version.is_some()).collect();
-    observed.sort_by_key(|creation| creation.latest);
-
-    // Of the versions that existed at a time, the one whose put started last counts as the newest.
-    let mut newest_versions: Vec<NewestVersion<'_>> = Vec::with_capacity(observed.len());
-    for creation in observed {
-        let newest = match newest_versions.last() {
-            Some(previous) if previous.creation.earliest > creation.earliest => previous.creation,
-            _ => creation,
-        };
-        newest_versions.push(NewestVersion { time: creation.latest, creation: newest });
-    }
-    newest_versions
-}
-
-/// A call after which a key can be absent: a delete, or a put of an entry that can expire.
-struct CauseOfAbsence {
-    start: u64,
-    /// Latest time at which this call or a call before it in the list returned.
-    latest_end: u64,
-}
-
-/// Returns all calls after which the key can be absent, sorted by their start.
-fn causes_of_absence(key: &KeyFacts<'_>, creations: &[Creation]) -> Vec<CauseOfAbsence> {
-    // A key can be absent after a delete, or after a put whose entry can expire. Collect the times
-    // at which these calls started and returned.
-    let mut calls = Vec::new();
-    for index in key.deletes_with_effect.iter().chain(&key.unconfirmed_deletes) {
+/// Returns the start and end time of each call that can make the key disappear: a delete, or a put
+/// with a time to live.
+fn possible_removals(key: &KeyFacts<'_>, creations: &[CreationWindow]) -> Vec<(u64, u64)> {
+    let mut starts_and_ends = Vec::new();
+    for index in key.deletes_with_effect.iter().chain(&key.unknown_outcome_deletes) {
         let delete = key.call(*index);
-        calls.push((delete.called_at, delete.ended_at().unwrap_or(u64::MAX)));
+        starts_and_ends.push((delete.called_at, delete.latest_effect_time()));
     }
     for put in creations {
         if put.can_expire {
-            calls.push((put.earliest, put.put_returned));
+            starts_and_ends.push((put.earliest, put.put_returned));
         }
     }
-    calls.sort_unstable();
-
-    // To explain an absence, one of the calls that started by a certain time must have returned
-    // late enough. The latest return so far answers this without a search through all of them.
-    let mut latest_end = 0;
-    let mut causes = Vec::with_capacity(calls.len());
-    for (start, end) in calls {
-        latest_end = latest_end.max(end);
-        causes.push(CauseOfAbsence { start, latest_end });
-    }
-    causes
+    starts_and_ends
 }
 
-/// Explains that a call found the key absent although nothing can have removed it. `creation` is
-/// that of the newest version before the call.
-fn unexplained_absence(key: &KeyFacts<'_>, index: CallIndex, creation: &Creation) -> Violation {
-    // Other calls prove that the store had created the version by the time `latest`.
+/// Returns the violation for a call that found the key absent although nothing removed its version.
+fn unexplained_absence_violation(
+    key: &KeyFacts<'_>,
+    index: CallIndex,
+    creation: &CreationWindow,
+) -> Violation {
     let call = key.call(index);
-    let version = &key.versions[creation.version.expect("a call observed the version")];
+    let version_index = creation.version_index.expect("a call observed the version");
+    let version = &key.versions[version_index];
+    let created_by_time = creation.latest;
     let explanation = format!(
-        "call {} of client {} started at {} and found {:?} absent, but the key had {} by {}, and \
-         no delete or expiry can have removed it since",
+        "call {} of client {} started at {} and found {:?} absent, but the key had {} by \
+         {created_by_time}, and no delete or expiry can have removed it since",
         call.id,
         call.client,
         call.called_at,
         key.key,
         ShortVersion(version.version),
-        creation.latest,
     );
 
     // Show the call that wrote the version, and the one that proves that it existed.
@@ -168,24 +123,28 @@ fn unexplained_absence(key: &KeyFacts<'_>, index: CallIndex, creation: &Creation
     Violation::new(explanation, calls.map(|index| key.call(index)))
 }
 
-/// Checks each call that found the key present. A put must have created the entry, and no other
-/// write can have removed it before the call.
-fn check_presences(key: &KeyFacts<'_>, creations: &[Creation]) -> Result<(), Violation> {
+/// Checks that some version can have existed during each call that found the key present.
+fn check_presences(key: &KeyFacts<'_>, creations: &[CreationWindow]) -> Result<(), Violation> {
     if key.found_present.is_empty() {
         return Ok(());
     }
 
-    let lifetimes = lifetimes(key, creations);
+    // A version is certainly gone once a write that started after its creation has returned.
+    let writes = SuccessfulWrites::new(key);
+    let mut removals_by_creation_time = Vec::with_capacity(creations.len());
+    for creation in creations {
+        let removal = writes.first_removal_started_after(creation.latest);
+        removals_by_creation_time.push((creation.earliest, removal));
+    }
+    let last_removal = RunningMax::new(removals_by_creation_time);
+
     for index in &key.found_present {
-        // This call found the key present, so a version must have existed during the call. Of the
-        // lifetimes that started before the call returned, the last one contains the latest end.
+        // Of the versions created before the call ended, consider the one that was removed last.
         let call = key.call(*index);
-        let ended_at = call.ended_at().unwrap_or(u64::MAX);
-        let lifetime = last_where(&lifetimes, |lifetime| lifetime.start <= ended_at);
-        let (removed_by, reason) = match lifetime {
+        let (removed_by, reason) = match last_removal.up_to(call.latest_effect_time()) {
             None => (None, "no call had written it"),
-            Some(last) if last.latest_end < call.called_at => {
-                (last.removed_by, "it had been deleted")
+            Some(removal) if removal.done_at < call.called_at => {
+                (removal.write, "it had been deleted")
             }
             Some(_) => continue,
         };
@@ -200,80 +159,58 @@ fn check_presences(key: &KeyFacts<'_>, creations: &[Creation]) -> Result<(), Vio
     Ok(())
 }
 
-/// The longest period in which a version can have existed.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Lifetime {
-    start: u64,
-    /// Latest end of this period and of those before it in the list.
-    latest_end: u64,
-    /// The write that certainly removed the version by `latest_end`. None if the version may still
-    /// exist.
-    removed_by: Option<CallIndex>,
+/// The time by which a version was certainly replaced or deleted, and the write that proves it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Removal {
+    done_at: u64,
+    write: Option<CallIndex>,
 }
 
-/// Returns the lifetimes of all versions of a key, sorted by their start.
-fn lifetimes(key: &KeyFacts<'_>, creations: &[Creation]) -> Vec<Lifetime> {
-    // A version can exist from the earliest time of its creation until a later write has returned.
-    // A put or delete is certainly later if it started after the latest time of the creation.
-    let writes = successful_writes(key);
-    let mut lifetimes = Vec::with_capacity(creations.len());
-    for creation in creations {
-        let first_later = writes.partition_point(|write| write.start <= creation.latest);
-        let (latest_end, removed_by) = match writes.get(first_later) {
-            Some(write) => (write.earliest_end, Some(write.call)),
-            None => (u64::MAX, None),
-        };
-        lifetimes.push(Lifetime { start: creation.earliest, latest_end, removed_by });
-    }
-    lifetimes.sort_unstable();
-
-    // The caller asks whether any version can have existed at a time. With the latest end so far,
-    // it only needs to look at the last lifetime that started by then.
-    let mut latest = (0, None);
-    for lifetime in &mut lifetimes {
-        latest = latest.max((lifetime.latest_end, lifetime.removed_by));
-        (lifetime.latest_end, lifetime.removed_by) = latest;
-    }
-    lifetimes
+impl Removal {
+    /// The version may still exist.
+    const NEVER: Self = Self { done_at: u64::MAX, write: None };
 }
 
-/// A successful put or delete, which removed the version that the key had before.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct SuccessfulWrite {
-    start: u64,
-    /// Earliest time at which this write or a write after it in the list returned.
-    earliest_end: u64,
-    /// The write that returned at `earliest_end`.
-    call: CallIndex,
+/// The successful puts and deletes of a key. Each has removed the version that the key had before.
+struct SuccessfulWrites {
+    /// Start times in ascending order, each with the first return of a write that started no
+    /// earlier.
+    first_removal_by_start: Vec<(u64, Removal)>,
 }
 
-/// Returns the successful puts and deletes of a key, sorted by their start.
-fn successful_writes(key: &KeyFacts<'_>) -> Vec<SuccessfulWrite> {
-    // A successful put or delete has certainly removed the version that the key had before.
-    let puts = key.versions.iter().filter_map(|version| version.writer);
-    let mut writes = Vec::new();
-    for call in puts.chain(key.deletes.iter().copied()) {
-        let write = key.call(call);
-        if let Some(earliest_end) = write.ended_at() {
-            writes.push(SuccessfulWrite { start: write.called_at, earliest_end, call });
+impl SuccessfulWrites {
+    fn new(key: &KeyFacts<'_>) -> Self {
+        let puts = key.versions.iter().filter_map(|version| version.writer);
+        let mut removals = Vec::new();
+        for index in puts.chain(key.deletes.iter().copied()) {
+            let write = key.call(index);
+            if let Some(done_at) = write.ended_at() {
+                removals.push((write.called_at, Removal { done_at, write: Some(index) }));
+            }
         }
-    }
-    writes.sort_unstable();
+        removals.sort_unstable();
 
-    // All later writes came after that version too, so it was gone when the first of them returned.
-    // Go backwards to find this time for each write.
-    let mut earliest = (u64::MAX, 0);
-    for write in writes.iter_mut().rev() {
-        earliest = earliest.min((write.earliest_end, write.call));
-        (write.earliest_end, write.call) = earliest;
+        // Replace each removal with the minimum of itself and all that started later.
+        let mut earliest = Removal::NEVER;
+        for (_, removal) in removals.iter_mut().rev() {
+            earliest = earliest.min(*removal);
+            *removal = earliest;
+        }
+        Self { first_removal_by_start: removals }
     }
-    writes
+
+    /// Returns the first write to return among those that started after `time`.
+    fn first_removal_started_after(&self, time: u64) -> Removal {
+        let removals = &self.first_removal_by_start;
+        let first_later = removals.partition_point(|(start, _)| *start <= time);
+        removals.get(first_later).map_or(Removal::NEVER, |(_, removal)| *removal)
+    }
 }
 
 /// Checks that there were at least as many puts as deletes that found the key present.
 fn check_number_of_deletes(key: &KeyFacts<'_>) -> Result<(), Violation> {
-    // Each delete that found the key present has removed an entry, so it needs a put of its own.
-    // Collect the time at which each of these deletes returned.
+    // A put creates one entry, which only one delete can remove. Collect the end of each delete
+    // that removed an entry.
     let mut deletes: Vec<(u64, CallIndex)> = Vec::new();
     for index in &key.deletes_with_effect {
         if let Some(ended_at) = key.call(*index).ended_at() {
@@ -284,7 +221,8 @@ fn check_number_of_deletes(key: &KeyFacts<'_>) -> Result<(), Violation> {
 
     // Collect the start of each put, including those with an unknown outcome.
     let observed = key.versions.iter().map(|version| (version.earliest_creation, version.writer));
-    let unconfirmed = key.unconfirmed_puts.iter().map(|put| (key.call(put.call).called_at, None));
+    let unconfirmed =
+        key.unknown_outcome_puts.iter().map(|put| (key.call(put.call).called_at, None));
     let mut puts: Vec<(u64, Option<CallIndex>)> = observed.chain(unconfirmed).collect();
     puts.sort_unstable();
 
@@ -301,10 +239,40 @@ fn check_number_of_deletes(key: &KeyFacts<'_>) -> Result<(), Violation> {
              have created it",
             key.key
         );
+
+        // Illustrate the counts with the last two deletes and the first put.
         let previous_delete = deletes[..position].last().map(|(_, index)| *index);
         let first_put = puts.first().and_then(|(_, writer)| *writer);
         let calls = previous_delete.into_iter().chain([*index]).chain(first_put);
         return Err(Violation::new(explanation, calls.map(|index| key.call(index))));
     }
     Ok(())
+}
+
+/// Timestamped values, prepared so that a binary search finds the largest value up to any time.
+struct RunningMax<T> {
+    /// Times in ascending order, each with the largest value up to this time.
+    maxima: Vec<(u64, T)>,
+}
+
+impl<T: Copy + Ord> RunningMax<T> {
+    fn new(mut values_by_time: Vec<(u64, T)>) -> Self {
+        values_by_time.sort_unstable_by_key(|(time, _)| *time);
+        let mut max_so_far: Option<T> = None;
+        for (_, value) in &mut values_by_time {
+            *value = max_so_far.map_or(*value, |max| max.max(*value));
+            max_so_far = Some(*value);
+        }
+        Self { maxima: values_by_time }
+    }
+
+    /// Returns the largest value with a time before `limit`.
+    fn before(&self, limit: u64) -> Option<T> {
+        last_where(&self.maxima, |(time, _)| *time < limit).map(|(_, max)| *max)
+    }
+
+    /// Returns the largest value with a time up to and including `limit`.
+    fn up_to(&self, limit: u64) -> Option<T> {
+        last_where(&self.maxima, |(time, _)| *time <= limit).map(|(_, max)| *max)
+    }
 }
