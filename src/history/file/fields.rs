@@ -7,8 +7,8 @@ use serde_json::{Map, Value as Json};
 
 use crate::entry::{Condition, Version};
 
-/// A part of a line, or a description of the problem.
-pub(super) type Parsed<T> = std::result::Result<T, String>;
+/// The result of parsing. The error is a message for the user.
+pub(super) type ParseResult<T> = std::result::Result<T, String>;
 
 /// The fields of an object that were not read yet.
 pub(super) struct Fields {
@@ -18,7 +18,7 @@ pub(super) struct Fields {
 }
 
 impl Fields {
-    pub(super) fn new(json: Json, object: &'static str) -> Parsed<Self> {
+    pub(super) fn new(json: Json, object: &'static str) -> ParseResult<Self> {
         match json {
             Json::Object(map) => Ok(Self { object, map }),
             _ => Err(format!("{object} must be an object")),
@@ -34,7 +34,7 @@ impl Fields {
     }
 
     /// Checks that all fields were read.
-    pub(super) fn finish(&self) -> Parsed<()> {
+    pub(super) fn finish(&self) -> ParseResult<()> {
         match self.map.keys().next() {
             Some(name) => Err(format!("{} has the unknown field {name:?}", self.object)),
             None => Ok(()),
@@ -42,11 +42,11 @@ impl Fields {
     }
 
     /// Returns the value of a required field, or an error if it is absent.
-    fn required<T>(&self, name: &str, value: Option<T>) -> Parsed<T> {
+    fn required<T>(&self, name: &str, value: Option<T>) -> ParseResult<T> {
         value.ok_or_else(|| format!("{} needs the field {name}", self.object))
     }
 
-    pub(super) fn optional_number(&mut self, name: &str) -> Parsed<Option<u64>> {
+    pub(super) fn optional_number(&mut self, name: &str) -> ParseResult<Option<u64>> {
         let Some(json) = self.take(name) else { return Ok(None) };
         match json.as_u64() {
             Some(number) => Ok(Some(number)),
@@ -54,16 +54,16 @@ impl Fields {
         }
     }
 
-    pub(super) fn number(&mut self, name: &str) -> Parsed<u64> {
+    pub(super) fn number(&mut self, name: &str) -> ParseResult<u64> {
         let number = self.optional_number(name)?;
         self.required(name, number)
     }
 
-    pub(super) fn small_number(&mut self, name: &str) -> Parsed<u32> {
+    pub(super) fn number_u32(&mut self, name: &str) -> ParseResult<u32> {
         u32::try_from(self.number(name)?).map_err(|_| format!("{name} is too large"))
     }
 
-    pub(super) fn optional_text(&mut self, name: &str) -> Parsed<Option<String>> {
+    pub(super) fn optional_text(&mut self, name: &str) -> ParseResult<Option<String>> {
         match self.take(name) {
             Some(Json::String(text)) => Ok(Some(text)),
             Some(_) => Err(format!("{name} must be a string")),
@@ -71,23 +71,23 @@ impl Fields {
         }
     }
 
-    pub(super) fn text(&mut self, name: &str) -> Parsed<String> {
+    pub(super) fn text(&mut self, name: &str) -> ParseResult<String> {
         let text = self.optional_text(name)?;
         self.required(name, text)
     }
 
-    pub(super) fn flag(&mut self, name: &str) -> Parsed<bool> {
+    pub(super) fn flag(&mut self, name: &str) -> ParseResult<bool> {
         match self.take(name) {
             Some(Json::Bool(flag)) => Ok(flag),
             _ => Err(format!("{} needs the field {name}, true or false", self.object)),
         }
     }
 
-    pub(super) fn optional_object(&mut self, name: &'static str) -> Parsed<Option<Self>> {
+    pub(super) fn optional_object(&mut self, name: &'static str) -> ParseResult<Option<Self>> {
         self.take(name).map(|json| Self::new(json, name)).transpose()
     }
 
-    pub(super) fn optional_list(&mut self, name: &str) -> Parsed<Option<Vec<Json>>> {
+    pub(super) fn optional_list(&mut self, name: &str) -> ParseResult<Option<Vec<Json>>> {
         match self.take(name) {
             Some(Json::Array(items)) => Ok(Some(items)),
             Some(_) => Err(format!("{name} must be an array")),
@@ -97,7 +97,7 @@ impl Fields {
 
     /// Reads bytes from the field `name` as text, or from `name_hex` as hexadecimal digits. Without
     /// both fields, the result is empty.
-    pub(super) fn bytes(&mut self, name: &str) -> Parsed<Vec<u8>> {
+    pub(super) fn bytes(&mut self, name: &str) -> ParseResult<Vec<u8>> {
         let hex_name = format!("{name}_hex");
         match (self.optional_text(name)?, self.optional_text(&hex_name)?) {
             (Some(text), None) => Ok(text.into_bytes()),
@@ -109,19 +109,19 @@ impl Fields {
         }
     }
 
-    pub(super) fn optional_version(&mut self, name: &str) -> Parsed<Option<Version>> {
+    pub(super) fn optional_version(&mut self, name: &str) -> ParseResult<Option<Version>> {
         let text = self.optional_text(name)?;
         let version = text.map(|text| Version::parse(&text)).transpose();
         version.map_err(|error| format!("{name}: {}", error.message()))
     }
 
-    pub(super) fn version(&mut self, name: &str) -> Parsed<Version> {
+    pub(super) fn version(&mut self, name: &str) -> ParseResult<Version> {
         let version = self.optional_version(name)?;
         self.required(name, version)
     }
 
     /// Reads the condition of a write from the fields `if_absent` and `if_version`.
-    pub(super) fn condition(&mut self) -> Parsed<Condition> {
+    pub(super) fn condition(&mut self) -> ParseResult<Condition> {
         match (self.take("if_absent"), self.optional_version("if_version")?) {
             (None, None) => Ok(Condition::None),
             (Some(Json::Bool(true)), None) => Ok(Condition::Absent),
@@ -130,7 +130,7 @@ impl Fields {
         }
     }
 
-    pub(super) fn epoch(&mut self) -> Parsed<u64> {
+    pub(super) fn epoch(&mut self) -> ParseResult<u64> {
         let text = self.text("epoch")?;
         let epoch = u64::from_str_radix(&text, 16).ok();
         let epoch = epoch.filter(|epoch| format!("{epoch:016x}") == text);

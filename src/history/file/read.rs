@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::Value as Json;
 
 use super::HEADER;
-use super::fields::{Fields, Parsed, from_hex};
+use super::fields::{Fields, ParseResult, from_hex};
 use super::strict::Strict;
 use crate::check::history::{
     Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
@@ -29,36 +29,42 @@ use crate::value::{Encoded, Value};
 /// Some editors write this mark at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
+/// The JSON field that contains the return value of a successful call.
+const RETURN_VALUE_FIELD: &str = "ok";
+
+/// Largest log index that a history file may contain.
+const LOG_INDEX_MAX: u64 = i64::MAX.cast_unsigned();
+
 /// Reads a history from a file or another reader.
 ///
 /// # Errors
 /// - `INVALID` if a line does not match the documented format. `details.line` contains its number.
 /// - `UNAVAILABLE` if the reader fails
-pub fn read(from: impl BufRead) -> Result<History> {
+pub fn read(reader: impl BufRead) -> Result<History> {
     let mut parser = Parser::default();
-    let mut lines = Lines { from, lines_max: HISTORY_LINES_MAX, number: 0, line: Vec::new() };
+    let mut lines = Lines { reader, lines_max: HISTORY_LINES_MAX, number: 0, line: Vec::new() };
     let header = lines.next()?.unwrap_or_default();
     if header.strip_prefix(BYTE_ORDER_MARK).unwrap_or(header) != HEADER.as_bytes() {
-        return Err(at_line(1, format!("the first line must be {HEADER}")));
+        return Err(line_error(1, format!("the first line must be {HEADER}")));
     }
     while let Some(line) = lines.next()? {
         let result = match serde_json::from_slice(line) {
             Ok(Strict(json)) => parser.add_line(json),
             Err(error) => Err(format!("invalid JSON: {error}")),
         };
-        result.map_err(|problem| at_line(lines.number, problem))?;
+        result.map_err(|problem| line_error(lines.number, problem))?;
     }
     Ok(parser.history)
 }
 
 /// Returns the error for a problem in a line.
-fn at_line(line: usize, problem: impl std::fmt::Display) -> Error {
+fn line_error(line: usize, problem: impl std::fmt::Display) -> Error {
     Error::invalid(format!("line {line}: {problem}")).with_detail("line", line)
 }
 
 /// Reads lines, and checks their number and length.
 struct Lines<R> {
-    from: R,
+    reader: R,
     lines_max: usize,
     /// Number of the current line, starting at 1.
     number: usize,
@@ -70,11 +76,11 @@ impl<R: BufRead> Lines<R> {
     fn next(&mut self) -> Result<Option<&[u8]>> {
         self.line.clear();
         let limit = HISTORY_LINE_BYTES_MAX as u64 + 1;
-        let mut limited = std::io::Read::take(&mut self.from, limit);
-        let read = limited.read_until(b'\n', &mut self.line).map_err(|error| {
+        let mut limited = std::io::Read::take(&mut self.reader, limit);
+        let bytes_read = limited.read_until(b'\n', &mut self.line).map_err(|error| {
             Error::unavailable(format!("cannot read line {}: {error}", self.number + 1))
         })?;
-        if read == 0 {
+        if bytes_read == 0 {
             return Ok(None);
         }
         self.number += 1;
@@ -86,17 +92,19 @@ impl<R: BufRead> Lines<R> {
         }
         if self.line.len() > HISTORY_LINE_BYTES_MAX {
             let problem = format!("the line is longer than {HISTORY_LINE_BYTES_MAX} bytes");
-            return Err(at_line(self.number, problem).with_detail("limit", HISTORY_LINE_BYTES_MAX));
+            return Err(
+                line_error(self.number, problem).with_detail("limit", HISTORY_LINE_BYTES_MAX)
+            );
         }
         if self.number > self.lines_max {
             let problem = format!("a history has at most {} lines", self.lines_max);
-            return Err(at_line(self.number, problem).with_detail("limit", self.lines_max));
+            return Err(line_error(self.number, problem).with_detail("limit", self.lines_max));
         }
         Ok(Some(&self.line))
     }
 }
 
-/// Builds a history from parsed lines. The maps contain the data that later lines can share.
+/// Builds a history from JSON lines. Interns repeated keys and values to save memory.
 #[derive(Default)]
 struct Parser {
     history: History,
@@ -104,16 +112,16 @@ struct Parser {
     ids: BTreeSet<u64>,
     keyspaces: BTreeMap<String, Keyspace>,
     keys: BTreeMap<String, Key>,
-    /// Values by their canonical encoding.
+    /// Interned values, by their encoded bytes.
     values: BTreeMap<Bytes, Arc<Value>>,
-    /// Observations by the epoch and revision of their version.
+    /// Interned entries that calls returned, by epoch and revision.
     observations: BTreeMap<(u64, u64), Arc<Observation>>,
 }
 
 impl Parser {
     /// Adds a line to the history.
-    fn add_line(&mut self, line: Json) -> Parsed<()> {
-        // A line is a call of a client, a delivery of a watch, or upkeep: a change without a call.
+    fn add_line(&mut self, line: Json) -> ParseResult<()> {
+        // A line describes a client call, a change that a watch delivered, or maintenance work.
         let mut fields = Fields::new(line, "the line")?;
         if fields.has("id") {
             let call = self.read_call(&mut fields)?;
@@ -125,14 +133,14 @@ impl Parser {
             let delivery = self.read_delivery(&mut fields)?;
             self.history.deliveries.push(delivery);
         } else if fields.has("upkeep") {
-            self.history.upkeep.push(read_upkeep(&mut fields)?);
+            self.history.upkeep.push(read_maintenance(&mut fields)?);
         } else {
             return Err("the line needs the field id, watch or upkeep".to_owned());
         }
         fields.finish()
     }
 
-    fn read_call(&mut self, fields: &mut Fields) -> Parsed<Call> {
+    fn read_call(&mut self, fields: &mut Fields) -> ParseResult<Call> {
         let called_at = fields.number("from")?;
         let returned_at = fields.optional_number("to")?;
         if returned_at.is_some_and(|returned_at| returned_at < called_at) {
@@ -141,28 +149,28 @@ impl Parser {
         let request = self.read_request(fields)?;
         let mut call = Call {
             id: fields.number("id")?,
-            client: fields.small_number("client")?,
-            node: fields.small_number("node")?,
+            client: fields.number_u32("client")?,
+            node: fields.number_u32("node")?,
             called_at,
             returned_at,
             keyspace: self.read_keyspace(fields)?,
-            outcome: self.read_outcome(fields, &request)?,
+            outcome: self.read_call_result(fields, &request)?,
             request,
             command: None,
             label: None,
         };
 
-        // Some recorders add the id of the write, and the position in the log at which the call was executed.
+        // Optional fields: "command" is the id of a write, and "label" is the call's log position.
         if let Some(command) = fields.optional_object("command")? {
-            call.command = Some(Box::new(read_command(command)?));
+            call.command = Some(Box::new(read_command_id(command)?));
         }
         if let Some(position) = fields.optional_object("label")? {
-            call.label = Some(read_label(position)?);
+            call.label = Some(read_log_position(position)?);
         }
         Ok(call)
     }
 
-    fn read_keyspace(&mut self, fields: &mut Fields) -> Parsed<Keyspace> {
+    fn read_keyspace(&mut self, fields: &mut Fields) -> ParseResult<Keyspace> {
         let name = fields.text("keyspace")?;
         if let Some(keyspace) = self.keyspaces.get(&name) {
             return Ok(keyspace.clone());
@@ -172,7 +180,7 @@ impl Parser {
         Ok(keyspace)
     }
 
-    fn parse_key(&mut self, name: String) -> Parsed<Key> {
+    fn intern_key(&mut self, name: String) -> ParseResult<Key> {
         if let Some(key) = self.keys.get(&name) {
             return Ok(key.clone());
         }
@@ -182,7 +190,7 @@ impl Parser {
     }
 
     /// Reads a value from the field `value` as JSON, or from `value_hex` as its canonical encoding.
-    fn read_value(&mut self, fields: &mut Fields) -> Parsed<Arc<Value>> {
+    fn read_value(&mut self, fields: &mut Fields) -> ParseResult<Arc<Value>> {
         let encoded = match (fields.take("value"), fields.take("value_hex")) {
             (Some(json), None) => {
                 let value = json::from_json(json).ok_or("value must not be null")?;
@@ -201,19 +209,19 @@ impl Parser {
         Ok(Arc::clone(self.values.entry(bytes).or_insert_with(|| Arc::new(encoded.decode()))))
     }
 
-    /// Reads the request of a call. Exactly one of its fields must exist.
-    fn read_request(&mut self, fields: &mut Fields) -> Parsed<Request> {
+    /// Reads the request of a call. The line must contain exactly one request, such as `put`.
+    fn read_request(&mut self, fields: &mut Fields) -> ParseResult<Request> {
         let mut requests = Vec::new();
-        for name in ["get", "entry", "has"] {
-            if let Some(key) = fields.optional_text(name)? {
-                let key = self.parse_key(key)?;
-                requests.push(match name {
-                    "get" => Request::Get(key),
-                    "entry" => Request::Entry(key),
-                    _ => Request::Has(key),
-                });
-            }
+        if let Some(key) = fields.optional_text("get")? {
+            requests.push(Request::Get(self.intern_key(key)?));
         }
+        if let Some(key) = fields.optional_text("entry")? {
+            requests.push(Request::Entry(self.intern_key(key)?));
+        }
+        if let Some(key) = fields.optional_text("has")? {
+            requests.push(Request::Has(self.intern_key(key)?));
+        }
+
         if let Some(put) = fields.optional_object("put")? {
             let (key, value, options) = self.read_put(put)?;
             requests.push(Request::put(key, value, options));
@@ -227,16 +235,17 @@ impl Parser {
         }
         if let Some(operations) = fields.optional_list("transact")? {
             let operations = operations.into_iter().map(|item| self.read_operation(item));
-            requests.push(Request::transact(operations.collect::<Parsed<_>>()?));
+            requests.push(Request::transact(operations.collect::<ParseResult<_>>()?));
         }
-        match (requests.pop(), requests.is_empty()) {
-            (Some(request), true) => Ok(request),
+
+        match requests.pop() {
+            Some(request) if requests.is_empty() => Ok(request),
             _ => Err("use one of get, entry, has, put, delete, list, transact".to_owned()),
         }
     }
 
-    fn read_put(&mut self, mut fields: Fields) -> Parsed<(Key, Arc<Value>, PutOptions)> {
-        let key = self.parse_key(fields.text("key")?)?;
+    fn read_put(&mut self, mut fields: Fields) -> ParseResult<(Key, Arc<Value>, PutOptions)> {
+        let key = self.intern_key(fields.text("key")?)?;
         let value = self.read_value(&mut fields)?;
         let ttl = match fields.optional_number("ttl_ms")? {
             Some(0) => return Err("ttl_ms must be positive; omit it for no expiry".to_owned()),
@@ -248,14 +257,14 @@ impl Parser {
         Ok((key, value, PutOptions { ttl, condition }))
     }
 
-    fn read_delete(&mut self, mut fields: Fields) -> Parsed<(Key, Option<Version>)> {
-        let key = self.parse_key(fields.text("key")?)?;
+    fn read_delete(&mut self, mut fields: Fields) -> ParseResult<(Key, Option<Version>)> {
+        let key = self.intern_key(fields.text("key")?)?;
         let if_version = fields.optional_version("if_version")?;
         fields.finish()?;
         Ok((key, if_version))
     }
 
-    fn read_operation(&mut self, operation: Json) -> Parsed<Operation> {
+    fn read_operation(&mut self, operation: Json) -> ParseResult<Operation> {
         let mut fields = Fields::new(operation, "an operation")?;
         let put = fields.optional_object("put")?;
         let delete = fields.optional_object("delete")?;
@@ -271,7 +280,7 @@ impl Parser {
                 Ok(Operation::Delete { key, if_version })
             }
             (None, None, Some(mut check)) => {
-                let key = self.parse_key(check.text("key")?)?;
+                let key = self.intern_key(check.text("key")?)?;
                 let condition = check.condition()?;
                 check.finish()?;
                 if condition == Condition::None {
@@ -283,24 +292,32 @@ impl Parser {
         }
     }
 
-    fn read_outcome(&mut self, fields: &mut Fields, request: &Request) -> Parsed<CallResult> {
-        let (ok, unknown) = (fields.take("ok"), fields.take("unknown"));
-        match (ok, fields.optional_object("failed")?, unknown) {
-            (Some(answer), None, None) => Ok(CallResult::Ok(self.read_answer(answer, request)?)),
-            (None, Some(refusal), None) => Ok(CallResult::failed(read_refusal(refusal)?)),
+    fn read_call_result(
+        &mut self,
+        fields: &mut Fields,
+        request: &Request,
+    ) -> ParseResult<CallResult> {
+        let ok = fields.take(RETURN_VALUE_FIELD);
+        let unknown = fields.take("unknown");
+        let failed = fields.optional_object("failed")?;
+        match (ok, failed, unknown) {
+            (Some(returned), None, None) => {
+                Ok(CallResult::Ok(self.read_return_value(returned, request)?))
+            }
+            (None, Some(rejection), None) => Ok(CallResult::failed(read_rejection(rejection)?)),
             (None, None, Some(Json::Bool(true))) => Ok(CallResult::Unknown),
             _ => Err("use one of ok, failed, or \"unknown\":true".to_owned()),
         }
     }
 
     /// Reads the return value of a successful call. Its form depends on the request.
-    fn read_answer(&mut self, json: Json, request: &Request) -> Parsed<ReturnValue> {
+    fn read_return_value(&mut self, json: Json, request: &Request) -> ParseResult<ReturnValue> {
         match (request, json) {
             (Request::Has(_) | Request::Delete(_), Json::Bool(is_present)) => {
                 Ok(ReturnValue::Present(is_present))
             }
             (Request::Get(_) | Request::Entry(_) | Request::Put(_), entry) => {
-                let mut fields = Fields::new(entry, "ok")?;
+                let mut fields = Fields::new(entry, RETURN_VALUE_FIELD)?;
                 let observation = self.read_observation(&mut fields)?;
                 fields.finish()?;
                 Ok(ReturnValue::Entry(observation))
@@ -308,18 +325,20 @@ impl Parser {
             (Request::List(_), page) => self.read_page(page),
             (Request::Transact(_), Json::Array(results)) => {
                 let results = results.into_iter().map(|item| self.read_operation_result(item));
-                Ok(ReturnValue::transacted(results.collect::<Parsed<_>>()?))
+                Ok(ReturnValue::transacted(results.collect::<ParseResult<_>>()?))
             }
-            _ => Err("ok does not match the request".to_owned()),
+            _ => Err(format!("{RETURN_VALUE_FIELD} does not match the request")),
         }
     }
 
-    fn read_page(&mut self, page: Json) -> Parsed<ReturnValue> {
-        let mut fields = Fields::new(page, "ok")?;
-        let items = fields.optional_list("items")?.ok_or("ok needs items")?;
-        let items = items.into_iter().map(|item| self.read_item(item));
+    fn read_page(&mut self, page: Json) -> ParseResult<ReturnValue> {
+        let mut fields = Fields::new(page, RETURN_VALUE_FIELD)?;
+        let Some(items) = fields.optional_list("items")? else {
+            return Err(format!("{RETURN_VALUE_FIELD} needs items"));
+        };
+        let items = items.into_iter().map(|item| self.read_entry(item));
         let page = Page {
-            items: items.collect::<Parsed<_>>()?,
+            items: items.collect::<ParseResult<_>>()?,
             cursor: fields.text("cursor")?,
             has_more: fields.flag("has_more")?,
         };
@@ -327,24 +346,24 @@ impl Parser {
         Ok(ReturnValue::page(page))
     }
 
-    fn read_operation_result(&mut self, result: Json) -> Parsed<OperationResult> {
+    fn read_operation_result(&mut self, result: Json) -> ParseResult<OperationResult> {
         match result {
             Json::Bool(was_present) => Ok(OperationResult::Deleted(was_present)),
             Json::String(text) if text == "holds" => Ok(OperationResult::Checked),
-            entry => self.read_item(entry).map(OperationResult::Put),
+            entry => self.read_entry(entry).map(OperationResult::Put),
         }
     }
 
-    fn read_item(&mut self, item: Json) -> Parsed<Entry> {
+    fn read_entry(&mut self, item: Json) -> ParseResult<Entry> {
         let mut fields = Fields::new(item, "an entry")?;
-        let key = self.parse_key(fields.text("key")?)?;
+        let key = self.intern_key(fields.text("key")?)?;
         let observation = self.read_observation(&mut fields)?;
         fields.finish()?;
-        Ok(entry_of(key, &observation))
+        Ok(to_entry(key, &observation))
     }
 
-    /// Reads the value, version and deadline of an entry.
-    fn read_observation(&mut self, fields: &mut Fields) -> Parsed<Arc<Observation>> {
+    /// Reads the value, version and deadline that a client observed.
+    fn read_observation(&mut self, fields: &mut Fields) -> ParseResult<Arc<Observation>> {
         let value = self.read_value(fields)?;
         let version = fields.version("version")?;
         let expires_at = fields.optional_number("expires_at")?.map(UnixMillis);
@@ -363,15 +382,14 @@ impl Parser {
         Ok(Arc::new(observation))
     }
 
-    fn read_delivery(&mut self, fields: &mut Fields) -> Parsed<Delivery> {
-        // A delivery is a revision that a watch returned `at` a time, `after` its previous one.
+    fn read_delivery(&mut self, fields: &mut Fields) -> ParseResult<Delivery> {
         let events = fields.optional_list("events")?.ok_or("the line needs the field events")?;
         let events = events.into_iter().map(|event| self.read_event(event));
-        let events = events.collect::<Parsed<_>>()?;
+        let events = events.collect::<ParseResult<_>>()?;
         Ok(Delivery {
             watch: fields.number("watch")?,
-            client: fields.small_number("client")?,
-            node: fields.small_number("node")?,
+            client: fields.number_u32("client")?,
+            node: fields.number_u32("node")?,
             delivered_at: fields.number("at")?,
             keyspace: self.read_keyspace(fields)?,
             prefix: fields.bytes("prefix")?,
@@ -380,15 +398,15 @@ impl Parser {
         })
     }
 
-    fn read_event(&mut self, event: Json) -> Parsed<Event> {
+    fn read_event(&mut self, event: Json) -> ParseResult<Event> {
         let mut fields = Fields::new(event, "an event")?;
-        // The field with the key has the name of the event's kind, for example {"delete":"x"}.
+        // An event looks like {"delete":"x"}: the field name is its kind, and the value is its key.
         let kinds = [EventKind::Put, EventKind::Delete, EventKind::Expire];
         let kind = kinds.into_iter().find(|kind| fields.has(kind.as_str()));
         let kind = kind.ok_or("an event needs one of put, delete, expire")?;
-        let key = self.parse_key(fields.text(kind.as_str())?)?;
+        let key = self.intern_key(fields.text(kind.as_str())?)?;
         let entry = match kind {
-            EventKind::Put => Some(entry_of(key.clone(), &*self.read_observation(&mut fields)?)),
+            EventKind::Put => Some(to_entry(key.clone(), &*self.read_observation(&mut fields)?)),
             EventKind::Delete | EventKind::Expire => None,
         };
         fields.finish()?;
@@ -396,12 +414,12 @@ impl Parser {
     }
 }
 
-fn entry_of(key: Key, observation: &Observation) -> Entry {
+fn to_entry(key: Key, observation: &Observation) -> Entry {
     let Observation { value, version, expires_at } = observation;
     Entry { key, value: value.as_ref().clone(), version: *version, expires_at: *expires_at }
 }
 
-fn read_query(mut fields: Fields) -> Parsed<ListQuery> {
+fn read_query(mut fields: Fields) -> ParseResult<ListQuery> {
     let limit = fields.number("limit")?;
     let query = ListQuery::new().prefix(fields.bytes("prefix")?).after(fields.bytes("after")?);
     fields.finish()?;
@@ -412,68 +430,67 @@ fn read_query(mut fields: Fields) -> Parsed<ListQuery> {
     Ok(query)
 }
 
-fn read_refusal(mut fields: Fields) -> Parsed<Rejection> {
+fn read_rejection(mut fields: Fields) -> ParseResult<Rejection> {
     let kind = fields.text("kind")?;
     let known = ErrorKind::ALL.into_iter().find(|known| known.constant() == kind);
     let index = fields.optional_number("index")?.map(usize::try_from);
-    let refusal = Rejection {
+    let rejection = Rejection {
         kind: known.ok_or_else(|| format!("{kind:?} is not an error kind"))?,
         current: fields.optional_version("version")?,
         index: index.transpose().map_err(|_| "index is too large")?,
     };
     fields.finish()?;
-    Ok(refusal)
+    Ok(rejection)
 }
 
-fn read_command(mut fields: Fields) -> Parsed<CommandId> {
+fn read_command_id(mut fields: Fields) -> ParseResult<CommandId> {
     let session = (fields.epoch()?, fields.number("index")?);
     let seq = fields.number("seq")?;
     fields.finish()?;
     Ok(CommandId { session, seq })
 }
 
-fn read_label(mut fields: Fields) -> Parsed<LogPosition> {
-    // The label of a call or change is its position in the log of the store.
-    let label = LogPosition {
+fn read_log_position(mut fields: Fields) -> ParseResult<LogPosition> {
+    let position = LogPosition {
         index: fields.number("index")?,
         log_time: UnixMillis(fields.number("log_time")?),
         epoch: fields.epoch()?,
     };
     fields.finish()?;
-    if label.index > i64::MAX.cast_unsigned() {
+    if position.index > LOG_INDEX_MAX {
         return Err("index is too large".to_owned());
     }
-    Ok(label)
+    Ok(position)
 }
 
-fn read_upkeep(fields: &mut Fields) -> Parsed<Maintenance> {
-    // Upkeep is what the store recorded itself: it removed expired entries, was restored from a
-    // backup, or executed a command.
-    let label = read_label(fields.optional_object("label")?.ok_or("upkeep needs a label")?)?;
+fn read_maintenance(fields: &mut Fields) -> ParseResult<Maintenance> {
+    // In the file, "label" is the log position, and "upkeep" is the kind of maintenance.
+    let position_fields = fields.optional_object("label")?.ok_or("upkeep needs a label")?;
+    let log_position = read_log_position(position_fields)?;
     let work = match fields.text("upkeep")?.as_str() {
         "advance" => MaintenanceKind::Advance,
         "restore" => MaintenanceKind::Restore,
         "execute" => {
             let fields = fields.optional_object("command")?.ok_or("execute needs a command")?;
-            MaintenanceKind::Execute(read_command(fields)?)
+            MaintenanceKind::Execute(read_command_id(fields)?)
         }
         other => return Err(format!("upkeep must be advance, restore or execute, not {other:?}")),
     };
-    Ok(Maintenance { label, work })
+    Ok(Maintenance { label: log_position, work })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Uses a lower limit, because the real one would take too long.
+    /// Allows only two lines, because reaching the real limit would take too long.
     #[test]
     fn history_with_too_many_lines_is_rejected() {
         let mut lines =
-            Lines { from: &b"1\n2\n3\n"[..], lines_max: 2, number: 0, line: Vec::new() };
+            Lines { reader: &b"1\n2\n3\n"[..], lines_max: 2, number: 0, line: Vec::new() };
         assert_eq!(lines.next(), Ok(Some(&b"1"[..])));
         assert_eq!(lines.next(), Ok(Some(&b"2"[..])));
-        let error = lines.next().expect_err("there are three");
+        let error = lines.next().expect_err("the third line exceeds the limit");
         assert_eq!(error.message(), "line 3: a history has at most 2 lines");
         assert_eq!(error.detail("limit"), Some(&2.into()));
     }

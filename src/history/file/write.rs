@@ -22,22 +22,21 @@ use crate::value::{Encoded, Value};
 ///
 /// # Errors
 /// An error of the writer.
-pub fn write(history: &History, to: &mut impl Write) -> io::Result<()> {
-    // Deliveries are changes that watches returned. Upkeep is what the store recorded itself.
-    writeln!(to, "{HEADER}")?;
+pub fn write(history: &History, writer: &mut impl Write) -> io::Result<()> {
+    writeln!(writer, "{HEADER}")?;
     for call in &history.calls {
-        writeln!(to, "{}", call_line(call))?;
+        writeln!(writer, "{}", call_line(call))?;
     }
     for delivery in &history.deliveries {
-        writeln!(to, "{}", delivery_json(delivery))?;
+        writeln!(writer, "{}", delivery_json(delivery))?;
     }
-    for upkeep in &history.upkeep {
-        writeln!(to, "{}", upkeep_json(upkeep))?;
+    for maintenance in &history.upkeep {
+        writeln!(writer, "{}", maintenance_json(maintenance))?;
     }
     Ok(())
 }
 
-/// Returns the line for a call, without a line break.
+/// Formats a call as one JSON line of a history file, without the line break.
 #[must_use]
 pub fn call_line(call: &Call) -> String {
     call_json(call).to_string()
@@ -69,8 +68,8 @@ impl Object {
         }
     }
 
-    /// Adds a value as JSON. If JSON cannot represent the exact value, adds its canonical encoding as
-    /// hexadecimal digits.
+    /// Adds a value as JSON. If JSON cannot represent the exact value, adds its canonical encoding
+    /// as hexadecimal digits.
     fn with_value(self, value: &Value) -> Self {
         if let Ok(json) = json::to_json("value", value)
             && json::from_json(json.clone()).as_ref() == Some(value)
@@ -136,13 +135,13 @@ fn call_json(call: &Call) -> Json {
         }
     };
     let object = match &call.outcome {
-        CallResult::Ok(answer) => object.with("ok", answer_json(answer)),
-        CallResult::Failed(refusal) => object.with("failed", refusal_json(refusal)),
+        CallResult::Ok(returned) => object.with("ok", return_value_json(returned)),
+        CallResult::Failed(rejection) => object.with("failed", rejection_json(rejection)),
         CallResult::Unknown => object.with("unknown", true),
     };
     object
-        .with_some("command", call.command.as_deref().map(command_json))
-        .with_some("label", call.label.map(label_json))
+        .with_some("command", call.command.as_deref().map(command_id_json))
+        .with_some("label", call.label.map(log_position_json))
         .into()
 }
 
@@ -173,17 +172,17 @@ fn operation_json(operation: &Operation) -> Json {
     .into()
 }
 
-fn answer_json(answer: &ReturnValue) -> Json {
-    match answer {
-        ReturnValue::Entry(seen) => {
-            let Observation { value, version, expires_at } = seen.as_ref();
+fn return_value_json(returned: &ReturnValue) -> Json {
+    match returned {
+        ReturnValue::Entry(observation) => {
+            let Observation { value, version, expires_at } = observation.as_ref();
             Object::default().with_entry(value, *version, *expires_at).into()
         }
         ReturnValue::Present(is_present) => Json::Bool(*is_present),
         ReturnValue::Page(page) => {
             let Page { items, cursor, has_more } = page.as_ref();
             Object::default()
-                .with("items", items.iter().map(item_json).collect::<Vec<_>>())
+                .with("items", items.iter().map(entry_json).collect::<Vec<_>>())
                 .with("cursor", cursor.as_str())
                 .with("has_more", *has_more)
                 .into()
@@ -192,39 +191,38 @@ fn answer_json(answer: &ReturnValue) -> Json {
     }
 }
 
-fn item_json(entry: &Entry) -> Json {
+fn entry_json(entry: &Entry) -> Json {
     let Entry { key, value, version, expires_at } = entry;
     Object::default().with("key", key.as_str()).with_entry(value, *version, *expires_at).into()
 }
 
 fn result_json(result: &OperationResult) -> Json {
     match result {
-        OperationResult::Put(entry) => item_json(entry),
+        OperationResult::Put(entry) => entry_json(entry),
         OperationResult::Deleted(was_present) => Json::Bool(*was_present),
         OperationResult::Checked => "holds".into(),
     }
 }
 
-fn refusal_json(refusal: &Rejection) -> Object {
+fn rejection_json(rejection: &Rejection) -> Object {
     Object::default()
-        .with("kind", refusal.kind.constant())
-        .with_some("version", refusal.current.map(|version| version.to_string()))
-        .with_some("index", refusal.index)
+        .with("kind", rejection.kind.constant())
+        .with_some("version", rejection.current.map(|version| version.to_string()))
+        .with_some("index", rejection.index)
 }
 
-fn command_json(command: &CommandId) -> Object {
+fn command_id_json(command: &CommandId) -> Object {
     let CommandId { session: (epoch, index), seq } = *command;
-    Object::default().with("epoch", to_epoch(epoch)).with("index", index).with("seq", seq)
+    Object::default().with("epoch", epoch_to_hex(epoch)).with("index", index).with("seq", seq)
 }
 
-fn label_json(label: LogPosition) -> Object {
-    let LogPosition { index, log_time, epoch } = label;
+fn log_position_json(position: LogPosition) -> Object {
+    let LogPosition { index, log_time, epoch } = position;
     let object = Object::default().with("index", index).with("log_time", log_time.0);
-    object.with("epoch", to_epoch(epoch))
+    object.with("epoch", epoch_to_hex(epoch))
 }
 
 fn delivery_json(delivery: &Delivery) -> Json {
-    // A delivery is a change that a watch returned to a client.
     Object::default()
         .with("watch", delivery.watch)
         .with("client", delivery.client)
@@ -248,22 +246,21 @@ fn event_json(event: &Event) -> Json {
     }
 }
 
-fn upkeep_json(upkeep: &Maintenance) -> Json {
-    // Upkeep is what the store recorded itself: it removed expired entries, was restored from a
-    // backup, or executed a command. Its label is its position in the log.
+fn maintenance_json(maintenance: &Maintenance) -> Json {
+    // In the file, "upkeep" is the kind of maintenance, and "label" is the log position.
     let object = Object::default();
-    let object = match upkeep.work {
+    let object = match maintenance.work {
         MaintenanceKind::Advance => object.with("upkeep", "advance"),
         MaintenanceKind::Restore => object.with("upkeep", "restore"),
         MaintenanceKind::Execute(command) => {
-            object.with("upkeep", "execute").with("command", command_json(&command))
+            object.with("upkeep", "execute").with("command", command_id_json(&command))
         }
     };
-    object.with("label", label_json(upkeep.label)).into()
+    object.with("label", log_position_json(maintenance.label)).into()
 }
 
-/// Returns an epoch as hexadecimal digits, because many JSON parsers round large numbers.
-fn to_epoch(epoch: u64) -> String {
+/// Formats an epoch as hexadecimal text, because many JSON parsers round large numbers.
+fn epoch_to_hex(epoch: u64) -> String {
     format!("{epoch:016x}")
 }
 

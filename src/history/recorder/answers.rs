@@ -1,4 +1,4 @@
-//! Converts replies of the state machine to the outcomes that clients of a store receive.
+//! Converts replies of the state machine to the results that clients of a store receive.
 
 use std::sync::Arc;
 
@@ -12,36 +12,40 @@ use crate::kv::{
     self, CommandResult, KeyRef, MachinePage, Record, RejectionReason, StateMachine, WriteResult,
 };
 
-/// Executes a read on a state machine, and returns its outcome.
+pub use crate::old_names::recorder::answers::*;
+
+/// A read time that makes the state machine use its own clock, which no read can precede.
+const AT_MACHINE_TIME: UnixMillis = UnixMillis(0);
+
+/// Executes a read on a state machine, and returns the result that the client receives.
 ///
 /// # Panics
 /// If the request is a write.
 #[must_use]
 pub fn read(machine: &StateMachine, keyspace: &Keyspace, request: &Request) -> CallResult {
-    // Reads never use an earlier time than the state machine, so 0 means its log time.
-    let find = |key| machine.get(KeyRef::new(keyspace, key), UnixMillis(0));
+    let find = |key| machine.get(KeyRef::new(keyspace, key), AT_MACHINE_TIME);
     match request {
-        Request::Get(key) | Request::Entry(key) => found(find(key)),
+        Request::Get(key) | Request::Entry(key) => from_record(find(key)),
         Request::Has(key) => CallResult::Ok(ReturnValue::Present(find(key).is_some())),
-        Request::List(query) => listed(&machine.list(keyspace.as_str(), query, UnixMillis(0))),
+        Request::List(query) => from_page(&machine.list(keyspace.as_str(), query, AT_MACHINE_TIME)),
         Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
             unreachable!("a write is not a read")
         }
     }
 }
 
-/// Returns the outcome of a `get` or `entry` that found this record.
+/// Converts the record that a read found to the result of the call. None becomes `NOT_FOUND`.
 #[must_use]
-pub fn found(record: Option<&Arc<Record>>) -> CallResult {
+pub fn from_record(record: Option<&Arc<Record>>) -> CallResult {
     match record {
-        Some(record) => CallResult::Ok(ReturnValue::entry(observe(record))),
+        Some(record) => CallResult::Ok(ReturnValue::entry(to_observation(record))),
         None => failed(ErrorKind::NotFound),
     }
 }
 
-/// Returns the outcome of a `list` that returned this page.
+/// Converts a page of the state machine to the result of a `list` call.
 #[must_use]
-pub fn listed(page: &MachinePage) -> CallResult {
+pub fn from_page(page: &MachinePage) -> CallResult {
     // The state machine returns encoded records, and a client receives entries.
     let entry = |(key, record): &(kv::QualifiedKey, Arc<Record>)| Entry {
         key: key.to_key(),
@@ -54,42 +58,44 @@ pub fn listed(page: &MachinePage) -> CallResult {
     CallResult::Ok(ReturnValue::page(Page { items, cursor, has_more: page.has_more }))
 }
 
-/// Returns the label of a read on a state machine that has applied the log up to `index`.
+/// Returns the log position of a read on a state machine that has applied the log up to `index`.
 #[must_use]
-pub fn label(machine: &StateMachine, index: u64) -> LogPosition {
+pub fn read_position(machine: &StateMachine, index: u64) -> LogPosition {
     LogPosition { index, log_time: machine.log_time(), epoch: machine.epoch() }
 }
 
-fn observe(record: &Arc<Record>) -> Observation {
+fn to_observation(record: &Arc<Record>) -> Observation {
     let value = Arc::new(record.value.decode());
     Observation { value, version: record.version, expires_at: record.deadline }
 }
 
-/// Returns the outcome of a write that received this reply. Returns None if the client session is
-/// unknown, because the store may have executed the write earlier.
+/// Converts the state machine's reply to a write to the result of the call.
+///
+/// Returns None if the client session has expired. The outcome is then unknown, because an earlier
+/// attempt of the same write may have succeeded.
 ///
 /// # Panics
 /// If the reply does not fit the request.
 #[must_use]
-pub fn written(request: &Request, reply: &CommandResult) -> Option<CallResult> {
-    Some(match (request, reply) {
+pub fn from_reply(request: &Request, reply: &CommandResult) -> Option<CallResult> {
+    let returned = match (request, reply) {
         (Request::Put(put), CommandResult::Written(WriteResult::Put { version, deadline })) => {
             let value = Arc::clone(&put.value);
             let observation = Observation { value, version: *version, expires_at: *deadline };
-            CallResult::Ok(ReturnValue::entry(observation))
+            ReturnValue::entry(observation)
         }
         (Request::Delete(_), CommandResult::Written(WriteResult::Deleted(was_present))) => {
-            CallResult::Ok(ReturnValue::Present(*was_present))
+            ReturnValue::Present(*was_present)
         }
         (Request::Transact(operations), CommandResult::Transacted(written)) => {
             let pairs = operations.iter().zip(written);
             let results = pairs.map(|(operation, written)| operation_result(operation, written));
-            CallResult::Ok(ReturnValue::transacted(results.collect()))
+            ReturnValue::transacted(results.collect())
         }
-        // The outcome is unknown if the client session has expired.
-        (_, CommandResult::Refused(refusal)) => return refused(*refusal),
+        (_, CommandResult::Refused(rejection)) => return from_rejection(*rejection),
         (request, reply) => panic!("unexpected reply {reply:?} to {request}"),
-    })
+    };
+    Some(CallResult::Ok(returned))
 }
 
 fn operation_result(operation: &Operation, written: &WriteResult) -> OperationResult {
@@ -103,26 +109,28 @@ fn operation_result(operation: &Operation, written: &WriteResult) -> OperationRe
             })
         }
         (_, WriteResult::Deleted(was_present)) => OperationResult::Deleted(*was_present),
-        // Only a check remains, because the result of a put is always a version.
+        // The operation only checked a condition.
         _ => OperationResult::Checked,
     }
 }
 
-fn refused(refusal: kv::Rejection) -> Option<CallResult> {
-    let (kind, current) = match refusal.reason {
+/// Converts the state machine's rejection to a failed call, or to None if the outcome is unknown.
+fn from_rejection(rejection: kv::Rejection) -> Option<CallResult> {
+    let (kind, current) = match rejection.reason {
         RejectionReason::Exists(version) => (ErrorKind::AlreadyExists, Some(version)),
         RejectionReason::Absent => (ErrorKind::NotFound, None),
         RejectionReason::OtherVersion(version) => (ErrorKind::Conflict, Some(version)),
-        // The store may have executed the write before it closed the session.
+        // The outcome is unknown: an earlier attempt may have succeeded before the session expired.
         RejectionReason::SessionExpired => return None,
         RejectionReason::SequenceTooLow => (ErrorKind::Invalid, None),
+        // The client has too many unanswered writes.
         RejectionReason::SequenceTooHigh => (ErrorKind::RateLimited, None),
     };
-    Some(CallResult::failed(Rejection { kind, current, index: refusal.index }))
+    Some(CallResult::failed(Rejection { kind, current, index: rejection.index }))
 }
 
-/// Returns the outcome of a call that failed with this error kind.
+/// Returns the result of a call that failed with this error kind.
 #[must_use]
 pub fn failed(kind: ErrorKind) -> CallResult {
-    CallResult::failed(Rejection { kind, current: None, index: None })
+    CallResult::failed(Rejection::new(kind))
 }

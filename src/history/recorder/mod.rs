@@ -2,14 +2,15 @@
 //!
 //! The simulators and `plimsoll demo` use a [`Recorder`]. It has two sources:
 //! - Clients report when a call starts and ends, and the id of each write.
-//! - Nodes report each command that they apply. This gives the calls their labels.
+//! - Nodes report each command that they apply. This gives the calls their log positions.
 //!
-//! A command can be applied before the client reports its id, for example if another component assigns
-//! the id. The recorder keeps such executions until a call claims them. If the store executes a command
-//! twice, the recorder adds the second execution to the history, and a checker finds it.
+//! A command can be applied before the client reports its id, for example if another component
+//! assigns the id. The recorder keeps such executions until a call claims them. If the store
+//! executes a command twice, the recorder adds the second execution to the history, and a checker
+//! finds it.
 //!
-//! A recorder that [`Recorder::with_others`] creates also adds the writes of clients that do not
-//! report their calls.
+//! A recorder that [`Recorder::with_unreported_writes`] creates also reconstructs, from the
+//! log, the writes of clients that do not report their calls.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
 pub mod answers;
@@ -25,10 +26,12 @@ use crate::keyspace::Keyspace;
 use crate::kv::{Action, SessionStamp, Write};
 use crate::raft::AppliedCommand;
 
-pub use crate::old_names::recorder::*;
+pub use crate::old_names::recorder::module::*;
 
-/// The recorded client of writes whose real client does not report its calls.
-const OTHERS: u8 = u8::MAX;
+/// Placeholder client id for writes that are known only from the log.
+const UNKNOWN_CLIENT: u8 = u8::MAX;
+/// Placeholder node id for writes that are known only from the log.
+const UNKNOWN_NODE: u8 = 0;
 
 /// Records the history of a cluster in one process.
 ///
@@ -39,14 +42,14 @@ pub struct Recorder {
     pub history: History,
     /// Time of the last recorded event.
     time: u64,
-    /// Writes whose calls are known.
-    writes: BTreeMap<CommandId, RecordedWrite>,
-    /// Executions of commands that do not belong to a call yet.
-    unclaimed: BTreeMap<CommandId, Vec<Executed>>,
-    /// Epoch of the state machine that applied the last command.
+    /// The writes that clients have reported, by command id.
+    reported_writes: BTreeMap<CommandId, RecordedWrite>,
+    /// Writes that a node applied before the client reported their command id.
+    unclaimed_executions: BTreeMap<CommandId, Vec<Executed>>,
+    /// The cluster's epoch (which changes with each restore) at the last applied command.
     epoch: u64,
-    /// Whether to record writes of clients that do not report their calls.
-    records_others: bool,
+    /// Whether to add a call for each write that appears in the log but that no client reported.
+    records_unreported_writes: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,26 +62,26 @@ struct RecordedWrite {
 /// One execution of a command.
 #[derive(Clone, Copy, Debug)]
 struct Executed {
-    label: LogPosition,
+    log_position: LogPosition,
     has_changed: bool,
 }
 
-/// The role of an applied command in the history.
+/// Whether an applied command is the first or a repeated execution of a client's write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
-    /// The first execution of a recorded call.
+    /// The store executed a reported write for the first time.
     First,
-    /// A further execution of a recorded call.
+    /// The store applied a reported write again, because the client retried it.
     Repeat,
-    /// The command belongs to no recorded call, or was not executed.
+    /// No client has reported the command, or the store did not execute it.
     Other,
 }
 
 impl Recorder {
-    /// Creates a recorder that also records the writes of clients that do not report their calls.
+    /// Creates a recorder that also records the writes in the log that no client reported.
     #[must_use]
-    pub fn with_others() -> Self {
-        Self { records_others: true, ..Self::default() }
+    pub fn with_unreported_writes() -> Self {
+        Self { records_unreported_writes: true, ..Self::default() }
     }
 
     /// Records the start of a call, and returns its position in the history.
@@ -103,101 +106,113 @@ impl Recorder {
         position
     }
 
-    /// Records the id of a write. The store may have executed the write already.
+    /// Links a call to the session and sequence number of its write.
+    ///
+    /// If a node has applied the write already, the call receives its log position now.
     pub fn stamp(&mut self, call: u32, stamp: SessionStamp) {
         let id = command_id(stamp);
-        let previous = self.writes.insert(id, RecordedWrite { call, is_executed: false });
+        let previous = self.reported_writes.insert(id, RecordedWrite { call, is_executed: false });
         debug_assert!(previous.is_none(), "two calls have the same id");
         self.history.calls[call as usize].command = Some(Box::new(id));
-        let executions = self.unclaimed.remove(&id).unwrap_or_default();
+        let executions = self.unclaimed_executions.remove(&id).unwrap_or_default();
         for executed in executions {
             self.record_execution(id, executed);
         }
     }
 
     /// Records the end of a call.
-    pub fn end(&mut self, call: u32, outcome: CallResult, label: Option<LogPosition>) {
-        let at = self.tick();
+    pub fn end(&mut self, call: u32, outcome: CallResult, log_position: Option<LogPosition>) {
+        let returned_at = self.tick();
         let call = &mut self.history.calls[call as usize];
-        call.returned_at = Some(at);
+        call.returned_at = Some(returned_at);
         call.outcome = outcome;
-        call.label = call.label.or(label);
+        call.label = call.label.or(log_position);
     }
 
     /// Records a command that a node applied. Call this only for the first node that applies it.
     pub fn applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
         self.epoch = epoch;
-        let label = LogPosition { index: applied.index, log_time: applied.log_time, epoch };
+        let log_position = LogPosition { index: applied.index, log_time: applied.log_time, epoch };
 
-        // Each write of a client belongs to a session. Without one, the command may have removed
-        // expired entries, which the history contains as upkeep.
+        // A command without a session is not a client's write.
         let Some(stamp) = applied.command.session else {
-            if applied.command.action == Action::Advance {
-                self.history.upkeep.push(Maintenance { label, work: MaintenanceKind::Advance });
+            let removes_expired_entries = applied.command.action == Action::Advance;
+            if removes_expired_entries {
+                self.record_maintenance(MaintenanceKind::Advance, log_position);
             }
             return Execution::Other;
         };
+
+        // The store did not execute a write that its session rejected.
         if applied.outcome.reply.is_session_rejection() {
             return Execution::Other;
         }
 
         let has_changed = applied.outcome.change.is_some();
-        let executed = Executed { label, has_changed };
+        let executed = Executed { log_position, has_changed };
         let id = command_id(stamp);
-        if self.writes.contains_key(&id) {
+        if self.reported_writes.contains_key(&id) {
             return self.record_execution(id, executed);
         }
 
-        // The client has not reported this write yet, or it is one that never reports its calls.
-        if !self.records_others {
-            self.unclaimed.entry(id).or_default().push(executed);
+        if !self.records_unreported_writes {
+            // Keep the execution until the client reports the id of its write.
+            self.unclaimed_executions.entry(id).or_default().push(executed);
         } else if has_changed {
-            self.record_other(&applied.command.action, id, label);
+            self.record_unreported_write(&applied.command.action, id, log_position);
         }
         Execution::Other
     }
 
-    /// Records the execution of a write whose call is known.
+    /// Records that the store executed a write that a client has reported.
     fn record_execution(&mut self, id: CommandId, executed: Executed) -> Execution {
-        let Executed { label, has_changed } = executed;
-        let write = self.writes.get_mut(&id).expect("the call of this write is known");
+        let Executed { log_position, has_changed } = executed;
+        let write = self.reported_writes.get_mut(&id).expect("the client has reported this write");
 
-        // A client can send a write again, but the store must execute it only once. Record a second
-        // execution that changed something, so that a checker finds it.
+        // A retried write must not change the store again. If it did, record this for the checker.
         if write.is_executed {
             if has_changed {
-                self.history.upkeep.push(Maintenance { label, work: MaintenanceKind::Execute(id) });
+                self.record_maintenance(MaintenanceKind::Execute(id), log_position);
             }
             return Execution::Repeat;
         }
 
         write.is_executed = true;
         let call = write.call;
-        self.history.calls[call as usize].label = Some(label);
+        self.history.calls[call as usize].label = Some(log_position);
         Execution::First
     }
 
-    /// Adds a call for the write of a client that does not report its calls. The outcome is unknown.
-    fn record_other(&mut self, action: &Action, id: CommandId, label: LogPosition) {
-        let Some((keyspace, request)) = request_of(action) else { return };
-        let call = self.call(OTHERS, 0, &keyspace, request);
+    /// Adds a write that is known only from the log to the history, with an unknown outcome.
+    fn record_unreported_write(
+        &mut self,
+        action: &Action,
+        id: CommandId,
+        log_position: LogPosition,
+    ) {
+        let Some((keyspace, request)) = reconstruct_request(action) else { return };
+        let call = self.call(UNKNOWN_CLIENT, UNKNOWN_NODE, &keyspace, request);
         let call = &mut self.history.calls[call as usize];
         call.command = Some(Box::new(id));
-        call.label = Some(label);
+        call.label = Some(log_position);
     }
 
-    /// Returns the epoch of the state machine that applied the last command.
+    /// Returns the cluster's epoch (which changes with each restore) at the last applied command.
     #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Records that the cluster was restored and began a new epoch.
-    pub fn restored(&mut self, label: LogPosition) {
-        self.history.upkeep.push(Maintenance { label, work: MaintenanceKind::Restore });
+    /// Records that the cluster was restored from a backup at this log position.
+    pub fn restored(&mut self, log_position: LogPosition) {
+        self.record_maintenance(MaintenanceKind::Restore, log_position);
     }
 
-    /// Records a revision that a watch returned. Its time becomes the current one.
+    fn record_maintenance(&mut self, work: MaintenanceKind, log_position: LogPosition) {
+        self.history.upkeep.push(Maintenance { label: log_position, work });
+    }
+
+    /// Records a change that a watch delivered, and sets its `delivered_at` to the current time.
     pub fn deliver(&mut self, delivery: Delivery) {
         let delivered_at = self.tick();
         self.history.deliveries.push(Delivery { delivered_at, ..delivery });
@@ -214,11 +229,10 @@ const fn command_id(stamp: SessionStamp) -> CommandId {
     CommandId { session: (stamp.session.epoch, stamp.session.index), seq: stamp.seq }
 }
 
-/// Returns the request of the client that caused an action. Returns None if the action is not a write
-/// of a store.
-fn request_of(action: &Action) -> Option<(Keyspace, Request)> {
-    // The client did not report its call, so restore it from the command in the log. All writes of
-    // a command are in the same keyspace.
+/// Reconstructs a client's request from its command in the log. Returns None if the command is not
+/// a write to a store.
+fn reconstruct_request(action: &Action) -> Option<(Keyspace, Request)> {
+    // All writes of a command are in the same keyspace.
     let keyspace = Keyspace::new(action.writes().first()?.key().keyspace()).ok()?;
     let request = match action {
         Action::Write { write: Write::Put { key, value, ttl, condition }, .. } => {
@@ -228,12 +242,13 @@ fn request_of(action: &Action) -> Option<(Keyspace, Request)> {
         Action::Write { write: Write::Delete { key, if_version }, .. } => {
             Request::delete(key.to_key(), *if_version)
         }
-        _ => Request::transact(action.writes().iter().map(operation_of).collect()),
+        // Anything else with writes is a transaction.
+        _ => Request::transact(action.writes().iter().map(to_operation).collect()),
     };
     Some((keyspace, request))
 }
 
-fn operation_of(write: &Write) -> Operation {
+fn to_operation(write: &Write) -> Operation {
     // A history contains operations as clients send them, with decoded keys and values.
     match write {
         Write::Put { key, value, ttl, condition } => Operation::Put {
@@ -261,6 +276,8 @@ mod tests {
     use crate::value::{Encoded, Value};
 
     const EPOCH: u64 = 7;
+    const CLIENT: u8 = 1;
+    const NODE: u8 = 0;
 
     /// A state machine that applies commands, and a recorder that observes it.
     struct Run {
@@ -294,22 +311,27 @@ mod tests {
             }
         }
 
-        fn put(&mut self, session: SessionId, seq: u64, value: &str) -> CommandResult {
+        /// Applies a put as the first write of a session. A second call is a retry.
+        fn put(&mut self, session: SessionId, value: &str) -> CommandResult {
             let key = QualifiedKey::new(&keyspace(), &key());
             let value = Encoded::new(&Value::from(value)).expect("short");
             let write = Write::Put { key, value, ttl: None, condition: Condition::None };
-            let stamp = SessionStamp { session, seq, low: 0 };
+
             let action = Action::Write { write, make_room: false };
-            self.apply(Command { session: Some(stamp), action })
+            self.apply(Command { session: Some(first_write_id(session)), action })
         }
 
         fn read(&mut self) {
             let request = Request::Entry(key());
-            let call = self.recorder.call(1, 0, &keyspace(), request.clone());
+            let call = self.recorder.call(CLIENT, NODE, &keyspace(), request.clone());
             let outcome = answers::read(&self.machine, &keyspace(), &request);
-            let label = answers::label(&self.machine, self.index);
-            self.recorder.end(call, outcome, Some(label));
+            let log_position = answers::read_position(&self.machine, self.index);
+            self.recorder.end(call, outcome, Some(log_position));
         }
+    }
+
+    fn first_write_id(session: SessionId) -> SessionStamp {
+        SessionStamp { session, seq: 0, low: 0 }
     }
 
     fn keyspace() -> Keyspace {
@@ -320,30 +342,31 @@ mod tests {
         Key::new("k").expect("a good key")
     }
 
-    fn run_with(recorder: Recorder) -> History {
+    fn record_reporting_and_silent_client(recorder: Recorder) -> History {
         let mut run = Run { machine: StateMachine::new(EPOCH), index: 0, recorder };
-        let (reporting_client, silent_client) = (run.open_session(), run.open_session());
-        run.put(silent_client, 0, "silent");
+        let reporting_client = run.open_session();
+        let silent_client = run.open_session();
+        run.put(silent_client, "silent");
         run.read();
 
         // Only this client reports its call to the recorder.
         let request = Request::put(key(), Value::from("reported"), PutOptions::default());
-        let call = run.recorder.call(1, 0, &keyspace(), request.clone());
-        run.recorder.stamp(call, SessionStamp { session: reporting_client, seq: 0, low: 0 });
-        let reply = run.put(reporting_client, 0, "reported");
-        let outcome = answers::written(&request, &reply).expect("it has a session");
+        let call = run.recorder.call(CLIENT, NODE, &keyspace(), request.clone());
+        run.recorder.stamp(call, first_write_id(reporting_client));
+        let reply = run.put(reporting_client, "reported");
+        let outcome = answers::from_reply(&request, &reply).expect("the session has not expired");
         run.recorder.end(call, outcome, None);
         run.read();
 
         // The silent client sends its write again. The state machine does not execute it twice.
-        run.put(silent_client, 0, "silent");
+        run.put(silent_client, "silent");
         run.read();
         run.recorder.history
     }
 
     #[test]
     fn writes_of_other_clients_are_recorded_from_the_log() {
-        let history = run_with(Recorder::with_others());
+        let history = record_reporting_and_silent_client(Recorder::with_unreported_writes());
         assert_eq!(history.calls.len(), 5);
         let Verdict::Linearizable(_) = judge(&history) else { panic!("{:?}", judge(&history)) };
     }
@@ -354,25 +377,26 @@ mod tests {
         let mut run = Run { machine: StateMachine::new(EPOCH), index: 0, recorder };
         let session = run.open_session();
         let request = Request::put(key(), Value::from("value"), PutOptions::default());
-        let call = run.recorder.call(1, 0, &keyspace(), request.clone());
+        let call = run.recorder.call(CLIENT, NODE, &keyspace(), request.clone());
 
         // The client sends the write twice, and only then reports the id of the write.
-        let reply = run.put(session, 0, "value");
-        run.put(session, 0, "value");
-        run.recorder.stamp(call, SessionStamp { session, seq: 0, low: 0 });
-        let outcome = answers::written(&request, &reply).expect("it has a session");
+        let reply = run.put(session, "value");
+        run.put(session, "value");
+        run.recorder.stamp(call, first_write_id(session));
+        let outcome = answers::from_reply(&request, &reply).expect("the session has not expired");
         run.recorder.end(call, outcome, None);
         run.read();
 
         // The log contains the command that opened the session, and then the write.
         let history = run.recorder.history;
-        assert_eq!(history.calls[0].label.map(|label| label.index), Some(2), "its first execution");
+        let log_index = history.calls[0].label.map(|position| position.index);
+        assert_eq!(log_index, Some(2), "the call has the index of its first execution");
         let Verdict::Linearizable(_) = judge(&history) else { panic!("{:?}", judge(&history)) };
     }
 
     #[test]
     fn value_of_an_unrecorded_client_is_a_violation() {
-        let history = run_with(Recorder::default());
+        let history = record_reporting_and_silent_client(Recorder::default());
         assert_eq!(history.calls.len(), 4);
         assert!(matches!(judge(&history), Verdict::Violated(_)), "{:?}", judge(&history));
     }
