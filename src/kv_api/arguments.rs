@@ -10,6 +10,9 @@ use crate::clock::{UnixMillis, milliseconds_of};
 use crate::error::{Error, Result};
 use crate::limits::{KV_PAGE_KEYS_DEFAULT, KV_PAGE_KEYS_MAX};
 
+/// First character of the text of every [`Cursor`].
+const CURSOR_PREFIX: &str = "k";
+
 /// Options of a put.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PutOptions {
@@ -68,7 +71,7 @@ impl Expiry {
 
     /// Returns true if an entry that is written at `now` would already be expired.
     ///
-    /// The comparison is exact: rounded up to a second, a past time could be in the future.
+    /// This uses the exact time. The stored expiration is rounded up to whole seconds, and would hide a recent expiry.
     pub(super) fn is_past(self, now: UnixMillis) -> bool {
         match self.0 {
             Kind::Never => false,
@@ -84,15 +87,16 @@ impl Expiry {
             Kind::Never => None,
             Kind::At(seconds) => Some(round_up(seconds)),
             Kind::After(seconds) => {
-                let ms = round_up(milliseconds_of(seconds)).max(1).unsigned_abs();
-                let deadline = now.after(ms).0.div_ceil(1_000);
-                Some(i64::try_from(deadline).unwrap_or(i64::MAX))
+                // Even a tiny TTL lasts 1 ms, so that the entry expires after `now`.
+                let ttl_ms = round_up(milliseconds_of(seconds)).max(1).unsigned_abs();
+                let deadline_seconds = now.after(ttl_ms).0.div_ceil(1_000);
+                Some(i64::try_from(deadline_seconds).unwrap_or(i64::MAX))
             }
         }
     }
 }
 
-/// Rounds a float up to an integer. Returns the largest integer if the float is greater.
+/// Rounds a float up to an integer, saturating at `i64::MAX`.
 #[expect(clippy::cast_possible_truncation, reason = "a cast of a float saturates")]
 fn round_up(float: f64) -> i64 {
     float.ceil() as i64
@@ -172,9 +176,8 @@ impl Default for Query {
 
 /// Position in a list of entries: after a key, which may have been deleted since.
 ///
-/// Programs pass the text of a cursor on unchanged. It is `k` and the key in hexadecimal digits,
-/// because a key can contain any bytes. The `k` distinguishes the position after the empty key from
-/// the empty text, which means the first page.
+/// As text, a cursor is the letter `k` followed by the key in hexadecimal. The letter keeps the cursor of the empty
+/// key apart from the empty text, which means the first page.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Cursor(Bytes);
 
@@ -193,7 +196,7 @@ impl Cursor {
         if text.is_empty() {
             return Ok(None);
         }
-        match text.strip_prefix(b"k").and_then(from_hex) {
+        match text.strip_prefix(CURSOR_PREFIX.as_bytes()).and_then(from_hex) {
             Some(name) => Ok(Some(Self(name.into()))),
             None => Err(Error::invalid(
                 "cursor was not returned by list: pass it on unchanged, or leave it out",
@@ -208,7 +211,7 @@ impl Cursor {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("k")?;
+        f.write_str(CURSOR_PREFIX)?;
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
@@ -240,6 +243,8 @@ mod tests {
     #[test]
     fn expirations_are_whole_seconds_rounded_up() {
         const NOW: UnixMillis = UnixMillis(1_000_400);
+        // A huge TTL saturates at `i64::MAX` milliseconds after `NOW`.
+        const SATURATED_EXPIRATION_SECONDS: i64 = 9_223_372_036_855_777;
         let at = |seconds| Expiry::at_unix(seconds).expect("a valid time");
         let after = |seconds| Expiry::after(seconds).expect("a valid duration");
         for (expiry, expected) in [
@@ -251,7 +256,7 @@ mod tests {
             (after(0.6), Some(1_001)),
             (after(0.601), Some(1_002)),
             (after(1e-9), Some(1_001)),
-            (after(1e300), Some(9_223_372_036_855_777)),
+            (after(1e300), Some(SATURATED_EXPIRATION_SECONDS)),
         ] {
             assert!(!expiry.is_past(NOW), "{expiry:?}");
             assert_eq!(expiry.expiration(NOW), expected, "{expiry:?}");

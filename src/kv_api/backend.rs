@@ -27,7 +27,7 @@ pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 
 ///    which the caller skips.
 /// 5. An error of a write has an outcome, unless nothing was written.
 pub trait Backend: Send + Sync {
-    /// Returns the record of a key, or None if there is none. The record may have expired.
+    /// Returns the record of a key, or None if the key is absent. The record may have expired.
     fn read<'a>(
         &'a self,
         namespace: &'a [u8],
@@ -35,7 +35,7 @@ pub trait Backend: Send + Sync {
         now: UnixMillis,
     ) -> BackendFuture<'a, Option<Record>>;
 
-    /// Writes a record that has not expired at `now`, and replaces an existing one.
+    /// Writes a record, and replaces an existing one. The caller never passes an expired record.
     fn write<'a>(
         &'a self,
         namespace: &'a [u8],
@@ -44,10 +44,10 @@ pub trait Backend: Send + Sync {
         now: UnixMillis,
     ) -> BackendFuture<'a, ()>;
 
-    /// Removes the record of a key. Does nothing if there is none.
+    /// Removes the record of a key. Does nothing if the key is absent.
     fn remove<'a>(&'a self, namespace: &'a [u8], key: &'a [u8]) -> BackendFuture<'a, ()>;
 
-    /// Returns the next entries in a range of keys, without their values.
+    /// Returns a batch of entries from the start of a key range, without their values.
     fn scan<'a>(
         &'a self,
         namespace: &'a [u8],
@@ -66,20 +66,20 @@ pub trait Backend: Send + Sync {
 pub struct Record {
     /// Value, byte for byte as it was written.
     pub value: Bytes,
-    /// Metadata as JSON text. A record that another program wrote may have any bytes here.
+    /// Metadata, normally JSON text. It is not validated, because other programs may write records too.
     pub metadata: Option<Bytes>,
-    /// Unix time in seconds from which the record is absent, or None if it never expires.
+    /// Unix time in seconds at which the record expires, or None if it never expires.
     pub expiration: Option<i64>,
 }
 
-/// Entry in a list: its key, and its record without the value.
+/// One result of a scan: a key with its metadata and expiration, but without its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// Key of the entry.
     pub name: Bytes,
-    /// Metadata, as in [`Record`].
+    /// Metadata of the entry, normally JSON text.
     pub metadata: Option<Bytes>,
-    /// Expiration, as in [`Record`].
+    /// Unix time in seconds at which the entry expires, or None if it never expires.
     pub expiration: Option<i64>,
 }
 
@@ -129,8 +129,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entry_is_absent_from_its_expiration_second_on() {
-        for (expiration, now, expected) in [
+    fn entry_is_absent_once_its_expiration_is_reached() {
+        for (expiration_seconds, now_ms, expected) in [
             (None, u64::MAX, true),
             (Some(10), 9_999, true),
             (Some(10), 10_000, false),
@@ -138,7 +138,8 @@ mod tests {
             (Some(-5), 0, false),
             (Some(i64::MAX), 4_000_000_000_000, true),
         ] {
-            assert_eq!(is_present(expiration, UnixMillis(now)), expected, "{expiration:?} {now}");
+            let present = is_present(expiration_seconds, UnixMillis(now_ms));
+            assert_eq!(present, expected, "{expiration_seconds:?} {now_ms}");
         }
     }
 }

@@ -70,6 +70,7 @@ impl Backend for Memory {
         now: UnixMillis,
     ) -> BackendFuture<'a, ()> {
         let mut state = self.state();
+        // Remove the old record first, so that its expiration leaves the index too.
         state.remove(namespace, key);
         state.remove_expired(now);
         state.insert(Bytes::copy_from_slice(namespace), Bytes::copy_from_slice(key), record);
@@ -92,7 +93,7 @@ impl Backend for Memory {
             return ready(Ok(Batch::default()));
         };
 
-        // The first page starts at the prefix, and each other page after the last key before it.
+        // Continue after the last key of the previous batch, or else start at the prefix.
         let start = match &range.after {
             Some(after) if *after >= range.prefix => Bound::Excluded(&after[..]),
             _ => Bound::Included(&range.prefix[..]),
@@ -145,7 +146,8 @@ impl State {
             let Some((expiration, namespace, key)) = self.expirations.first().cloned() else {
                 return;
             };
-            if is_present(Some(expiration), now) {
+            let has_expired = !is_present(Some(expiration), now);
+            if !has_expired {
                 return;
             }
             self.remove(&namespace, &key);
@@ -161,25 +163,34 @@ fn to_row(name: &Bytes, record: &Record) -> Row {
 mod tests {
     use super::*;
 
-    fn put(memory: &Memory, key: &'static str, expires_at_s: Option<i64>, now: UnixMillis) {
-        let record = Record { value: Bytes::new(), metadata: None, expiration: expires_at_s };
-        drop(memory.write(b"n", key.as_bytes(), record, now));
+    const NAMESPACE: &[u8] = b"n";
+    const NEVER_EXPIRES: Option<i64> = None;
+
+    // `Memory` does its work before it returns a future, so the helpers need not await it.
+    fn put(memory: &Memory, key: &'static str, expiration: Option<i64>, now: UnixMillis) {
+        let record = Record { value: Bytes::new(), metadata: None, expiration };
+        drop(memory.write(NAMESPACE, key.as_bytes(), record, now));
+    }
+
+    fn remove(memory: &Memory, key: &'static str) {
+        drop(memory.remove(NAMESPACE, key.as_bytes()));
     }
 
     #[test]
     fn next_write_removes_expired_entries() {
         let at_second = |second: u64| UnixMillis(1_000 * second);
+        let expires_at_second = Some;
         let memory = Memory::new();
         for key in ["a", "b", "c"] {
-            put(&memory, key, Some(10), at_second(0));
+            put(&memory, key, expires_at_second(10), at_second(0));
         }
-        put(&memory, "a", None, at_second(0));
-        put(&memory, "c", Some(20), at_second(0));
+        put(&memory, "a", NEVER_EXPIRES, at_second(0));
+        put(&memory, "c", expires_at_second(20), at_second(0));
         assert_eq!(memory.records(), 3);
 
-        put(&memory, "d", None, at_second(10));
+        put(&memory, "d", NEVER_EXPIRES, at_second(10));
         assert_eq!(memory.records(), 3, "b has expired; a, c and d are left");
-        drop(memory.remove(b"n", b"c"));
+        remove(&memory, "c");
         assert_eq!(memory.records(), 2, "a and d are left");
         assert!(memory.state().expirations.is_empty());
     }

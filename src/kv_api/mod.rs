@@ -77,7 +77,7 @@ pub struct Namespaces {
 }
 
 impl Namespaces {
-    /// Returns the namespaces of a backend. `clock` decides which entries have expired.
+    /// Creates the `KV` API on top of a backend. `clock` decides which entries have expired.
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>, clock: Arc<dyn Clock>) -> Self {
         Self { backend, clock }
@@ -113,7 +113,7 @@ impl fmt::Debug for Namespaces {
     }
 }
 
-/// One namespace: the entries in the backend that have its name. Clones share the backend.
+/// Handle on one namespace, a separate set of keys in the backend. Clones share the backend.
 #[derive(Clone, Debug)]
 pub struct Namespace {
     namespaces: Namespaces,
@@ -154,7 +154,7 @@ impl Namespace {
             let record = Record { value, metadata, expiration };
             backend.write(&self.name, key, record, now).await
         };
-        attempt.await.map_err(add_outcome_none)
+        attempt.await.map_err(assume_nothing_written)
     }
 
     /// Removes an entry. Does nothing if the key is absent.
@@ -163,7 +163,7 @@ impl Namespace {
     /// Returns the error of the backend, with an [`Outcome`], which says whether the removal
     /// happened.
     pub async fn delete(&self, key: &[u8]) -> Result<()> {
-        self.namespaces.backend.remove(&self.name, key).await.map_err(add_outcome_none)
+        self.namespaces.backend.remove(&self.name, key).await.map_err(assume_nothing_written)
     }
 
     /// Checks that a put is within the limits of the API. The backend may have lower limits.
@@ -234,10 +234,10 @@ impl Namespace {
 
     /// Returns true if the backend has entries in this namespace, expired or not.
     async fn has_entries(&self) -> Result<bool> {
-        // At this time, no entry with a positive expiration has expired.
-        let now = UnixMillis(0);
+        // Scan as of the Unix epoch, so that expired entries are found too.
+        let unix_epoch = UnixMillis(0);
         let range = Range { prefix: Bytes::new(), after: None, rows_max: 1 };
-        let batch = self.namespaces.backend.scan(&self.name, &range, now).await?;
+        let batch = self.namespaces.backend.scan(&self.name, &range, unix_epoch).await?;
         Ok(!batch.rows.is_empty())
     }
 }
@@ -270,8 +270,7 @@ fn check_length(what: &str, bytes: &[u8], limit: usize) -> Result<()> {
         .with_detail("actual", actual))
 }
 
-/// Adds the outcome `none` to the error of a write: nothing was written. An outcome that the
-/// backend has set stays.
-fn add_outcome_none(error: Error) -> Error {
+/// Marks the error of a write as "nothing was written", unless the backend has already set an [`Outcome`].
+fn assume_nothing_written(error: Error) -> Error {
     error.or_outcome(Outcome::None)
 }

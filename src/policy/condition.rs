@@ -13,7 +13,7 @@ use crate::value::Value;
 pub enum Field {
     /// `key`: the key of the call. Calls without a single key do not have this field.
     Key,
-    /// `prefix`: the prefix of a `list`. Other calls do not have this field.
+    /// `prefix`: the key prefix of a `list` call. For all other calls, the field is absent.
     Prefix,
     /// `actor.id`: the id of the actor. An anonymous actor does not have this field.
     ActorId,
@@ -22,10 +22,10 @@ pub enum Field {
 }
 
 impl Field {
-    /// All fields in the form of a configuration, for error messages.
+    /// Names of all fields as they are written in a configuration file, for error messages.
     pub const FORMS: [&'static str; 4] = ["key", "prefix", "actor.id", "actor.meta.NAME"];
 
-    /// Parses a field of a configuration. Returns None if no such field exists.
+    /// Parses a field name such as `key` or `actor.id`. Returns None if the name is unknown.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         match text {
@@ -44,7 +44,7 @@ impl Field {
         Some(Self::ActorMeta(path))
     }
 
-    /// Returns the field in the form of a configuration, such as `actor.meta.NAME`.
+    /// Returns the name of the field as it is written in a configuration file, such as `actor.id`.
     #[must_use]
     pub fn to_text(&self) -> String {
         match self {
@@ -100,7 +100,7 @@ impl Operator {
         ("nmatches", Self::Nmatches),
     ];
 
-    /// Returns the operator with a name, such as `eq`, or None if there is none.
+    /// Parses an operator name such as `eq`. Returns None if the name is unknown.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, operator)| *operator)
@@ -122,7 +122,7 @@ impl Operator {
 /// The value with which a condition compares its field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Operand {
-    /// No value, for `exists` and `nexists`.
+    /// No value, for the operator `exists` and its negation `nexists`.
     None,
     /// One value, for most operators.
     One(Value),
@@ -138,7 +138,7 @@ pub struct PolicyCondition {
     comparison: Comparison,
 }
 
-/// A comparison of a field with an operand. An operator and its negation have the same comparison.
+/// A comparison of a field with an operand, before any negation: `eq` and `ne` both use `Equal`.
 #[derive(Clone, Debug)]
 enum Comparison {
     Exists,
@@ -196,7 +196,7 @@ impl PolicyCondition {
         Ok(Self { field, operator, comparison })
     }
 
-    /// Returns the field.
+    /// Returns the field that the condition tests, such as the key or the id of the actor.
     #[must_use]
     pub fn field(&self) -> &Field {
         &self.field
@@ -224,7 +224,7 @@ impl PolicyCondition {
         }
     }
 
-    /// Returns false if the condition fails for every call of an actor.
+    /// Returns true if the condition can hold for at least some calls of an actor.
     ///
     /// A condition on a field of the actor holds for all calls of the actor or for none.
     pub(super) fn can_hold_for(&self, actor: &Actor) -> bool {
@@ -236,21 +236,18 @@ impl PolicyCondition {
         }
     }
 
-    /// Decides whether the condition holds for the part of a store that a call uses.
+    /// Decides whether the condition holds for the key or prefix of a call.
     ///
-    /// Call this only if [`PolicyCondition::can_hold_for`] is true for the actor.
+    /// Conditions on the actor count as true, so check [`PolicyCondition::can_hold_for`] first.
     pub(super) fn holds_for(&self, subject: Subject<'_>) -> Decision {
         let value = match (&self.field, subject) {
             // The caller has checked that conditions on the actor hold.
             (Field::ActorId | Field::ActorMeta(_), _) => return Decision::Yes,
-            (Field::Key, Subject::SomeKey) => {
-                // The key is not known yet. Only `exists` and `nexists` do not depend on it.
-                let is_about_existence = matches!(self.comparison, Comparison::Exists);
-                if !is_about_existence {
-                    return Decision::DependsOnKey;
-                }
-                Some(FieldValue::Bytes(b""))
-            }
+            // The key is not known yet. A test for its existence gives the same result for any key.
+            (Field::Key, Subject::SomeKey) => match self.comparison {
+                Comparison::Exists => Some(FieldValue::Bytes(b"any key")),
+                _ => return Decision::DependsOnKey,
+            },
             (Field::Key, Subject::Key(key)) => Some(FieldValue::Bytes(key.as_bytes())),
             (Field::Prefix, Subject::Prefix(prefix)) => Some(FieldValue::Bytes(prefix)),
             (Field::Key | Field::Prefix, _) => None,
@@ -258,8 +255,7 @@ impl PolicyCondition {
         if self.holds(value) { Decision::Yes } else { Decision::No }
     }
 
-    /// Returns true if the condition holds for the value of its field. None means that the field is
-    /// absent.
+    /// Returns true if the condition holds for a value of its field. Pass None for an absent field.
     fn holds(&self, value: Option<FieldValue<'_>>) -> bool {
         let is_true = value.is_some_and(|value| self.comparison.is_true(value));
         if self.operator.is_negated() { !is_true } else { is_true }

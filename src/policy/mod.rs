@@ -36,12 +36,12 @@ pub use pattern::Pattern;
 pub use permission::{Permission, Subject};
 pub use rights::Rights;
 
-/// Whether a policy applies to a call, or one of its conditions holds.
+/// Three-valued result of matching a call against a policy or a condition.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Decision {
     Yes,
     No,
-    /// The decision depends on the key, which is not known yet.
+    /// The result depends on the key of the call, which is not known yet.
     DependsOnKey,
 }
 
@@ -105,7 +105,7 @@ impl Policy {
         &self.actions
     }
 
-    /// Returns the patterns for resources.
+    /// Returns the patterns that select the stores to which the policy applies, such as `app:*`.
     #[must_use]
     pub fn resources(&self) -> &[Pattern] {
         &self.resources
@@ -127,7 +127,7 @@ impl Policy {
             && self.conditions.iter().all(|condition| condition.can_hold_for(actor))
     }
 
-    /// Decides whether the policy applies to an action on a part of the resource.
+    /// Decides whether the policy applies to a call that needs `permission` for a key, a prefix or the whole store.
     ///
     /// Call this only if [`Policy::can_apply_to`] is true for the actor and the resource.
     fn applies_to(&self, permission: Permission, subject: Subject<'_>) -> Decision {
@@ -149,7 +149,7 @@ impl Policy {
     }
 }
 
-/// All policies of an engine. If there are none, everything is allowed.
+/// All policies of an engine. Without any policy, everything is allowed.
 #[derive(Clone, Debug, Default)]
 pub struct Policies(Vec<Arc<Policy>>);
 

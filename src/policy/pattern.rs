@@ -77,16 +77,17 @@ mod tests {
 
     #[test]
     fn unknown_store_action_is_detected() {
-        for (pattern, is_unknown) in [
+        for (pattern, misses_every_permission) in [
             ("store.key.gett", true),
             ("store.keys.*", true),
             ("store.key.get", false),
             ("store.key.*", false),
             ("store*", false),
+            // Actions outside `store.` belong to other programs, and are never flagged.
             ("http.get", false),
         ] {
             let pattern = Pattern::parse(pattern).expect(pattern);
-            assert_eq!(pattern.misses_every_permission(), is_unknown, "{pattern:?}");
+            assert_eq!(pattern.misses_every_permission(), misses_every_permission, "{pattern:?}");
         }
     }
 }

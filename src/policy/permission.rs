@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-/// A permission that policies allow or deny. Its name is an action of the policy.
+/// A permission that policies allow or deny. A policy lists the names of permissions in its `actions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
-    /// Allows opening the store.
+    /// Allows getting a handle on the store.
     Get,
-    /// Allows reading the kind and the features of the store.
+    /// Allows reading the store's description: its kind and the features that it supports.
     Info,
-    /// Allows reading a key with `get`, `entry`, `list` and `watch`, and conditions on the key.
+    /// Allows reading a key with `get`, `entry`, `list` and `watch`. A conditional write needs it too.
     KeyGet,
     /// Allows writing a key.
     KeySet,
@@ -17,7 +17,7 @@ pub enum Permission {
     KeyDelete,
     /// Allows checking whether a key exists.
     KeyHas,
-    /// Allows listing the readable keys with a prefix.
+    /// Allows listing keys by prefix. The list shows only keys that the actor may read.
     KeyList,
 }
 
@@ -54,16 +54,17 @@ impl fmt::Display for Permission {
     }
 }
 
-/// The part of a store that a call uses. Conditions can check the key or prefix.
+/// Target of a call: a key, a key prefix or the whole store. The conditions of a policy can test it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject<'a> {
     /// The whole store.
     Whole,
-    /// One key.
+    /// The single key that the call reads or writes.
     Key(&'a str),
-    /// A key that is not known yet, as for a watch. The call is allowed if the policies can allow
-    /// it for some key.
+    /// A key that is not known yet, such as the keys that a watch will report.
+    ///
+    /// Conditions that depend on the key are assumed to turn out in favor of the call.
     SomeKey,
-    /// All keys with a prefix, which can end within a character.
+    /// All keys that start with these bytes. The prefix may end in the middle of a UTF-8 character.
     Prefix(&'a [u8]),
 }

@@ -18,7 +18,7 @@ pub struct Rights(
 
 /// The policies that restrict an actor on a resource.
 struct Restrictions {
-    /// Id of the actor, for error messages.
+    /// Id of the user or service that makes the calls, for error messages.
     actor: String,
     resource: String,
     /// The policies that can apply to the actor and the resource.
@@ -37,15 +37,15 @@ impl Rights {
         Self(Some(Arc::new(Restrictions { actor, resource, policies })))
     }
 
-    /// Returns true if the engine has policies, which can deny a call.
+    /// Returns true if policies restrict these rights, and false if everything is allowed.
     #[must_use]
     pub const fn are_restricted(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Returns true if the policies allow an action on a part of the resource.
+    /// Returns true if the policies grant `permission` for `subject`: a key, a prefix or the whole store.
     ///
-    /// For [`Subject::SomeKey`], returns true if the policies can allow the action for some key.
+    /// For [`Subject::SomeKey`], conditions that depend on the key count in favor of the call.
     #[must_use]
     pub fn allow(&self, permission: Permission, subject: Subject<'_>) -> bool {
         let Some(restrictions) = &self.0 else {
@@ -55,13 +55,12 @@ impl Rights {
         // A policy must allow the action, and none may deny it.
         let mut is_allowed = false;
         for policy in &restrictions.policies {
-            // If the key is not known yet, the decision can depend on it. For some key, a denying
-            // policy may not apply, and an allowing one may.
-            let decision = policy.applies_to(permission, subject);
-            match policy.effect {
-                Effect::Deny if decision == Decision::Yes => return false,
-                Effect::Deny => {}
-                Effect::Allow => is_allowed |= decision != Decision::No,
+            let applies = policy.applies_to(permission, subject);
+            // If the key is not known yet, a policy that depends on the key can allow, but not deny.
+            match (policy.effect, applies) {
+                (Effect::Deny, Decision::Yes) => return false,
+                (Effect::Allow, Decision::Yes | Decision::DependsOnKey) => is_allowed = true,
+                (Effect::Deny, Decision::DependsOnKey) | (_, Decision::No) => {}
             }
         }
         is_allowed
