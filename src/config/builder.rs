@@ -115,7 +115,7 @@ impl Config {
 }
 
 impl ConfigBuilder {
-    /// Sets the folder at which relative paths start. The default is the working directory.
+    /// Sets the base folder for relative paths. The default is the working directory.
     pub fn folder(mut self, folder: impl AsRef<Path>) -> Self {
         folder.as_ref().clone_into(&mut self.folder);
         self
@@ -155,19 +155,19 @@ impl ConfigBuilder {
         self.add(id, Kind::SqlStore { database: database.to_owned(), options })
     }
 
-    /// Adds a `store.kv.raft`. Its use needs [`ConfigBuilder::cluster`].
+    /// Adds a store that is replicated with Raft (`store.kv.raft`). Requires [`ConfigBuilder::cluster`].
     #[track_caller]
     pub fn raft_store(self, id: &str, options: RaftStoreOptions) -> Self {
         self.add(id, Kind::RaftStore(options))
     }
 
-    /// Adds a `store.kv.crdt`. Its use needs [`ConfigBuilder::cluster`].
+    /// Adds a store that is replicated as a CRDT (`store.kv.crdt`). Requires [`ConfigBuilder::cluster`].
     #[track_caller]
     pub fn crdt_store(self, id: &str, options: CrdtStoreOptions) -> Self {
         self.add(id, Kind::CrdtStore(options))
     }
 
-    /// Adds a `kv`, which selects the store behind the `KV` API. `store` is the id of that store's entry.
+    /// Selects the store that holds the data of the `KV` API. `store` is the id of that store.
     #[track_caller]
     pub fn kv(self, id: &str, store: &str) -> Self {
         self.add(id, Kind::Kv { store: store.to_owned() })
@@ -179,7 +179,7 @@ impl ConfigBuilder {
         self.add(id, Kind::Policy(policy))
     }
 
-    /// Opens the entry with this id when the engine starts, instead of at its first use.
+    /// Makes the engine open the store or database with this id at startup, instead of at its first use.
     #[track_caller]
     pub fn auto_start(mut self, id: &str) -> Self {
         self.auto_starts.push((id.to_owned(), Location::caller()));
@@ -193,7 +193,8 @@ impl ConfigBuilder {
     /// the entry.
     pub fn build(self) -> Result<Config> {
         // Entries and cluster options are written as YAML and read back, so that Rust and YAML have the same checks.
-        let (mut config, mut problems) = (Config::default(), Vec::new());
+        let mut config = Config::default();
+        let mut problems = Vec::new();
         let folder = source::absolute(&self.folder);
         for (index, entry) in self.entries.iter().enumerate() {
             let path = FieldPath::default().field("entries").item(index);
@@ -218,20 +219,19 @@ impl ConfigBuilder {
         self
     }
 
-    /// Returns the problem with an id passed to `auto_start`, or None if the entry exists.
+    /// Returns a problem if `auto_start` was called with an id that no entry has.
     fn check_auto_start(&self, id: &str, call_site: CallSite) -> Option<Problem> {
-        let mut ids = self.entries.iter().map(|entry| entry.id.as_str());
-        if ids.any(|known| known == id) {
+        if self.entries.iter().any(|entry| entry.id == id) {
             return None;
         }
-        let near = did_you_mean(id, self.entries.iter().map(|entry| entry.id.as_str()));
+        let suggestion = did_you_mean(id, self.entries.iter().map(|entry| entry.id.as_str()));
         let path = FieldPath::default().field("auto_start");
-        Some(Problem::new(origin(call_site, path), format!("there is no entry {id}{near}")))
+        Some(Problem::new(origin(call_site, path), format!("there is no entry {id}{suggestion}")))
     }
 }
 
 impl NewEntry {
-    /// Reads the entry as if it came from YAML. Returns None if it has reported a problem.
+    /// Converts the builder's entry to YAML nodes and validates them. Returns None after adding to `problems`.
     fn read(
         &self,
         folder: &Path,
@@ -239,19 +239,10 @@ impl NewEntry {
         auto_start: bool,
         problems: &mut Vec<Problem>,
     ) -> Option<Parsed> {
-        // The entry is written as YAML and read back, so that Rust and YAML have the same checks. Only the namespace is
-        // checked here, because a YAML file has it once for all entries.
         let origin = origin(self.call_site, path);
-        let (namespace, name) = self.id.split_once(':').unwrap_or(("", "unnamed"));
-        let (field, checked) = match self.id.contains(':') {
-            true => ("namespace", entry_id::check_part("namespace", namespace)),
-            false => ("id", EntryId::parse(&self.id).map(drop)),
-        };
-        let namespace = checked.is_ok().then_some(namespace);
-        if let Err(error) = checked {
-            let origin = Origin { path: origin.path.field(field), ..origin.clone() };
-            problems.push(Problem { origin, error });
-        }
+        let (namespace, name) = self.split_id(&origin, problems);
+
+        // Write the entry as YAML and read it back, so that Rust and YAML share their checks.
         let skip_foreign_kinds = false;
         let yaml = self.to_yaml(name, auto_start);
         let parsed = read_yaml(yaml, &origin, folder, problems, |fields| {
@@ -261,13 +252,31 @@ impl NewEntry {
         parsed.map(|parsed| self.with_clock(parsed))
     }
 
+    /// Splits the id into namespace and name. Returns None for a missing or invalid namespace, and reports it.
+    fn split_id(&self, origin: &Origin, problems: &mut Vec<Problem>) -> (Option<&str>, &str) {
+        let mut report = |field: &str, error| {
+            let origin = Origin { path: origin.path.field(field), ..origin.clone() };
+            problems.push(Problem { origin, error });
+        };
+        let Some((namespace, name)) = self.id.split_once(':') else {
+            report("id", EntryId::parse(&self.id).expect_err("an id needs a colon"));
+            // Continue with a placeholder name, to report the problems of the other fields too.
+            return (None, "unnamed");
+        };
+        if let Err(error) = entry_id::check_part("namespace", namespace) {
+            report("namespace", error);
+            return (None, name);
+        }
+        (Some(namespace), name)
+    }
+
     fn to_yaml(&self, name: &str, auto_start: bool) -> YamlMapping {
         let mut yaml = YamlMapping::new(self.call_site.into());
-        yaml.text("name", name);
-        yaml.text("kind", self.kind.name());
-        let mut lifecycle = yaml.nested();
-        lifecycle.plain("auto_start", auto_start);
-        yaml.mapping("lifecycle", lifecycle);
+        yaml.add_text("name", name);
+        yaml.add_text("kind", self.kind.name());
+        let mut lifecycle = yaml.new_section();
+        lifecycle.add_unquoted("auto_start", auto_start);
+        yaml.add_mapping("lifecycle", lifecycle);
         self.kind.write_options(&mut yaml);
         yaml
     }
@@ -318,17 +327,19 @@ impl Kind {
     }
 }
 
-/// Reads a mapping that was created in Rust, with the same checks as YAML text. `convert` reads its fields.
+/// Passes a mapping that the builder has generated to `read_fields`, and collects the reported problems.
 fn read_yaml<T>(
     yaml: YamlMapping,
     origin: &Origin,
     folder: &Path,
     problems: &mut Vec<Problem>,
-    convert: impl FnOnce(Fields<'_>) -> T,
+    read_fields: impl FnOnce(Fields<'_>) -> T,
 ) -> T {
-    for field in &yaml.not_utf8 {
-        let path = field.split('.').fold(origin.path.clone(), |path, name| path.field(name));
-        let origin = Origin { path, ..origin.clone() };
+    // YAML is text, so report file paths that are not UTF-8 separately.
+    for dotted_name in &yaml.fields_with_non_utf8_path {
+        let field_path =
+            dotted_name.split('.').fold(origin.path.clone(), |path, name| path.field(name));
+        let origin = Origin { path: field_path, ..origin.clone() };
         problems.push(Problem::new(origin, "the path is not UTF-8; rename it"));
     }
     let node = yaml.finish();
@@ -340,7 +351,7 @@ fn read_yaml<T>(
         problems: RefCell::default(),
     };
     let fields = Fields::new(&context, &node, origin.path.clone()).expect("the node is a mapping");
-    let value = convert(fields);
+    let value = read_fields(fields);
     problems.extend(context.problems.into_inner());
     value
 }

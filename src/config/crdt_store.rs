@@ -7,26 +7,25 @@ use super::fields::{Example, Fields};
 use super::nodes::YamlMapping;
 use crate::keyspace::Keyspace;
 
-/// Options of a `store.kv.crdt`.
+/// Options of a store that is replicated as a CRDT (`store.kv.crdt`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CrdtStoreOptions {
-    /// Name of the store's data in the cluster; `namespace` in YAML. Stores of this kind with the same name share their
-    /// data.
+    /// Keyspace of the store in the cluster, called `namespace` in YAML. CRDT stores with the same keyspace share data.
     pub keyspace: Keyspace,
     /// True if each node keeps the data on its disk, so that acknowledged writes survive a crash.
     pub durable: bool,
 }
 
-/// Reads the fields of a `store.kv.crdt`. Reports a missing or wrong `namespace`, and returns None.
+/// Reads the options of a CRDT store. Returns None if `namespace` is missing or invalid.
 pub(super) fn read(fields: &mut Fields<'_>) -> Option<CrdtStoreOptions> {
     let keyspace =
-        fields.required("namespace", Example("sessions"), |given| Keyspace::new(given.text()?));
-    let durable = fields.optional("durable", |given| given.boolean()).unwrap_or(false);
+        fields.required("namespace", Example("sessions"), |value| Keyspace::new(value.text()?));
+    let durable = fields.optional("durable", |value| value.boolean()).unwrap_or(false);
     Some(CrdtStoreOptions { keyspace: keyspace?, durable })
 }
 
-/// Writes the fields of a `store.kv.crdt`.
+/// Writes the options of a CRDT store as YAML fields.
 pub(super) fn write(options: &CrdtStoreOptions, yaml: &mut YamlMapping) {
-    yaml.text("namespace", options.keyspace.as_str());
-    yaml.plain("durable", options.durable);
+    yaml.add_text("namespace", options.keyspace.as_str());
+    yaml.add_unquoted("durable", options.durable);
 }

@@ -57,29 +57,35 @@ pub(super) fn duration_text(duration: Duration) -> String {
 fn sum_of_terms(mut rest: &str) -> Result<u64, &'static str> {
     let mut total = 0_u64;
     while !rest.is_empty() {
-        let (length, after) = leading_number_with_unit(rest)?;
+        let (length, after) = parse_first_term(rest)?;
         rest = after;
         total = total.checked_add(length).filter(|sum| *sum <= NANOSECONDS_MAX).ok_or(TOO_LONG)?;
     }
     Ok(total)
 }
 
-/// Returns the first term `<number><unit>` in nanoseconds, and the text after it.
-fn leading_number_with_unit(text: &str) -> Result<(u64, &str), &'static str> {
-    let (whole, rest) = split_digits(text);
-    let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), split_digits);
-    if whole.is_empty() && fraction.is_empty() {
+/// Parses the first term of a duration, such as `1.5h` of `1.5h30m`. Returns its nanoseconds and the remaining text.
+fn parse_first_term(text: &str) -> Result<(u64, &str), &'static str> {
+    let (whole_digits, rest) = split_digits(text);
+    let (fraction_digits, rest) = rest.strip_prefix('.').map_or(("", rest), split_digits);
+    if whole_digits.is_empty() && fraction_digits.is_empty() {
         return Err("a number is missing");
     }
-    let end = rest.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(rest.len());
-    let (unit, rest) = rest.split_at(end);
-    let unit = match unit {
-        "" => return Err("a unit is missing"),
-        _ => nanoseconds_of(unit).ok_or("it has an unknown unit")?,
+
+    let unit_end = rest.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(rest.len());
+    let (unit_name, rest) = rest.split_at(unit_end);
+    if unit_name.is_empty() {
+        return Err("a unit is missing");
+    }
+    let unit_ns = nanoseconds_of(unit_name).ok_or("it has an unknown unit")?;
+
+    let whole_units: u64 = match whole_digits {
+        "" => 0,
+        digits => digits.parse().map_err(|_| TOO_LONG)?,
     };
-    let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| TOO_LONG)? };
-    let whole = whole.checked_mul(unit).ok_or(TOO_LONG)?;
-    let nanoseconds = whole.checked_add(fraction_of(fraction, unit)).ok_or(TOO_LONG)?;
+    let whole_ns = whole_units.checked_mul(unit_ns).ok_or(TOO_LONG)?;
+    let nanoseconds =
+        whole_ns.checked_add(fraction_to_nanoseconds(fraction_digits, unit_ns)).ok_or(TOO_LONG)?;
     Ok((nanoseconds, rest))
 }
 
@@ -87,23 +93,26 @@ fn split_digits(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 
-/// Returns a decimal fraction of a unit in nanoseconds. `digits` are those after the point.
+/// Converts the digits after the decimal point to nanoseconds, such as the `5` of `1.5h` to half an hour.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
     reason = "the result is at least 0 and below the unit; what is below a nanosecond is cut off"
 )]
-fn fraction_of(digits: &str, unit_nanoseconds: u64) -> u64 {
-    // Go computes the fraction of a duration such as `1.5h` in floats, and ignores digits that its integers can't hold.
-    // This function does the same, so that a text has the same duration in both.
-    let (mut numerator, mut scale) = (0_u64, 1.0_f64);
+fn fraction_to_nanoseconds(digits: &str, unit_nanoseconds: u64) -> u64 {
+    // To match Go's `ParseDuration` exactly, compute in floats and ignore digits that overflow the numerator.
+    let mut numerator = 0_u64;
+    let mut denominator = 1.0_f64;
     for digit in digits.bytes() {
-        let longer = numerator.checked_mul(10).and_then(|n| n.checked_add(u64::from(digit - b'0')));
-        let Some(longer) = longer.filter(|n| *n <= FRACTION_NUMERATOR_MAX) else { break };
-        (numerator, scale) = (longer, scale * 10.0);
+        let extended = numerator.saturating_mul(10).saturating_add(u64::from(digit - b'0'));
+        if extended > FRACTION_NUMERATOR_MAX {
+            break;
+        }
+        numerator = extended;
+        denominator *= 10.0;
     }
-    (numerator as f64 * (unit_nanoseconds as f64 / scale)) as u64
+    (numerator as f64 * (unit_nanoseconds as f64 / denominator)) as u64
 }
 
 const fn nanoseconds_of(unit: &str) -> Option<u64> {
@@ -128,7 +137,7 @@ fn no_duration(text: &str, reason: &str) -> Error {
 
 const NANOSECONDS_MAX: u64 = i64::MAX as u64;
 
-/// Limit for the digits of a fraction, read as an integer. Further digits are ignored.
+/// Largest numerator of a decimal fraction, such as 125 in `0.125s`. Digits that would exceed it are ignored.
 const FRACTION_NUMERATOR_MAX: u64 = 1 << 63;
 
 const TOO_LONG: &str = "it is longer than 292 years";

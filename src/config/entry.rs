@@ -25,7 +25,7 @@ use crate::sql::PostgresOptions;
 use crate::sql::{SqlClock, SqliteOptions};
 use crate::store::MemoryOptions;
 
-/// Checked entry of a configuration.
+/// Validated entry of a configuration, such as a store, a database or a policy.
 #[derive(Clone, Debug)]
 pub struct RegistryEntry {
     id: EntryId,
@@ -51,7 +51,7 @@ pub enum EntryKind {
     /// `db.sql.postgres`: a PostgreSQL database.
     #[cfg(feature = "postgres")]
     PostgresDatabase(PostgresOptions),
-    /// `kv`: selects the store behind the `KV` API.
+    /// `kv`: selects the store in which the Lua `KV` API keeps its data.
     Kv(KvEntry),
     /// `store.kv.raft`: a store that the cluster replicates with Raft.
     RaftStore(RaftStoreOptions),
@@ -89,7 +89,7 @@ impl EntryKind {
         }
     }
 
-    /// Returns true if the entry is a database for `store.sql` entries.
+    /// Returns true for an SQLite or PostgreSQL database.
     #[cfg(feature = "sql")]
     #[must_use]
     pub const fn is_database(&self) -> bool {
@@ -109,7 +109,7 @@ impl RegistryEntry {
         &self.id
     }
 
-    /// Returns the kind, with its options.
+    /// Returns what the entry configures, such as a memory store, together with its options.
     #[must_use]
     pub fn kind(&self) -> &EntryKind {
         &self.kind
@@ -131,7 +131,7 @@ impl RegistryEntry {
         &self.origin
     }
 
-    /// Sets the clock of a `store.sql`, which YAML cannot express.
+    /// Sets the clock by which an SQL store expires rows. Only the Rust builder has this option.
     #[cfg(feature = "sql")]
     pub(super) fn set_clock(&mut self, clock: SqlClock) {
         if let EntryKind::SqlStore(store) = &mut self.kind {
@@ -139,7 +139,7 @@ impl RegistryEntry {
         }
     }
 
-    /// Returns the reference to the entry that this one needs, or None.
+    /// Returns this entry's reference to another entry, such as that of an SQL store to its database.
     pub(super) fn reference(&self) -> Option<&Reference> {
         match &self.kind {
             #[cfg(feature = "sql")]
@@ -159,13 +159,13 @@ pub struct SkippedEntry {
 }
 
 impl SkippedEntry {
-    /// Returns the id. Its form is not checked: other programs have other rules for names.
+    /// Returns the id of the skipped entry, which is not validated.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Returns the kind, which Plimsoll does not know.
+    /// Returns the `kind` field of the skipped entry, as written in the file.
     #[must_use]
     pub fn kind(&self) -> &str {
         &self.kind
@@ -188,8 +188,9 @@ pub(super) enum Parsed {
     Skipped(SkippedEntry),
 }
 
-/// Reads an entry and reports its problems. Returns None if the entry has a problem, or the `namespace` of its file has
-/// one and is therefore None.
+/// Reads a configuration entry and reports its problems. Returns None if the entry is unusable.
+///
+/// If the file has no valid namespace, pass None: the entry is then only checked.
 ///
 /// An entry whose kind belongs to another program is skipped if `skip_foreign_kinds` is true, and a problem otherwise.
 pub(super) fn read(
@@ -198,15 +199,15 @@ pub(super) fn read(
     skip_foreign_kinds: bool,
 ) -> Option<Parsed> {
     let origin = fields.origin.clone();
-    let text = |given: &FieldValue<'_>| given.text().map(str::to_owned);
+    let text = |value: &FieldValue<'_>| value.text().map(str::to_owned);
     let name = fields.required("name", Example("cache"), text);
-    let kind = fields.required("kind", Example(STORE_MEMORY), text);
+    let kind_name = fields.required("kind", Example(STORE_MEMORY), text);
     // A file may have entries of other programs, whose kinds Plimsoll does not know.
-    let is_foreign = kind.as_ref().is_some_and(|kind| !KINDS.contains(&kind.as_str()));
+    let is_foreign = kind_name.as_ref().is_some_and(|kind| !KINDS.contains(&kind.as_str()));
     if is_foreign && skip_foreign_kinds {
         // Other programs have other rules for names.
         let id = format!("{}:{}", namespace?, name?);
-        return Some(Parsed::Skipped(SkippedEntry { id, kind: kind?, origin }));
+        return Some(Parsed::Skipped(SkippedEntry { id, kind: kind_name?, origin }));
     }
     if let Some(name) = &name
         && let Err(error) = entry_id::check_part("name", name)
@@ -214,16 +215,18 @@ pub(super) fn read(
         fields.report("name", error);
     }
     // `meta` has data for other programs.
-    fields.optional("meta", |given| given.mapping());
+    fields.optional("meta", |value| value.mapping());
     let auto_start = fields.nested("lifecycle", |lifecycle| {
-        lifecycle.optional("auto_start", |given| given.boolean()).unwrap_or(false)
+        lifecycle.optional("auto_start", |value| value.boolean()).unwrap_or(false)
     });
-    let kind = read_kind(&mut fields, &kind?);
+
+    // Give up on invalid fields only now, so that all problems are reported in one run.
+    let kind = read_kind(&mut fields, &kind_name?)?;
     let id = EntryId::new(namespace?, &name?).ok()?;
-    Some(Parsed::Entry(RegistryEntry { id, kind: kind?, auto_start, origin }))
+    Some(Parsed::Entry(RegistryEntry { id, kind, auto_start, origin }))
 }
 
-/// Reads the fields of a kind. Returns None if it has reported a problem.
+/// Reads the options that belong to an entry's `kind`, such as `store.memory`. Returns None if they are unusable.
 fn read_kind(fields: &mut Fields<'_>, kind: &str) -> Option<EntryKind> {
     let parsed = match kind {
         STORE_MEMORY => Some(EntryKind::MemoryStore(read_memory(fields))),
@@ -239,7 +242,7 @@ fn read_kind(fields: &mut Fields<'_>, kind: &str) -> Option<EntryKind> {
         STORE_KV_CRDT => crdt_store::read(fields).map(EntryKind::CrdtStore),
         _ => {
             // Reporting the remaining fields as unknown would not help: their kind is unknown.
-            fields.report("kind", Error::invalid(refused_kind(kind)));
+            fields.report("kind", Error::invalid(unsupported_kind_message(kind)));
             return None;
         }
     };
@@ -249,35 +252,35 @@ fn read_kind(fields: &mut Fields<'_>, kind: &str) -> Option<EntryKind> {
 
 /// Writes the fields of a `store.memory`.
 pub(super) fn write_memory(options: &MemoryOptions, yaml: &mut YamlMapping) {
-    yaml.plain("max_size", options.max_size);
-    yaml.interval("cleanup_interval", options.cleanup_interval);
+    yaml.add_unquoted("max_size", options.max_size);
+    yaml.add_interval("cleanup_interval", options.cleanup_interval);
 }
 
 fn read_memory(fields: &mut Fields<'_>) -> MemoryOptions {
     let mut options = MemoryOptions::default();
-    fields.read_into("max_size", &mut options.max_size, |given| given.whole_number());
-    fields.read_into("cleanup_interval", &mut options.cleanup_interval, |given| given.interval());
+    fields.read_into("max_size", &mut options.max_size, |value| value.whole_number());
+    fields.read_into("cleanup_interval", &mut options.cleanup_interval, |value| value.interval());
     options
 }
 
-/// Describes the problem with a kind that this build can't open.
-fn refused_kind(kind: &str) -> String {
+/// Returns the error message for an entry whose `kind` is unknown, or missing from this build.
+fn unsupported_kind_message(kind: &str) -> String {
     if let Some(feature) = missing_feature(kind) {
         return format!(
             "{kind} needs the feature {feature}, which this build lacks; add it to the build"
         );
     }
-    let near = did_you_mean(kind, KINDS);
-    let is_built = |kind: &&str| missing_feature(kind).is_none();
-    let built: Vec<_> = KINDS.into_iter().filter(is_built).collect();
+    let suggestion = did_you_mean(kind, KINDS);
+    let is_supported = |kind: &&str| missing_feature(kind).is_none();
+    let supported: Vec<_> = KINDS.into_iter().filter(is_supported).collect();
     format!(
-        "{kind:?} is no kind of entry{near} (known are {}); --skip-foreign-kinds leaves out the \
+        "{kind:?} is no kind of entry{suggestion} (known are {}); --skip-foreign-kinds leaves out the \
          entries of other programs",
-        built.join(", ")
+        supported.join(", ")
     )
 }
 
-/// Returns the feature that a kind needs and this build lacks, or None.
+/// Returns the Cargo feature that this build lacks for an entry kind such as `store.sql`, or None.
 fn missing_feature(kind: &str) -> Option<&'static str> {
     match kind {
         STORE_SQL | DB_SQL_SQLITE if cfg!(not(feature = "sql")) => Some("sql"),
@@ -295,7 +298,7 @@ pub(super) const DB_SQL_SQLITE: &str = "db.sql.sqlite";
 pub(super) const DB_SQL_POSTGRES: &str = "db.sql.postgres";
 pub(super) const KV: &str = "kv";
 
-/// Kinds that belong to Plimsoll. They are never skipped as foreign, even if this build lacks them.
+/// All values of an entry's `kind` field that Plimsoll defines, including those that this build lacks.
 const KINDS: [&str; 8] = [
     STORE_MEMORY,
     STORE_SQL,

@@ -47,19 +47,20 @@ impl EntryId {
     }
 }
 
-/// Checks one half of an id. `what` is `namespace` or `name`, for the error message.
-pub(super) fn check_part(what: &str, part: &str) -> Result<()> {
-    let is_inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
-    let starts_well = part.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_');
-    if !starts_well || !part.bytes().all(is_inner) {
+/// Checks one half of an id. `part_name` is `namespace` or `name`, for the error message.
+pub(super) fn check_part(part_name: &str, part: &str) -> Result<()> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
+    let has_valid_start =
+        part.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_');
+    if !has_valid_start || !part.bytes().all(is_allowed) {
         return Err(Error::invalid(format!(
-            "{part:?} is no {what} of an entry: it must start with a letter, a digit or '_', \
+            "{part:?} is no {part_name} of an entry: it must start with a letter, a digit or '_', \
              followed by those, '.' or '-'"
         )));
     }
     if part.len() > ENTRY_ID_PART_BYTES_MAX {
         return Err(Error::invalid(format!(
-            "the {what} has {} bytes, the limit is {ENTRY_ID_PART_BYTES_MAX}; shorten it",
+            "the {part_name} has {} bytes, the limit is {ENTRY_ID_PART_BYTES_MAX}; shorten it",
             part.len()
         ))
         .with_detail("limit", ENTRY_ID_PART_BYTES_MAX)
@@ -96,19 +97,19 @@ pub(super) struct Reference {
 }
 
 impl Reference {
-    /// Reads a required field. Returns None if it has reported a problem.
+    /// Reads a required field with the id of another entry. Returns None if the field is missing or invalid.
     pub(super) fn read(
         fields: &mut Fields<'_>,
         name: &'static str,
         example: Example<'_>,
         wanted: Wanted,
     ) -> Option<Self> {
-        let target = fields.required(name, example, |given| EntryId::parse(given.text()?))?;
+        let target = fields.required(name, example, |value| EntryId::parse(value.text()?))?;
         Some(Self { target, wanted, origin: fields.origin_of(name) })
     }
 }
 
-/// Required kind of the entry that a reference names.
+/// Kind of configuration entry that a reference must point to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wanted {
     /// A database: `db.sql.sqlite` or `db.sql.postgres`.

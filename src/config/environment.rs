@@ -13,12 +13,13 @@ pub enum Environment {
     /// Environment of the process, read while the configuration is loaded.
     #[default]
     Process,
-    /// Only these variables, for tests and for programs with their own environment.
+    /// A fixed set of variables that replaces the process's environment, for example in tests.
     Fixed(BTreeMap<String, String>),
 }
 
-/// Returns the text without surrounding white space and one pair of quotes. Files with variables add such characters:
-/// files from Windows end lines with a carriage return, and Docker keeps the quotes of its files.
+/// Trims white space and one pair of surrounding quotes from the value of an environment variable.
+///
+/// `.env` files leave both behind: Windows adds carriage returns, and Docker keeps quotes.
 pub(crate) fn trim_quotes(text: &str) -> &str {
     let text = text.trim();
     let unquoted = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
@@ -26,18 +27,18 @@ pub(crate) fn trim_quotes(text: &str) -> &str {
 }
 
 impl Environment {
-    /// Returns the value of a variable, or None if it is not set or not UTF-8. Callers have a fallback for None.
+    /// Returns the value of an environment variable, or None if it is not set or not UTF-8.
     pub(super) fn variable(&self, name: &str) -> Option<String> {
         self.value(name).ok().flatten()
     }
 
-    /// Returns the value of a variable without a line end, which a file of variables may have added.
+    /// Returns the value of an environment variable, without the line ending that a `.env` file may leave.
     fn value(&self, name: &str) -> Result<Option<String>, String> {
-        let without_end = |value: &str| value.trim_end_matches(['\r', '\n']).to_owned();
+        let trim_line_ending = |value: &str| value.trim_end_matches(['\r', '\n']).to_owned();
         match self {
-            Self::Fixed(variables) => Ok(variables.get(name).map(|value| without_end(value))),
+            Self::Fixed(variables) => Ok(variables.get(name).map(|value| trim_line_ending(value))),
             Self::Process => match std::env::var(name) {
-                Ok(value) => Ok(Some(without_end(&value))),
+                Ok(value) => Ok(Some(trim_line_ending(&value))),
                 Err(VarError::NotPresent) => Ok(None),
                 Err(VarError::NotUnicode(_)) => Err(format!(
                     "the environment variable {name} is not UTF-8; set it to text in UTF-8"
@@ -49,17 +50,19 @@ impl Environment {
     /// Replaces the variables in a text. Returns None if the text has none.
     ///
     /// # Errors
-    /// A sentence about the variable that has a problem.
+    /// An error message if a `${…}` is malformed, or its variable is not set or not UTF-8.
     pub(super) fn substitute(&self, text: &str) -> Result<Option<String>, String> {
         let Some(first) = text.find("${") else {
             return Ok(None);
         };
-        let (mut result, mut rest) = (text[..first].to_owned(), &text[first..]);
+        let mut result = text[..first].to_owned();
+        let mut rest = &text[first..];
         while let Some(start) = rest.find("${") {
             result.push_str(&rest[..start]);
-            rest = &rest[start + 2..];
-            // The text has `$${`, which stands for `${`. Its first `$` is already in the result.
-            if result.ends_with('$') {
+            rest = &rest[start + "${".len()..];
+            // `$${` is the escape for a literal `${`. Its `$` was already copied, so add only the brace.
+            let is_escaped = result.ends_with('$');
+            if is_escaped {
                 result.push('{');
                 continue;
             }
@@ -111,7 +114,7 @@ mod tests {
         let pairs = [
             ("NAME", "value"),
             ("EMPTY", ""),
-            ("TRICK", "${env:NAME}"),
+            ("CONTAINS_REFERENCE", "${env:NAME}"),
             ("_a1", "x"),
             ("WITH_LINE_END", "value\r"),
         ];
@@ -121,6 +124,7 @@ mod tests {
     #[test]
     fn environment_variables_are_expanded() {
         let table = [
+            // None means that the text has nothing to replace.
             ("plain", None),
             ("a $ b {c} $x", None),
             ("${env:NAME}", Some("value")),
@@ -131,7 +135,8 @@ mod tests {
             ("${env:NAME:-full}", Some("value")),
             ("${env:MISSING:-}", Some("")),
             ("${env:MISSING:-a:-b c}", Some("a:-b c")),
-            ("${env:TRICK}", Some("${env:NAME}")),
+            // Values and defaults are not expanded again.
+            ("${env:CONTAINS_REFERENCE}", Some("${env:NAME}")),
             ("${env:MISSING:-${env:NAME}", Some("${env:NAME")),
             ("$${env:NAME}", Some("${env:NAME}")),
             ("$${a} ${env:NAME} $${", Some("${a} value ${")),

@@ -20,10 +20,10 @@ use super::yaml::{Content, Member, Node, ScalarType};
 use crate::error::{Error, Result};
 use crate::value::Value;
 
-/// State that the readers of one file share.
+/// The configuration file that is being read, and the problems found in it so far.
 pub(super) struct Context<'a> {
     pub(super) file: &'a Arc<str>,
-    /// Folder at which relative paths start.
+    /// Base folder for relative paths.
     pub(super) folder: &'a Path,
     /// Source of environment variables, or None if variables are not replaced.
     pub(super) environment: Option<&'a Environment>,
@@ -40,7 +40,7 @@ impl Context<'_> {
     }
 }
 
-/// Value for the error message about a missing field, such as `name: cache`.
+/// Example value that the error for a missing field suggests, such as `cache` for the field `name`.
 pub(super) struct Example<'a>(pub(super) &'a str);
 
 /// Fields of a mapping.
@@ -83,7 +83,7 @@ impl<'a> Fields<'a> {
         self.context.report(self.origin_of(name), error);
     }
 
-    /// Reports a problem with the items of a list at its first item.
+    /// Reports a problem with a list field. The error points to the line of the first item.
     pub(super) fn report_items(&self, name: &str, error: Error) {
         let mut origin = self.origin_of(name);
         if let Some(Content::List(items)) = self.node_of(name).map(|node| &*node.content)
@@ -130,19 +130,19 @@ impl<'a> Fields<'a> {
         default: &mut T,
         parse: impl FnOnce(&FieldValue<'_>) -> Result<T>,
     ) {
-        if let Some(given) = self.optional(name, parse) {
-            *default = given;
+        if let Some(value) = self.optional(name, parse) {
+            *default = value;
         }
     }
 
     /// Reads a field with a secret text. Error messages never contain the text.
     #[cfg(feature = "postgres")]
     pub(super) fn secret(&mut self, name: &'static str) -> Option<String> {
-        // The usual error messages quote the value, so a secret has its own.
+        // Use fixed error messages, because the usual ones would quote the secret.
         let node = self.read_node(name)?;
-        let given = FieldValue::new(&node.content, self.context);
-        let message = match &given {
-            Ok(given) => match given.text() {
+        let value = FieldValue::new(&node.content, self.context);
+        let message = match &value {
+            Ok(value) => match value.text() {
                 Ok(text) if text.contains('\0') => "it has a NUL character; remove it",
                 Ok(text) => return Some(text.to_owned()),
                 Err(_) => "expected a string, found something else; put it in quotes",
@@ -162,7 +162,7 @@ impl<'a> Fields<'a> {
         Self::new(self.context, node, self.origin.path.field(name))
     }
 
-    /// Reads a field that is a mapping, and all its fields. An absent field is read as an empty mapping.
+    /// Reads a nested section with `read`, and reports its unknown fields. An absent section counts as empty.
     pub(super) fn nested<T>(&mut self, name: &'static str, read: impl FnOnce(&mut Self) -> T) -> T {
         let mut nested = self.mapping(name).unwrap_or_else(|| self.section(name));
         let value = read(&mut nested);
@@ -170,7 +170,7 @@ impl<'a> Fields<'a> {
         value
     }
 
-    /// Returns a mapping that was already read with [`Fields::nested`], to report problems with its fields.
+    /// Returns a nested section without marking it as read, so that later checks can report problems in it.
     pub(super) fn section(&self, name: &str) -> Self {
         let members = match self.node_of(name).map(|node| &*node.content) {
             Some(Content::Mapping(members)) => members.as_slice(),
@@ -209,7 +209,7 @@ impl<'a> Fields<'a> {
         self.parse_items(name, node, parse)
     }
 
-    /// Reads a field like [`Fields::items`], but also allows a string with commas between the items.
+    /// Reads a YAML list or a comma-separated string. An empty YAML list is reported as a problem.
     pub(super) fn nonempty_list<T>(
         &mut self,
         name: &'static str,
@@ -235,9 +235,9 @@ impl<'a> Fields<'a> {
             let name = member.name.as_str();
             if !self.known.contains(&name) {
                 let origin = self.context.origin(member.position, self.origin.path.field(name));
-                let near = did_you_mean(name, self.known.iter().copied());
+                let suggestion = did_you_mean(name, self.known.iter().copied());
                 let known = self.known.join(", ");
-                let message = format!("the field is unknown{near} (known are {known})");
+                let message = format!("the field is unknown{suggestion} (known are {known})");
                 self.context.report(origin, Error::invalid(message));
             }
         }
@@ -248,7 +248,7 @@ impl<'a> Fields<'a> {
         self.node_of(name)
     }
 
-    /// Reads a field that is one item or a list of items. Reports an empty list and returns None.
+    /// Returns the YAML node of a field, or None if the field is absent. Rejects an empty list.
     fn read_nonempty_node(&mut self, name: &'static str) -> Option<&'a Node> {
         let node = self.read_node(name)?;
         if matches!(&*node.content, Content::List(items) if items.is_empty()) {
@@ -258,7 +258,9 @@ impl<'a> Fields<'a> {
         Some(node)
     }
 
-    /// Returns the value of a field. Returns None if it is absent, or consists of environment variables and is empty.
+    /// Returns the YAML node of a field, or None if the field is absent.
+    ///
+    /// A field such as `name: ${env:NAME}` counts as absent if the variable is empty.
     fn node_of(&self, name: &str) -> Option<&'a Node> {
         let member = self.members.iter().find(|member| member.name == name)?;
         let is_empty = match (&*member.value.content, self.context.environment) {
@@ -281,7 +283,7 @@ impl<'a> Fields<'a> {
             return self.parse_items(name, node, parse);
         }
         // An environment variable can't hold a YAML list, so a string with commas stands for one.
-        self.parse(node, self.origin.path.field(name), |given| given.items(&mut parse))
+        self.parse(node, self.origin.path.field(name), |value| value.items(&mut parse))
     }
 
     /// Parses one item or a list of items. Returns None if an item has a problem.
@@ -301,55 +303,56 @@ impl<'a> Fields<'a> {
         parsed.collect::<Vec<_>>().into_iter().collect()
     }
 
-    /// Parses a node. Reports a problem and returns None if that fails.
+    /// Converts a YAML node with `parse`. On failure, reports the problem and returns None.
     fn parse<T>(
         &self,
         node: &Node,
         path: FieldPath,
         parse: impl FnOnce(&FieldValue<'_>) -> Result<T>,
     ) -> Option<T> {
-        let parsed = FieldValue::new(&node.content, self.context).and_then(|given| parse(&given));
+        let parsed = FieldValue::new(&node.content, self.context).and_then(|value| parse(&value));
         let report = |error| self.context.report(self.context.origin(node.position, path), error);
         parsed.map_err(report).ok()
     }
 }
 
-/// Value of a field, with its environment variables replaced.
+/// Value of a YAML field, after each `${env:NAME}` in it was expanded.
 #[derive(Clone)]
 pub(super) struct FieldValue<'a> {
     content: &'a Content,
     /// Text of a scalar; empty for a list or mapping.
     text: Cow<'a, str>,
-    /// Folder at which a relative path starts.
+    /// Base folder for a relative path.
     pub(super) folder: &'a Path,
 }
 
 impl<'a> FieldValue<'a> {
     fn new(content: &'a Content, context: &Context<'a>) -> Result<Self> {
-        let Content::Scalar(scalar) = content else {
-            // Lists and mappings have no text of their own.
-            return Ok(Self { content, text: Cow::Borrowed(""), folder: context.folder });
+        let text = match (content, context.environment) {
+            (Content::Scalar(scalar), Some(environment)) => {
+                match environment.substitute(&scalar.text).map_err(Error::invalid)? {
+                    Some(expanded_text) => Cow::Owned(expanded_text),
+                    None => Cow::Borrowed(scalar.text.as_str()),
+                }
+            }
+            (Content::Scalar(scalar), None) => Cow::Borrowed(scalar.text.as_str()),
+            (Content::List(_) | Content::Mapping(_), _) => Cow::Borrowed(""),
         };
-        let substituted = match context.environment {
-            Some(environment) => environment.substitute(&scalar.text).map_err(Error::invalid)?,
-            None => None,
-        };
-        let text = substituted.map_or(Cow::Borrowed(scalar.text.as_str()), Cow::Owned);
         Ok(Self { content, text, folder: context.folder })
     }
 
-    /// Parses the items of a string with commas between them. Ignores spaces around items, and empty items.
+    /// Parses each item of a comma-separated string. Trims the items and skips empty ones.
     fn items<T>(&self, mut parse: impl FnMut(&FieldValue<'_>) -> Result<T>) -> Result<Vec<T>> {
         let text = match self.text() {
             Ok(text) if text.contains(',') => text,
             _ => return Ok(vec![parse(self)?]),
         };
         let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
-        let given = |word| FieldValue { text: Cow::Borrowed(word), ..self.clone() };
-        words.map(|word| parse(&given(word))).collect()
+        let to_value = |word| FieldValue { text: Cow::Borrowed(word), ..self.clone() };
+        words.map(|word| parse(&to_value(word))).collect()
     }
 
-    /// Returns a string. A number or boolean is an error, unless it is in quotes or comes from an environment variable.
+    /// Returns the field's value as a string. Rejects unquoted numbers and booleans.
     pub(super) fn text(&self) -> Result<&str> {
         match self.scalar_type() {
             Some(ScalarType::String) => Ok(&self.text),
@@ -391,8 +394,7 @@ impl<'a> FieldValue<'a> {
         })
     }
 
-    /// Returns the text of a number, a duration or a boolean without white space around it, and without quotes if it
-    /// comes from the environment.
+    /// Returns the trimmed text of the value. Also removes the quotes around the value of an environment variable.
     fn bare_text(&self) -> &str {
         if self.is_from_environment() { trim_quotes(&self.text) } else { self.text.trim() }
     }
@@ -435,7 +437,7 @@ impl<'a> FieldValue<'a> {
         self.interval()?.ok_or_else(|| Error::invalid("0 is too short; write 1ms or longer"))
     }
 
-    /// Returns a port from 1 to 65535. `example` is a port for the error message.
+    /// Parses the field's value as a port from 1 to 65535. The error message suggests the port `example`.
     pub(super) fn port(&self, example: u16) -> Result<u16> {
         let port = u16::try_from(self.whole_number()?).ok().filter(|port| *port > 0);
         port.ok_or_else(|| {
@@ -445,7 +447,7 @@ impl<'a> FieldValue<'a> {
         })
     }
 
-    /// Returns a string that is not empty and has no NUL character.
+    /// Returns the field's value as a string. Rejects an empty string and NUL characters.
     pub(super) fn name(&self) -> Result<&str> {
         match self.text()? {
             "" => Err(Error::invalid("it is empty; write a name")),

@@ -6,7 +6,7 @@ use super::entry_id::{EntryId, Reference, Wanted};
 use super::fields::{Example, Fields};
 use super::nodes::YamlMapping;
 
-/// Entry of the kind `kv`, which selects the store behind the `KV` API.
+/// Configuration entry that selects the store in which the Lua `KV` API keeps its data.
 #[derive(Clone, Debug)]
 pub struct KvEntry {
     pub(super) store: Reference,
@@ -20,13 +20,13 @@ impl KvEntry {
     }
 }
 
-/// Reads the fields of a `kv`. Returns None if it has reported a problem.
+/// Reads a configuration entry of the kind `kv`. Returns None if `store` is missing or invalid.
 pub(super) fn read(fields: &mut Fields<'_>) -> Option<KvEntry> {
     let store = Reference::read(fields, "store", Example("app:deployments"), Wanted::Store)?;
     Some(KvEntry { store })
 }
 
-/// Writes the fields of a `kv`.
+/// Writes the id of the selected store as a YAML field.
 pub(super) fn write(store: &str, yaml: &mut YamlMapping) {
-    yaml.text("store", store);
+    yaml.add_text("store", store);
 }

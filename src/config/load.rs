@@ -24,13 +24,13 @@ use crate::error::{Error, Result};
 /// Options for reading a configuration.
 #[derive(Clone, Debug, Default)]
 pub struct LoadOptions {
-    /// True to skip entries of kinds that belong to other programs, instead of rejecting them.
+    /// True to skip entries with an unknown `kind` instead of rejecting them, for files shared with other programs.
     pub skip_foreign_kinds: bool,
     /// Source of the variables in `${env:NAME}`.
     pub environment: Environment,
 }
 
-/// Checked entries and cluster options of a configuration.
+/// Validated configuration: its stores, databases and policies, and the options of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     entries: Vec<RegistryEntry>,
@@ -38,7 +38,7 @@ pub struct Config {
     positions: BTreeMap<EntryId, usize>,
     skipped: Vec<SkippedEntry>,
     cluster: Option<ClusterOptions>,
-    /// Position of the section `cluster`, enabled or not.
+    /// File and line of the `cluster` section, even if the cluster is disabled.
     cluster_origin: Option<Origin>,
 }
 
@@ -46,8 +46,8 @@ impl Config {
     /// Reads a configuration from a YAML file, or from all `_index.yaml` files in a folder and its subfolders.
     ///
     /// # Errors
-    /// `INVALID` with all problems, except those that only follow from another one. Each has its file, line, column and
-    /// field, and a fix. The error details `file`, `line`, `column` and `field` are those of the first problem.
+    /// `INVALID` with a list of the problems, each with its file, line, column, field and fix. The error details
+    /// `file`, `line`, `column` and `field` describe the first problem.
     pub fn load(path: impl AsRef<Path>, options: LoadOptions) -> Result<Self> {
         let sources = source::read(path.as_ref()).map_err(problem::into_error)?;
         Self::from_sources(&sources, &options)
@@ -70,9 +70,14 @@ impl Config {
 
     /// Returns the configuration that Plimsoll uses if there is no other.
     ///
-    /// It has `app:cache`, a `store.memory`. With the feature `sql`, it also has three stores that keep their data in
-    /// `.plimsoll` in `folder`: `app:records`, a `store.sql`; `app:deployments`, a `store.kv.raft`; and `app:sessions`,
-    /// a `store.kv.crdt`. The last two belong to a cluster of this process alone.
+    /// | id | kind | needs the feature `sql` |
+    /// |---|---|---|
+    /// | `app:cache` | `store.memory` | no |
+    /// | `app:records` | `store.sql` | yes |
+    /// | `app:deployments` | `store.kv.raft` | yes |
+    /// | `app:sessions` | `store.kv.crdt` | yes |
+    ///
+    /// The last three keep their data in `folder/.plimsoll`. The replicated stores use a cluster of one node.
     #[must_use]
     pub fn builtin(folder: impl AsRef<Path>) -> Self {
         Self::parse(BUILTIN, folder, "built-in configuration", LoadOptions::default())
@@ -91,7 +96,7 @@ impl Config {
         self.positions.get(id).map(|position| &self.entries[*position])
     }
 
-    /// Returns the entry that selects the store behind the `KV` API, or None.
+    /// Returns the configuration entry that selects the store for the Lua `KV` API, or None.
     #[must_use]
     pub fn kv(&self) -> Option<&KvEntry> {
         self.entries.iter().find_map(|entry| match entry.kind() {
@@ -106,21 +111,22 @@ impl Config {
         self.cluster.as_ref()
     }
 
-    /// Returns the skipped entries, whose kinds belong to other programs.
+    /// Returns the entries with an unknown `kind` that [`LoadOptions::skip_foreign_kinds`] has left out.
     #[must_use]
     pub fn skipped(&self) -> &[SkippedEntry] {
         &self.skipped
     }
 
     fn from_sources(sources: &[Source], options: &LoadOptions) -> Result<Self> {
-        let (mut config, mut problems) = (Self::default(), Vec::new());
+        let mut config = Self::default();
+        let mut problems = Vec::new();
         for source in sources {
             config.add_file(source, options, &mut problems);
         }
         config.checked(problems)
     }
 
-    /// Returns the configuration if no entry has a problem and the entries fit together.
+    /// Checks for duplicates, conflicts and broken references. Returns the configuration if it has no problems.
     pub(super) fn checked(self, mut problems: Vec<Problem>) -> Result<Self> {
         problems.extend(self.duplicate_ids());
         problems.extend(self.duplicate_kv_entries());
@@ -149,7 +155,7 @@ impl Config {
             Ok(Some(root)) => root,
             Ok(None) => {
                 let message = "the file is empty; it needs version: \"1.0\", namespace and entries";
-                return problems.push(Problem::new(Origin::of_file(&source.file), message));
+                return problems.push(Problem::new(Origin::for_file(&source.file), message));
             }
             Err(problem) => return problems.push(problem),
         };
@@ -166,28 +172,27 @@ impl Config {
     }
 
     fn add_fields(&mut self, mut fields: Fields<'_>, skip_foreign_kinds: bool) {
-        fields.required("version", Example("\"1.0\""), |given| match given.text()? {
+        fields.required("version", Example("\"1.0\""), |value| match value.text()? {
             "1.0" => Ok(()),
             other => {
                 Err(Error::invalid(format!("the version {other:?} is unknown; write \"1.0\"")))
             }
         });
-        let namespace = fields.required("namespace", Example("app"), |given| {
-            let namespace = given.text()?;
+        let namespace = fields.required("namespace", Example("app"), |value| {
+            let namespace = value.text()?;
             entry_id::check_part("namespace", namespace).map(|()| namespace.to_owned())
         });
         if let Some(cluster) = fields.mapping("cluster") {
             self.read_cluster(cluster);
         }
         fields.report_if_missing("entries", Example("[]"));
-        // Entries of other programs are skipped or reported, as the caller wants.
         for entry in fields.mappings("entries", Example("[]")) {
             self.add(entry::read(entry, namespace.as_deref(), skip_foreign_kinds));
         }
         fields.report_unknown_fields();
     }
 
-    /// Reads a section `cluster`. Reports a problem if it is not the first one.
+    /// Reads the `cluster` section. Reports a problem if the configuration already has such a section.
     pub(super) fn read_cluster(&mut self, fields: Fields<'_>) {
         match &self.cluster_origin {
             Some(first) => {
@@ -235,17 +240,18 @@ impl Config {
         all.map(problem).collect()
     }
 
-    /// Returns a problem for each `store.kv.crdt` whose `durable` differs from that of the first entry with the same
-    /// namespace.
+    /// Returns a problem for each CRDT store that disagrees on `durable` with the first store of the same keyspace.
     fn durability_conflicts(&self) -> Vec<Problem> {
-        let mut firsts = BTreeMap::new();
+        let mut first_store_by_keyspace = BTreeMap::new();
         let stores = self.entries.iter().filter_map(|entry| match entry.kind() {
             EntryKind::CrdtStore(options) => Some((entry, options)),
             _ => None,
         });
         let mut problems = Vec::new();
         for (entry, CrdtStoreOptions { keyspace, durable }) in stores {
-            let (first, first_durable) = *firsts.entry(keyspace).or_insert((entry, *durable));
+            // The first store of a keyspace decides whether the keyspace is durable.
+            let (first, first_durable) =
+                *first_store_by_keyspace.entry(keyspace).or_insert((entry, *durable));
             if first_durable != *durable {
                 let (id, first_id, place) = (entry.id(), first.id(), first.origin());
                 let message = format!(

@@ -16,7 +16,9 @@ use super::typing_hint::typing_hint;
 use crate::error::{Error, Result};
 use crate::limits::CONFIG_FILE_BYTES_MAX;
 
-/// Project for the `KV` API on the command line: a folder with a `luat.toml`, or any folder without settings.
+/// Project folder in which the command line keeps the data of the `KV` API.
+///
+/// An optional `luat.toml` marks the project's root, and can change the data folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LuatProject {
     data_dir: PathBuf,
@@ -85,7 +87,7 @@ fn read(file: &Path) -> Result<Option<String>> {
         .map_err(|error| into_error(vec![source::not_utf8(&source::name(file), &error)]))
 }
 
-/// Returns `routing.data_dir`, or None if the text does not have it.
+/// Parses the text of a `luat.toml`, and returns its setting `routing.data_dir`, or None if that is not set.
 fn read_data_dir(file: &Arc<str>, text: &str) -> Result<Option<String>, Problem> {
     let problem = |at: usize, message: String| {
         Problem::new(Origin::at_byte(file, text.get(..at).unwrap_or(text)), message)

@@ -48,12 +48,12 @@ mod typing_hint;
 mod yaml;
 
 pub use builder::ConfigBuilder;
+#[cfg(feature = "node")]
+pub(crate) use cluster::default_folder;
 pub use cluster::{
     ClusterOptions, CrdtOptions, HostAddress, ListenOptions, MembershipOptions, RaftOptions,
     RaftRole,
 };
-#[cfg(feature = "node")]
-pub(crate) use cluster::{check_unnamed, is_of_unnamed_nodes, mark_owner};
 pub use crdt_store::CrdtStoreOptions;
 pub use duration::parse_duration;
 pub use entry::{EntryKind, RegistryEntry, SkippedEntry};

@@ -13,76 +13,80 @@ use super::problem::Position;
 use super::yaml::{Content, Member, Node, Scalar};
 use crate::value::Value;
 
-/// YAML mapping that is created in Rust. All its fields have the same position.
+/// YAML mapping that the configuration builder generates. Errors in it point to the Rust call that added it.
 pub(super) struct YamlMapping {
     position: Position,
     members: Vec<Member>,
     /// Fields with a path that is not UTF-8, which YAML cannot express, such as `raft.data_dir`.
-    pub(super) not_utf8: Vec<String>,
+    pub(super) fields_with_non_utf8_path: Vec<String>,
 }
 
 impl YamlMapping {
     pub(super) const fn new(position: Position) -> Self {
-        Self { position, members: Vec::new(), not_utf8: Vec::new() }
+        Self { position, members: Vec::new(), fields_with_non_utf8_path: Vec::new() }
     }
 
-    /// Returns an empty mapping for a field of this one.
-    pub(super) const fn nested(&self) -> Self {
+    /// Returns a new, empty mapping with the same source position, to be filled and then added as a section.
+    pub(super) const fn new_section(&self) -> Self {
         Self::new(self.position)
     }
 
-    /// Adds a string. It stays a string even if it looks like a number.
-    pub(super) fn text(&mut self, name: &str, text: &str) {
-        self.add(name, Content::Scalar(Scalar { text: text.to_owned(), is_plain: false }));
+    /// Adds a field with a quoted string, which stays a string even if it looks like a number.
+    pub(super) fn add_text(&mut self, name: &str, text: &str) {
+        self.add(name, quoted(text));
     }
 
-    /// Adds a number or a boolean.
-    pub(super) fn plain(&mut self, name: &str, given: impl Display) {
-        self.add(name, plain(given));
+    /// Adds a field with an unquoted value: a number or a boolean.
+    pub(super) fn add_unquoted(&mut self, name: &str, value: impl Display) {
+        self.add(name, unquoted(value));
     }
 
-    pub(super) fn duration(&mut self, name: &str, duration: Duration) {
-        self.text(name, &duration_text(duration));
+    pub(super) fn add_duration(&mut self, name: &str, duration: Duration) {
+        self.add_text(name, &duration_text(duration));
     }
 
-    /// Adds a duration, or 0 for None, which turns a setting off.
-    pub(super) fn interval(&mut self, name: &str, interval: Option<Duration>) {
-        self.duration(name, interval.unwrap_or_default());
+    /// Adds a field with an optional duration. None is written as `0`, which turns the setting off.
+    pub(super) fn add_interval(&mut self, name: &str, interval: Option<Duration>) {
+        self.add_duration(name, interval.unwrap_or_default());
     }
 
-    pub(super) fn path(&mut self, name: &str, path: &Path) {
+    pub(super) fn add_path(&mut self, name: &str, path: &Path) {
         if path.to_str().is_none() {
-            self.not_utf8.push(name.to_owned());
+            self.fields_with_non_utf8_path.push(name.to_owned());
         }
-        self.text(name, &path.to_string_lossy());
+        self.add_text(name, &path.to_string_lossy());
     }
 
-    pub(super) fn value(&mut self, name: &str, value: &Value) {
-        self.add(name, content_of(value));
+    pub(super) fn add_value(&mut self, name: &str, value: &Value) {
+        self.add(name, to_yaml(value));
     }
 
-    pub(super) fn values<'a>(&mut self, name: &str, values: impl IntoIterator<Item = &'a Value>) {
-        let items = values.into_iter().map(|value| self.node(content_of(value))).collect();
+    pub(super) fn add_values<'a>(
+        &mut self,
+        name: &str,
+        values: impl IntoIterator<Item = &'a Value>,
+    ) {
+        let items = values.into_iter().map(|value| self.node(to_yaml(value))).collect();
         self.add(name, Content::List(items));
     }
 
-    pub(super) fn texts(&mut self, name: &str, texts: impl IntoIterator<Item = String>) {
-        let item = |text| self.node(Content::Scalar(Scalar { text, is_plain: false }));
-        let items = texts.into_iter().map(item).collect();
+    pub(super) fn add_texts(&mut self, name: &str, texts: impl IntoIterator<Item = String>) {
+        let items = texts.into_iter().map(|text| self.node(quoted(&text))).collect();
         self.add(name, Content::List(items));
     }
 
-    pub(super) fn mapping(&mut self, name: &str, fields: Self) {
-        self.not_utf8.extend(fields.not_utf8.iter().map(|field| format!("{name}.{field}")));
+    pub(super) fn add_mapping(&mut self, name: &str, fields: Self) {
+        self.fields_with_non_utf8_path
+            .extend(fields.fields_with_non_utf8_path.iter().map(|field| format!("{name}.{field}")));
         self.add(name, Content::Mapping(fields.members));
     }
 
-    pub(super) fn mappings(&mut self, name: &str, items: impl IntoIterator<Item = Self>) {
+    pub(super) fn add_mappings(&mut self, name: &str, items: impl IntoIterator<Item = Self>) {
         let items = items.into_iter().map(Self::finish).collect();
         self.add(name, Content::List(items));
     }
 
-    /// Returns the mapping as a node.
+    /// Converts the finished mapping to a node of the YAML tree.
     pub(super) fn finish(self) -> Node {
         Node { position: self.position, content: Rc::new(Content::Mapping(self.members)) }
     }
@@ -97,23 +101,27 @@ impl YamlMapping {
     }
 }
 
-fn plain(given: impl Display) -> Content {
-    Content::Scalar(Scalar { text: given.to_string(), is_plain: true })
+fn quoted(text: &str) -> Content {
+    Content::Scalar(Scalar { text: text.to_owned(), is_plain: false })
 }
 
-fn content_of(value: &Value) -> Content {
+fn unquoted(value: impl Display) -> Content {
+    Content::Scalar(Scalar { text: value.to_string(), is_plain: true })
+}
+
+fn to_yaml(value: &Value) -> Content {
     match value {
-        Value::Boolean(boolean) => plain(boolean),
-        Value::Integer(integer) => plain(integer),
-        Value::Float(float) if float.is_finite() => plain(format!("{float:?}")),
-        Value::Float(float) if float.is_nan() => plain(".nan"),
-        Value::Float(float) => plain(if *float > 0.0 { ".inf" } else { "-.inf" }),
+        Value::Boolean(boolean) => unquoted(boolean),
+        Value::Integer(integer) => unquoted(integer),
+        Value::Float(float) if float.is_finite() => unquoted(format!("{float:?}")),
+        Value::Float(float) if float.is_nan() => unquoted(".nan"),
+        Value::Float(float) => unquoted(if *float > 0.0 { ".inf" } else { "-.inf" }),
         Value::String(bytes) => match std::str::from_utf8(bytes) {
-            Ok(text) => Content::Scalar(Scalar { text: text.to_owned(), is_plain: false }),
-            // YAML has no such strings. An empty plain scalar makes the reader report a problem.
-            Err(_) => Content::Scalar(Scalar { text: String::new(), is_plain: true }),
+            Ok(text) => quoted(text),
+            // YAML strings are UTF-8. Write null instead, which validation rejects.
+            Err(_) => unquoted("null"),
         },
-        // Only conditions of policies have values. They take no tables, so the reader reports any mapping.
+        // Validation rejects every table, so the table's content does not matter.
         Value::Table(_) => Content::Mapping(Vec::new()),
     }
 }

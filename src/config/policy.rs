@@ -10,27 +10,29 @@ use crate::policy::{
 
 /// Reads the fields of a `security.policy`. Returns None if it has reported a problem.
 pub(super) fn read(fields: &mut Fields<'_>) -> Option<Policy> {
-    let groups = fields.nonempty_list("groups", |given| match given.text()? {
+    let groups = fields.nonempty_list("groups", |value| match value.text()? {
         "" => Err(Error::invalid("the name of the group is empty; write one, or remove the item")),
         group => Ok(group.to_owned()),
     });
     let example = Example("{effect: allow, actions: store.key.get, resources: app:cache}");
     fields.report_if_missing("policy", example);
-    let mut policy = fields.mapping("policy")?;
-    let effect = policy.required("effect", Example("allow"), |given| match given.text()? {
+    let mut section = fields.mapping("policy")?;
+    let effect = section.required("effect", Example("allow"), |value| match value.text()? {
         "allow" => Ok(Effect::Allow),
         "deny" => Ok(Effect::Deny),
         other => Err(Error::invalid(format!("{other:?} is no effect; write allow or deny"))),
     });
-    policy.report_if_missing("actions", Example("\"store.key.*\""));
-    let actions = policy.nonempty_list("actions", action_pattern);
-    policy.report_if_missing("resources", Example("\"app:*\""));
-    let resources = policy.nonempty_list("resources", |given| Pattern::parse(given.text()?));
-    let conditions = policy.mappings("conditions", EXAMPLE_CONDITIONS);
+    section.report_if_missing("actions", Example("\"store.key.*\""));
+    let actions = section.nonempty_list("actions", action_pattern);
+    section.report_if_missing("resources", Example("\"app:*\""));
+    let resources = section.nonempty_list("resources", |value| Pattern::parse(value.text()?));
+    let conditions = section.mappings("conditions", EXAMPLE_CONDITIONS);
     let conditions = conditions.into_iter().map(read_condition).collect::<Vec<_>>();
-    policy.report_unknown_fields();
-    let policy = Policy::new(effect?, actions?, resources?);
-    let mut policy = policy.with_groups(groups.unwrap_or_default());
+    section.report_unknown_fields();
+
+    // Give up on invalid fields only now, so that all problems are reported in one run.
+    let mut policy =
+        Policy::new(effect?, actions?, resources?).with_groups(groups.unwrap_or_default());
     for condition in conditions {
         policy = policy.with_condition(condition?);
     }
@@ -40,38 +42,42 @@ pub(super) fn read(fields: &mut Fields<'_>) -> Option<Policy> {
 /// Writes the fields of a `security.policy`.
 pub(super) fn write(policy: &Policy, yaml: &mut YamlMapping) {
     if policy.groups().next().is_some() {
-        yaml.texts("groups", policy.groups().map(str::to_owned));
+        yaml.add_texts("groups", policy.groups().map(str::to_owned));
     }
-    let mut section = yaml.nested();
+    let mut section = yaml.new_section();
     let effect = match policy.effect() {
         Effect::Allow => "allow",
         Effect::Deny => "deny",
     };
-    section.text("effect", effect);
-    section.texts("actions", policy.actions().iter().map(Pattern::to_text));
-    section.texts("resources", policy.resources().iter().map(Pattern::to_text));
-    let condition = |condition: &PolicyCondition| {
-        let mut fields = yaml.nested();
-        fields.text("field", &condition.field().to_text());
-        fields.text("operator", condition.operator().as_str());
-        match condition.operand() {
-            Operand::None => {}
-            Operand::One(value) => fields.value("value", &value),
-            Operand::Many(values) => fields.values("value", &values),
-        }
-        fields
-    };
-    section.mappings("conditions", policy.conditions().iter().map(condition));
-    yaml.mapping("policy", section);
+    section.add_text("effect", effect);
+    section.add_texts("actions", policy.actions().iter().map(Pattern::to_text));
+    section.add_texts("resources", policy.resources().iter().map(Pattern::to_text));
+    let conditions = policy.conditions().iter();
+    section
+        .add_mappings("conditions", conditions.map(|condition| condition_to_yaml(condition, yaml)));
+    yaml.add_mapping("policy", section);
 }
 
-fn action_pattern(given: &FieldValue<'_>) -> Result<Pattern> {
-    let text = given.text()?;
+fn condition_to_yaml(condition: &PolicyCondition, parent: &YamlMapping) -> YamlMapping {
+    let mut yaml = parent.new_section();
+    yaml.add_text("field", &condition.field().to_text());
+    yaml.add_text("operator", condition.operator().as_str());
+    match condition.operand() {
+        Operand::None => {}
+        Operand::One(value) => yaml.add_value("value", &value),
+        Operand::Many(values) => yaml.add_values("value", &values),
+    }
+    yaml
+}
+
+fn action_pattern(value: &FieldValue<'_>) -> Result<Pattern> {
+    let text = value.text()?;
     let pattern = Pattern::parse(text)?;
     if pattern.misses_every_permission() {
         let known = Permission::ALL.map(Permission::as_str);
-        let (near, known) = (did_you_mean(text, known), known.join(", "));
-        let message = format!("{text:?} matches no action{near} (known are {known})");
+        let suggestion = did_you_mean(text, known);
+        let known = known.join(", ");
+        let message = format!("{text:?} matches no action{suggestion} (known are {known})");
         return Err(Error::invalid(message));
     }
     Ok(pattern)
@@ -79,12 +85,12 @@ fn action_pattern(given: &FieldValue<'_>) -> Result<Pattern> {
 
 /// Reads one condition. Returns None if it has reported a problem.
 fn read_condition(mut fields: Fields<'_>) -> Option<PolicyCondition> {
-    let field = fields.required("field", Example("key"), |given| {
-        let text = given.text()?;
+    let field = fields.required("field", Example("key"), |value| {
+        let text = value.text()?;
         Field::parse(text).ok_or_else(|| unknown("field", text, &Field::FORMS))
     });
-    let operator = fields.required("operator", Example("eq"), |given| {
-        let text = given.text()?;
+    let operator = fields.required("operator", Example("eq"), |value| {
+        let text = value.text()?;
         let names = Operator::ALL.map(|(name, _)| name);
         Operator::parse(text).ok_or_else(|| unknown("operator", text, &names))
     });
@@ -105,21 +111,22 @@ fn read_value(
     let condition = |operand| PolicyCondition::new(field.clone(), operator, operand);
     match operator {
         Operator::Exists | Operator::Nexists => {
-            // This reports an error if the field exists.
+            // These operators take no value, so report a problem if the `value` field is present.
             fields.optional("value", reject_value);
             condition(Operand::None).ok()
         }
         Operator::In | Operator::Nin => {
             fields.report_if_missing("value", Example("[a, b]"));
-            let values = fields.items("value", |given| {
-                let value = given.scalar()?;
+            let values = fields.items("value", |value| {
+                let item = value.scalar()?;
                 // Each value is checked alone, so that a problem is reported at its position.
-                condition(Operand::Many(vec![value.clone()])).map(|_| value)
+                condition(Operand::Many(vec![item.clone()])).map(|_| item)
             });
+            // Any invalid item was reported above.
             condition(Operand::Many(values?)).ok()
         }
-        _ => fields.required("value", Example("\"...\""), |given| {
-            condition(Operand::One(given.scalar()?))
+        _ => fields.required("value", Example("\"...\""), |value| {
+            condition(Operand::One(value.scalar()?))
         }),
     }
 }
@@ -129,8 +136,9 @@ fn reject_value(_: &FieldValue<'_>) -> Result<()> {
 }
 
 fn unknown(what: &str, text: &str, known: &[&str]) -> Error {
-    let (near, known) = (did_you_mean(text, known.iter().copied()), known.join(", "));
-    Error::invalid(format!("{text:?} is no {what} of a condition{near} (known are {known})"))
+    let suggestion = did_you_mean(text, known.iter().copied());
+    let known = known.join(", ");
+    Error::invalid(format!("{text:?} is no {what} of a condition{suggestion} (known are {known})"))
 }
 
 const EXAMPLE_CONDITIONS: Example<'static> =

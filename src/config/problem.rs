@@ -17,7 +17,7 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// Returns the position of the byte that follows `text_before`, which starts at the beginning of the file.
+    /// Returns the line and column of a byte in a file, given all the text before that byte.
     fn at_byte(text_before: &str) -> Self {
         let line_start = text_before.rfind('\n').map_or(0, |newline| newline + 1);
         Self {
@@ -27,7 +27,7 @@ impl Position {
     }
 }
 
-/// Returns the position of a call in Rust source code.
+/// Converts a location in Rust source code, such as a call of the builder, to a line and column.
 impl From<&Location<'_>> for Position {
     fn from(location: &Location<'_>) -> Self {
         let place = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
@@ -65,14 +65,14 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    /// Returns the origin for a problem with the whole file.
-    pub(super) fn of_file(file: &Arc<str>) -> Self {
+    /// Returns a source location that names only the file, without line and column.
+    pub(super) fn for_file(file: &Arc<str>) -> Self {
         Self { file: file.clone(), position: None, path: FieldPath::default() }
     }
 
-    /// Returns the origin for a problem with the byte that follows `text_before`.
+    /// Returns the source location of a byte in a file, given all the text before that byte.
     pub(super) fn at_byte(file: &Arc<str>, text_before: &str) -> Self {
-        Self { position: Some(Position::at_byte(text_before)), ..Self::of_file(file) }
+        Self { position: Some(Position::at_byte(text_before)), ..Self::for_file(file) }
     }
 }
 
@@ -84,11 +84,11 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Problem with its position.
+/// Mistake in a configuration, and the place where it was found.
 #[derive(Debug)]
 pub(super) struct Problem {
     pub(super) origin: Origin,
-    /// Description of the problem and its fix. The detail `limit` is the limit that the value exceeds.
+    /// Error that describes the mistake and its fix.
     pub(super) error: Error,
 }
 

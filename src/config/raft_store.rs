@@ -6,22 +6,21 @@ use super::fields::{Example, Fields};
 use super::nodes::YamlMapping;
 use crate::keyspace::Keyspace;
 
-/// Options of a `store.kv.raft`.
+/// Options of a store that is replicated with Raft (`store.kv.raft`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftStoreOptions {
-    /// Name of the store's data in the cluster; `namespace` in YAML. Stores of this kind with the same name share their
-    /// data.
+    /// Keyspace of the store in the cluster, called `namespace` in YAML. Raft stores with the same keyspace share data.
     pub keyspace: Keyspace,
 }
 
-/// Reads the fields of a `store.kv.raft`. Returns None if it has reported a problem.
+/// Reads the options of a Raft store. Returns None if `namespace` is missing or invalid.
 pub(super) fn read(fields: &mut Fields<'_>) -> Option<RaftStoreOptions> {
     let keyspace = fields
-        .required("namespace", Example("deployments"), |given| Keyspace::new(given.text()?))?;
+        .required("namespace", Example("deployments"), |value| Keyspace::new(value.text()?))?;
     Some(RaftStoreOptions { keyspace })
 }
 
-/// Writes the fields of a `store.kv.raft`.
+/// Writes the options of a Raft store as YAML fields.
 pub(super) fn write(options: &RaftStoreOptions, yaml: &mut YamlMapping) {
-    yaml.text("namespace", options.keyspace.as_str());
+    yaml.add_text("namespace", options.keyspace.as_str());
 }

@@ -27,10 +27,12 @@ impl Wanted {
     }
 }
 
-/// Returns all problems with references. The ids of the entries must be unique.
+/// Checks the references between entries, such as from an SQL store to its database. Entry ids must be unique.
 pub(super) fn check(entries: &[RegistryEntry], skipped: &[SkippedEntry]) -> Vec<Problem> {
     let by_id = entries.iter().map(|entry| (entry.id(), entry)).collect();
     let graph = Graph { by_id, skipped };
+
+    // Report each cycle of references once, and check the targets of all other references.
     let cycles = graph.cycles(entries);
     let in_cycle: BTreeSet<_> = cycles.iter().flatten().map(|entry| entry.id()).collect();
     let mut problems: Vec<_> = cycles.iter().filter_map(|cycle| cycle_problem(cycle)).collect();
@@ -46,82 +48,65 @@ struct Graph<'a> {
 }
 
 impl<'a> Graph<'a> {
-    /// Returns the problem with the target of a reference, or None.
+    /// Returns a problem if the referenced entry is missing, was skipped, or has the wrong kind.
     fn check_target(&self, reference: &Reference) -> Option<Problem> {
-        let (target, wanted) = (&reference.target, reference.wanted);
-        let message = match self.by_id.get(target) {
-            Some(entry) if wanted.accepts(entry.kind()) => return None,
-            Some(entry) => {
-                let (kind, wanted) = (entry.kind().name(), wanted.description());
-                format!("{target} is a {kind}; name {wanted}")
+        let Reference { target, wanted, origin } = reference;
+        let expected_kind = wanted.description();
+        let message = if let Some(entry) = self.by_id.get(target) {
+            if wanted.accepts(entry.kind()) {
+                return None;
             }
-            // The target may be an entry of another program, which was skipped.
-            None => match self.skipped.iter().find(|entry| entry.id() == target.as_str()) {
-                Some(entry) => format!(
-                    "{target} is of the foreign kind {} and was left out; name {}",
-                    entry.kind(),
-                    wanted.description()
-                ),
-                None => {
-                    let known = self.by_id.values().filter(|entry| wanted.accepts(entry.kind()));
-                    let near = did_you_mean(target.as_str(), known.map(|e| e.id().as_str()));
-                    format!(
-                        "there is no entry {target}{near} (it has to be {})",
-                        wanted.description()
-                    )
-                }
-            },
+            format!("{target} is a {}; name {expected_kind}", entry.kind().name())
+        } else if let Some(skipped) =
+            self.skipped.iter().find(|entry| entry.id() == target.as_str())
+        {
+            let kind = skipped.kind();
+            format!("{target} is of the foreign kind {kind} and was left out; name {expected_kind}")
+        } else {
+            let candidates = self.by_id.values().filter(|entry| wanted.accepts(entry.kind()));
+            let suggestion =
+                did_you_mean(target.as_str(), candidates.map(|entry| entry.id().as_str()));
+            format!("there is no entry {target}{suggestion} (it has to be {expected_kind})")
         };
-        Some(Problem::new(reference.origin.clone(), message))
+        Some(Problem::new(origin.clone(), message))
     }
 
-    /// Returns each cycle of references once. It starts at the entry that a walk in the order of `entries` reaches
-    /// first.
+    /// Returns each cycle of references once, as the list of its entries.
     fn cycles(&self, entries: &'a [RegistryEntry]) -> Vec<Vec<&'a RegistryEntry>> {
-        // Number of the last walk that reached each entry. A walk that reaches an entry twice has found a cycle.
-        let mut reached_by: BTreeMap<&EntryId, usize> = BTreeMap::new();
+        let mut visited = BTreeSet::new();
         let mut cycles = Vec::new();
-        for (walk, start) in entries.iter().enumerate() {
+        for start in entries {
+            // Follow the references until they end, or reach a visited entry.
+            let mut path = Vec::new();
             let mut next = Some(start);
-            while let Some(entry) = next {
-                let earlier = reached_by.insert(entry.id(), walk);
-                match earlier {
-                    None => next = self.target(entry),
-                    Some(earlier) => {
-                        if earlier == walk {
-                            cycles.push(self.cycle_from(entry));
-                        }
-                        break;
-                    }
-                }
+            while let Some(entry) = next.filter(|entry| !visited.contains(entry.id())) {
+                visited.insert(entry.id());
+                path.push(entry);
+                next = self.referenced_by(entry);
+            }
+
+            // If the path leads back into itself, its tail is a cycle.
+            if let Some(revisited) = next
+                && let Some(index) = path.iter().position(|entry| entry.id() == revisited.id())
+            {
+                cycles.push(path.split_off(index));
             }
         }
         cycles
     }
 
-    fn cycle_from(&self, first: &'a RegistryEntry) -> Vec<&'a RegistryEntry> {
-        let followers = std::iter::successors(self.target(first), |entry| self.target(entry));
-        let others = followers.take_while(|entry| entry.id() != first.id());
-        std::iter::once(first).chain(others).collect()
-    }
-
-    fn target(&self, entry: &RegistryEntry) -> Option<&'a RegistryEntry> {
+    fn referenced_by(&self, entry: &RegistryEntry) -> Option<&'a RegistryEntry> {
         self.by_id.get(&entry.reference()?.target).copied()
     }
 }
 
-/// Returns the problem for a cycle, with the position of the reference in its first entry.
+/// Returns the problem that describes a cycle of references, such as `a -> b -> a`.
 fn cycle_problem(cycle: &[&RegistryEntry]) -> Option<Problem> {
     let first = cycle.first()?;
     let reference = first.reference()?;
-    let mut path = String::new();
-    for entry in cycle {
-        path.push_str(&format!("{} -> ", entry.id()));
-    }
-    let message = format!(
-        "{path}{} is a cycle of references; name {} in one of them",
-        first.id(),
-        reference.wanted.description()
-    );
+    let ids: Vec<&str> = cycle.iter().chain([first]).map(|entry| entry.id().as_str()).collect();
+    let path = ids.join(" -> ");
+    let expected_kind = reference.wanted.description();
+    let message = format!("{path} is a cycle of references; name {expected_kind} in one of them");
     Some(Problem::new(reference.origin.clone(), message))
 }

@@ -16,7 +16,7 @@ use crate::limits::{CONFIG_FILE_BYTES_MAX, CONFIG_FILES_MAX, CONFIG_FOLDER_DEPTH
 pub(super) struct Source {
     /// Name of the file in error messages.
     pub(super) file: Arc<str>,
-    /// Folder at which relative paths in the text start.
+    /// Base folder for the relative paths in this file.
     pub(super) folder: PathBuf,
     pub(super) text: String,
 }
@@ -108,7 +108,7 @@ fn read_file(path: &Path) -> Result<Source, Problem> {
     Ok(Source::new(file, folder, text))
 }
 
-/// Returns the problem with the first byte of a file that is not UTF-8.
+/// Returns the problem for a file that is not UTF-8. The problem points to the first invalid byte.
 pub(super) fn not_utf8(file: &Arc<str>, error: &std::string::FromUtf8Error) -> Problem {
     let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
     let before = std::str::from_utf8(valid).expect("valid up to here");
@@ -120,9 +120,9 @@ fn unreadable(path: &Path, error: &io::Error, remedy: &str) -> Problem {
     problem(path, format!("can't be read: {error}; {remedy}"))
 }
 
-/// Returns a problem with a whole file or folder.
+/// Returns a problem that names a file or folder, but no line.
 fn problem(path: &Path, message: String) -> Problem {
-    Problem::new(Origin::of_file(&name(path)), message)
+    Problem::new(Origin::for_file(&name(path)), message)
 }
 
 /// Returns the name of a file or folder in error messages.
@@ -130,5 +130,5 @@ pub(super) fn name(path: &Path) -> Arc<str> {
     path.display().to_string().into()
 }
 
-/// Name of the configuration files in a folder.
+/// File name to look for when a configuration is loaded from a folder tree.
 const INDEX: &str = "_index.yaml";

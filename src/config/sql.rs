@@ -31,14 +31,13 @@ impl SqlStoreEntry {
     }
 }
 
-/// Reads the fields of a `store.sql`. Reports a missing or wrong required field, and returns None.
+/// Reads the options of an SQL store. Returns None if a required field is missing or invalid.
 pub(super) fn read_store(fields: &mut Fields<'_>) -> Option<SqlStoreEntry> {
     // Reading continues after a problem, so that the problems of all fields are reported.
     let database = Reference::read(fields, "database", Example("app:database"), Wanted::Database);
     let names = read_names(fields);
-    let mut cleanup_interval = None;
-    fields.read_into("cleanup_interval", &mut cleanup_interval, |given| given.interval());
-    let create_table = fields.optional("create_table", |given| given.boolean());
+    let cleanup_interval = fields.optional("cleanup_interval", |value| value.interval()).flatten();
+    let create_table = fields.optional("create_table", |value| value.boolean());
     let TableNames { table, key, payload, expire } = names?;
     let options = SqlOptions {
         key_column: key,
@@ -51,55 +50,55 @@ pub(super) fn read_store(fields: &mut Fields<'_>) -> Option<SqlStoreEntry> {
     Some(SqlStoreEntry { database: database?, options })
 }
 
-/// Writes the fields of a `store.sql`, except its clock.
+/// Writes the options of an SQL store as YAML fields. The option `clock` has no YAML form.
 pub(super) fn write_store(database: &str, options: &SqlOptions, yaml: &mut YamlMapping) {
-    yaml.text("database", database);
-    yaml.text("table_name", options.table.as_str());
-    yaml.text("id_column_name", options.key_column.as_str());
-    yaml.text("payload_column_name", options.payload_column.as_str());
-    yaml.text("expire_column_name", options.expire_column.as_str());
-    yaml.interval("cleanup_interval", options.cleanup_interval);
-    yaml.plain("create_table", options.create_table);
+    yaml.add_text("database", database);
+    yaml.add_text("table_name", options.table.as_str());
+    yaml.add_text("id_column_name", options.key_column.as_str());
+    yaml.add_text("payload_column_name", options.payload_column.as_str());
+    yaml.add_text("expire_column_name", options.expire_column.as_str());
+    yaml.add_interval("cleanup_interval", options.cleanup_interval);
+    yaml.add_unquoted("create_table", options.create_table);
 }
 
 fn read_names(fields: &mut Fields<'_>) -> Option<TableNames> {
-    let table = fields.required("table_name", Example("kv_store"), |given| {
-        Identifier::with_schema(given.text()?)
+    let table = fields.required("table_name", Example("kv_store"), |value| {
+        Identifier::with_schema(value.text()?)
     });
     let default = |name| Identifier::new(name).expect("the defaults are names");
     let (mut key, mut payload, mut expire) =
         (default("key"), default("value"), default("expires_at"));
-    let mut last_given = None;
+    let mut last_configured_field = None;
     for (field, column) in [
         ("id_column_name", &mut key),
         ("payload_column_name", &mut payload),
         ("expire_column_name", &mut expire),
     ] {
-        if let Some(name) = fields.optional(field, |given| Identifier::new(given.text()?)) {
+        if let Some(name) = fields.optional(field, |value| Identifier::new(value.text()?)) {
             *column = name;
-            last_given = Some(field);
+            last_configured_field = Some(field);
         }
     }
     let names = TableNames { table: table?, key, payload, expire };
-    // The default names differ, so at least one of two equal names was given.
-    if let (Err(error), Some(name)) = (names.check(), last_given) {
+    // The default column names are distinct, so blame a duplicate on a configured field.
+    if let (Err(error), Some(name)) = (names.check(), last_configured_field) {
         let message = format!("{}; rename one of them", error.message());
         fields.report(name, Error::invalid(message));
     }
     Some(names)
 }
 
-/// Reads the fields of a `db.sql.sqlite`. Reports a missing or wrong required field, and returns None.
+/// Reads the options of an SQLite database. Returns None if `file` is missing or invalid.
 pub(super) fn read_sqlite(fields: &mut Fields<'_>) -> Option<SqliteOptions> {
     let file = fields.required("file", Example("records.db"), sqlite_file);
-    let synchronous = fields.optional("synchronous", |given| match given.text()? {
+    let synchronous = fields.optional("synchronous", |value| match value.text()? {
         "full" => Ok(Synchronous::Full),
         "normal" => Ok(Synchronous::Normal),
         other => Err(Error::invalid(format!("{other:?} is unknown; write full or normal"))),
     });
-    let busy_timeout = fields.optional("busy_timeout", |given| match given.duration()? {
+    let busy_timeout = fields.optional("busy_timeout", |value| match value.duration()? {
         timeout if timeout > BUSY_TIMEOUT_MAX => {
-            Err(Error::invalid(format!("{} is too long; write 24h or less", given.text()?)))
+            Err(Error::invalid(format!("{} is too long; write 24h or less", value.text()?)))
         }
         timeout => Ok(timeout),
     });
@@ -114,23 +113,23 @@ pub(super) fn read_sqlite(fields: &mut Fields<'_>) -> Option<SqliteOptions> {
 /// Writes the fields of a `db.sql.sqlite`.
 pub(super) fn write_sqlite(options: &SqliteOptions, yaml: &mut YamlMapping) {
     match &options.file {
-        SqliteFile::Memory => yaml.text("file", MEMORY),
+        SqliteFile::Memory => yaml.add_text("file", MEMORY),
         // Without a folder, the name of this file would mean a database in memory.
         SqliteFile::Path(file) if file == Path::new(MEMORY) => {
-            yaml.path("file", &Path::new(".").join(file));
+            yaml.add_path("file", &Path::new(".").join(file));
         }
-        SqliteFile::Path(file) => yaml.path("file", file),
+        SqliteFile::Path(file) => yaml.add_path("file", file),
     }
     let synchronous = match options.synchronous {
         Synchronous::Full => "full",
         Synchronous::Normal => "normal",
     };
-    yaml.text("synchronous", synchronous);
-    yaml.duration("busy_timeout", options.busy_timeout);
+    yaml.add_text("synchronous", synchronous);
+    yaml.add_duration("busy_timeout", options.busy_timeout);
 }
 
-fn sqlite_file(given: &FieldValue<'_>) -> Result<SqliteFile> {
-    let path = given.text()?;
+fn sqlite_file(value: &FieldValue<'_>) -> Result<SqliteFile> {
+    let path = value.text()?;
     if path == MEMORY {
         return Ok(SqliteFile::Memory);
     }
@@ -141,7 +140,7 @@ fn sqlite_file(given: &FieldValue<'_>) -> Result<SqliteFile> {
             "{path:?} starts with ~, which does not stand for the home folder; write \
              ${{env:HOME}}, or ./~ for a file of that name"
         ),
-        _ => return Ok(SqliteFile::Path(given.folder.join(path))),
+        _ => return Ok(SqliteFile::Path(value.folder.join(path))),
     };
     Err(Error::invalid(wrong))
 }
@@ -149,5 +148,5 @@ fn sqlite_file(given: &FieldValue<'_>) -> Result<SqliteFile> {
 /// Path that means a database in memory.
 const MEMORY: &str = ":memory:";
 
-/// Maximum `busy_timeout`. SQLite counts it in milliseconds and could not represent much longer ones.
+/// Maximum `busy_timeout`. SQLite stores the timeout as a 32-bit number of milliseconds.
 const BUSY_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);

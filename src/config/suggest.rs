@@ -18,26 +18,31 @@ fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&
 
 /// Returns `; did you mean x?`, or an empty string if no known name is similar.
 pub(crate) fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
-    nearest(name, known).map(|near| format!("; did you mean {near}?")).unwrap_or_default()
+    nearest(name, known)
+        .map(|suggestion| format!("; did you mean {suggestion}?"))
+        .unwrap_or_default()
 }
 
 /// Returns the Levenshtein distance: the number of characters to insert, delete or replace.
 fn levenshtein_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
+    // `previous_row[j]` is the distance between the characters of `a` seen so far and `b[..j]`.
+    let mut previous_row: Vec<usize> = (0..=b.len()).collect();
+    let mut row = previous_row.clone();
+    for (i, a_char) in a.chars().enumerate() {
         row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
+        for (j, b_char) in b.iter().enumerate() {
+            let replace = previous_row[j] + usize::from(a_char != *b_char);
+            let insert = row[j] + 1;
+            let delete = previous_row[j + 1] + 1;
+            row[j + 1] = replace.min(insert).min(delete);
         }
+        std::mem::swap(&mut previous_row, &mut row);
     }
-    row[b.len()]
+    previous_row[b.len()]
 }
 
-/// Maximum length of a name to compare. Known names are shorter, and the time grows with the product of the lengths.
+/// Longest misspelled name that gets a suggestion. The limit bounds the cost of computing edit distances.
 const NAME_BYTES_MAX: usize = 2 * ENTRY_ID_PART_BYTES_MAX;
 
 #[cfg(test)]

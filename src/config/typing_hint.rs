@@ -1,23 +1,27 @@
 //! Hints for syntax errors caused by characters that editors, word processors and web pages insert.
 
-/// Returns how to correct a character that an editor or web page has inserted in a line or next to it, or None if there
-/// is none. `line` counts from 1.
-pub(super) fn typing_hint(text: &str, line: usize) -> Option<&'static str> {
-    let lines: Vec<_> = text.split('\n').skip(line.saturating_sub(2)).take(3).collect();
-    let has = |is_meant: fn(&str) -> bool| lines.iter().any(|line| is_meant(line));
-    if has(|line| line.trim_start().starts_with("```")) {
+/// Returns a hint if a syntax error may come from pasted characters, such as typographic quotes or tabs.
+///
+/// `error_line` counts from 1.
+pub(super) fn typing_hint(text: &str, error_line: usize) -> Option<&'static str> {
+    // Search three lines, starting with the line before the error.
+    let previous_line_index = error_line.saturating_sub(2);
+    let lines: Vec<_> = text.split('\n').skip(previous_line_index).take(3).collect();
+    let any_line = |predicate: fn(&str) -> bool| lines.iter().any(|line| predicate(line));
+    if any_line(|line| line.trim_start().starts_with("```")) {
         return Some("remove the lines with ```, which belong to Markdown");
     }
-    if has(|line| line.contains(['\u{a0}', '\u{2007}', '\u{202f}', '\u{3000}'])) {
+    if any_line(|line| line.contains(['\u{a0}', '\u{2007}', '\u{202f}', '\u{3000}'])) {
         return Some("replace the no-break space in the line by an ordinary space");
     }
-    if has(|line| line.trim_end_matches('\r').contains('\r')) {
+    if any_line(|line| line.trim_end_matches('\r').contains('\r')) {
         return Some("save the file with line ends of the kind LF or CRLF, not CR");
     }
-    if has(|line| indentation(line).contains('\t')) {
+    if any_line(|line| indentation(line).contains('\t')) {
         return Some("indent with spaces, not with tabs");
     }
-    if has(|line| line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}'])) {
+    if any_line(|line| line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']))
+    {
         return Some("replace the typographic quotes in the line by \" or '");
     }
     None

@@ -19,14 +19,14 @@ use super::problem::{FieldPath, Origin, Position, Problem};
 use super::typing_hint::typing_hint;
 use crate::limits::{CONFIG_DEPTH_MAX, CONFIG_NODES_MAX};
 
-/// Node of the tree. Clones share the content, so that aliases need no copies.
+/// Node of a parsed YAML document. Clones share the content, so a YAML alias (`*name`) needs no copy.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub(super) position: Position,
     pub(super) content: Rc<Content>,
 }
 
-/// Content of a node.
+/// Content of a YAML node.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Scalar(Scalar),
@@ -42,7 +42,7 @@ pub(super) struct Member {
     pub(super) value: Node,
 }
 
-/// Scalar, with its quotes removed and its escapes replaced.
+/// YAML scalar (a string, number, boolean or null), with quotes removed and escape sequences decoded.
 #[derive(Clone, Debug)]
 pub(super) struct Scalar {
     pub(super) text: String,
@@ -106,29 +106,29 @@ impl fmt::Display for Content {
 
 /// Parses the document of a file. Returns None if the file has only comments.
 ///
-/// Repeated fields and merge keys are added to `problems`, and parsing continues.
+/// Repeated fields and merge keys are added to `recoverable_problems`, and parsing continues.
 ///
 /// # Errors
 /// The problem at which parsing had to stop.
 pub(super) fn parse(
     file: &Arc<str>,
     text: &str,
-    problems: &mut Vec<Problem>,
+    recoverable_problems: &mut Vec<Problem>,
 ) -> Result<Option<Node>, Problem> {
     refuse_control_characters(file, text)?;
     let options = granit_parser::options! {
         flow_nesting_limit: CONFIG_DEPTH_MAX,
         block_nesting_limit: CONFIG_DEPTH_MAX,
     };
-    let mut composer = Composer {
+    let mut builder = TreeBuilder {
         file,
         text,
         parser: Parser::new_from_str_with_options(text, options),
         anchors: BTreeMap::new(),
-        nodes: 0,
-        problems,
+        node_count: 0,
+        problems: recoverable_problems,
     };
-    composer.document()
+    builder.document()
 }
 
 fn refuse_control_characters(file: &Arc<str>, text: &str) -> Result<(), Problem> {
@@ -141,22 +141,23 @@ fn refuse_control_characters(file: &Arc<str>, text: &str) -> Result<(), Problem>
     Err(Problem::new(Origin::at_byte(file, &text[..at]), message))
 }
 
-struct Composer<'a> {
+struct TreeBuilder<'a> {
     file: &'a Arc<str>,
     text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
-    /// Finished nodes with an anchor, by the parser's number for the anchor. Each has its size in nodes.
+    /// Nodes that have a YAML anchor (`&name`), each with the number of nodes in its subtree, by anchor id.
     anchors: BTreeMap<usize, (Node, usize)>,
-    nodes: usize,
+    /// Number of nodes so far, as if each alias were written out.
+    node_count: usize,
     problems: &'a mut Vec<Problem>,
 }
 
-impl<'a> Composer<'a> {
+impl<'a> TreeBuilder<'a> {
     fn document(&mut self) -> Result<Option<Node>, Problem> {
         let top = FieldPath::default();
         let mut root = None;
         loop {
-            let (event, at) = self.next(&top)?;
+            let (event, at) = self.next_event(&top)?;
             match event {
                 Event::StreamStart | Event::DocumentEnd => {}
                 Event::StreamEnd => return Ok(root),
@@ -171,7 +172,7 @@ impl<'a> Composer<'a> {
         }
     }
 
-    /// Returns the node that starts with this event.
+    /// Builds the YAML node that starts with a parser event, and consumes the events of its children.
     fn node(&mut self, event: Event<'a>, at: Position, path: &FieldPath) -> Result<Node, Problem> {
         if let Some(tag) = event.tag() {
             let message = format!(
@@ -184,8 +185,8 @@ impl<'a> Composer<'a> {
         if let Some(anchor) = event.alias_id() {
             return self.alias(anchor, at, path);
         }
-        let nodes_before = self.nodes;
-        self.count(1, at, path)?;
+        let node_count_before = self.node_count;
+        self.count_toward_node_limit(1, at, path)?;
         let anchor = event.anchor_id();
         let content = match event {
             Event::Scalar(text, style, ..) => Content::Scalar(Scalar {
@@ -199,7 +200,7 @@ impl<'a> Composer<'a> {
         let node = Node { position: at, content: Rc::new(content) };
         // Each alias counts with the size of its node, so that a few aliases can't expand to a huge tree.
         if let Some(anchor) = anchor {
-            self.anchors.insert(anchor, (node.clone(), self.nodes - nodes_before));
+            self.anchors.insert(anchor, (node.clone(), self.node_count - node_count_before));
         }
         Ok(node)
     }
@@ -207,7 +208,7 @@ impl<'a> Composer<'a> {
     fn list(&mut self, path: &FieldPath) -> Result<Content, Problem> {
         let mut items = Vec::new();
         loop {
-            let (event, at) = self.next(path)?;
+            let (event, at) = self.next_event(path)?;
             if event == Event::SequenceEnd {
                 return Ok(Content::List(items));
             }
@@ -220,7 +221,7 @@ impl<'a> Composer<'a> {
         // Position of each name, to find repeated fields quickly.
         let mut positions: BTreeMap<String, Position> = BTreeMap::new();
         loop {
-            let (event, at) = self.next(path)?;
+            let (event, at) = self.next_event(path)?;
             if event == Event::MappingEnd {
                 return Ok(Content::Mapping(members));
             }
@@ -231,7 +232,7 @@ impl<'a> Composer<'a> {
             };
             let name = key.text.clone();
             let field = path.field(&name);
-            let (event, value_at) = self.next(&field)?;
+            let (event, value_at) = self.next_event(&field)?;
             let value = self.node(event, value_at, &field)?;
             if name == MERGE_KEY && key.is_plain {
                 let message = "merge keys are not supported; write the fields out";
@@ -254,14 +255,19 @@ impl<'a> Composer<'a> {
             let message = "the alias names a node that contains it; write the value out";
             return Err(self.problem(at, path, message));
         };
-        self.count(size, at, path)?;
+        self.count_toward_node_limit(size, at, path)?;
         // Nodes inside keep the positions of the definition, because problems must be corrected there.
         Ok(node)
     }
 
-    fn count(&mut self, nodes: usize, at: Position, path: &FieldPath) -> Result<(), Problem> {
-        self.nodes += nodes;
-        if self.nodes > CONFIG_NODES_MAX {
+    fn count_toward_node_limit(
+        &mut self,
+        nodes: usize,
+        at: Position,
+        path: &FieldPath,
+    ) -> Result<(), Problem> {
+        self.node_count += nodes;
+        if self.node_count > CONFIG_NODES_MAX {
             let message = format!(
                 "the file has more than {CONFIG_NODES_MAX} values with its aliases written out; \
                  split it, or use fewer aliases"
@@ -271,8 +277,8 @@ impl<'a> Composer<'a> {
         Ok(())
     }
 
-    /// Returns the next event, and the position at which it starts.
-    fn next(&mut self, path: &FieldPath) -> Result<(Event<'a>, Position), Problem> {
+    /// Returns the next event of the YAML parser, and its position in the file.
+    fn next_event(&mut self, path: &FieldPath) -> Result<(Event<'a>, Position), Problem> {
         let next = self.parser.next_event().expect("the caller stops at the end of the stream");
         match next {
             Ok((event, span)) => Ok((event, position(&span.start))),

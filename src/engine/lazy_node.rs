@@ -1,179 +1,200 @@
 //! The cluster node of an engine, opened at its first use.
 //!
-//! If the node is the only one of its cluster, this process opens it only to write. Until then, the stores are
-//! [`LocalStore`](super::local_store::LocalStore)s, which read the data folders directly. Meanwhile, another process
-//! may write to the folders.
+//! To *open* the node means to lock its data folders and to start it in this process. A *standalone* node, which
+//! accepts no other nodes, is opened only for a write. Until then, reads use the data folders directly, and another
+//! process may write to them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::{OnceCell, RwLock, watch};
 use tokio::time::timeout;
 
-use super::closed;
-use super::node::{OpenNode, Purpose, replica_options};
+use super::engine_closed;
+use super::folder_cache::FolderCache;
+use super::node::{OpenNode, Purpose};
 use super::node_folders::NodeFolders;
-use super::saved_folder::SavedFolder;
+use super::node_options::replica_options;
 use crate::cluster::ClusterAccess;
 use crate::config::{ClusterOptions, Config, RaftRole};
 use crate::crdt::Replica;
-use crate::error::{ErrorKind, Result};
-use crate::node::{PublishedState, SavedMachine, read_machine, read_replica};
+use crate::error::{Error, ErrorKind, Result};
+use crate::node::{SavedMachine, read_machine, read_replica};
 
-/// Cluster node that opens at its first use.
+/// Maximum time to wait for a temporarily started node to remove an expired entry.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Cluster node that starts at its first use.
 #[derive(Debug)]
 pub(super) struct LazyNode {
     config: Arc<Config>,
     node: OnceCell<OpenNode>,
-    raft: SavedFolder<SavedMachine>,
-    replicas: SavedFolder<Option<Replica>>,
-    /// True once the node is open, or the engine is closed.
-    is_opened_or_closed: watch::Sender<bool>,
-    /// True once the engine is closed. Locked for reading while the node opens, so that closing waits for it.
+    machine_cache: FolderCache<SavedMachine>,
+    replica_cache: FolderCache<Option<Replica>>,
+    /// Set when the node starts or the engine closes, so that watches stop polling the data folders.
+    stop_polling: watch::Sender<bool>,
+    /// True once the engine is closed. Read-locked while the node starts, so that closing waits for the start.
     is_closed: RwLock<bool>,
 }
 
 impl LazyNode {
-    /// Returns the unopened node of a configuration, or None if it enables no cluster.
-    pub(super) fn of(config: &Arc<Config>) -> Option<Arc<Self>> {
-        // Until this process opens the node, its stores read the saved data from these folders.
-        let folders = NodeFolders::of(config.cluster()?);
-        let (raft, replicas) = (folders.raft.clone(), folders.replicas.clone());
-        Some(Arc::new(Self {
+    /// Creates the node without starting it. Returns None if the configuration enables no cluster.
+    pub(super) fn from_config(config: &Arc<Config>) -> Option<Self> {
+        let folders = NodeFolders::new(config.cluster()?);
+        Some(Self {
             config: Arc::clone(config),
             node: OnceCell::new(),
-            raft: SavedFolder::new(raft),
-            replicas: SavedFolder::new(replicas),
-            is_opened_or_closed: watch::Sender::new(false),
+            machine_cache: FolderCache::new(folders.raft_dir),
+            replica_cache: FolderCache::new(folders.crdt_dir),
+            stop_polling: watch::Sender::new(false),
             is_closed: RwLock::new(false),
-        }))
+        })
     }
 
-    /// Returns the node, and opens it if necessary. If another process runs the node, and this one only wants to use
-    /// it, this process becomes a client of that node.
+    /// Returns the node, or None if this process has not started it.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` after [`LazyNode::close`].
+    pub(super) async fn get_if_open(&self) -> Result<Option<&OpenNode>> {
+        if self.is_closed().await {
+            return Err(engine_closed());
+        }
+        Ok(self.node.get())
+    }
+
+    /// Returns the node, and starts it at the first call.
     ///
     /// # Errors
     /// As [`OpenNode::open`]; `UNAVAILABLE` after [`LazyNode::close`].
-    pub(super) async fn open(&self, purpose: Purpose) -> Result<&OpenNode> {
+    pub(super) async fn get_or_open(&self, purpose: Purpose) -> Result<&OpenNode> {
+        // Hold the lock until the node is open, so that `close` cannot miss the node.
         let is_closed = self.is_closed.read().await;
         if *is_closed {
-            return Err(closed());
+            return Err(engine_closed());
         }
-        let node = self.node.get_or_try_init(|| self.open_now(purpose)).await?;
-        self.is_opened_or_closed.send_replace(true);
+        let node = self.node.get_or_try_init(|| self.open_or_connect(purpose)).await?;
+
+        // Watches can now use the node instead of polling its files.
+        self.stop_polling.send_replace(true);
         if purpose == Purpose::RunNode {
-            // The folders stay open for long, so other processes need not wait for them.
-            node.announce();
+            node.mark_locks_as_long_lived();
         }
         Ok(node)
     }
 
-    async fn open_now(&self, purpose: Purpose) -> Result<OpenNode> {
-        let opened = OpenNode::open_for(purpose, self.options(), self.config.entries()).await;
-        match opened {
-            Err(error)
-                if purpose == Purpose::UseStores && error.kind() == ErrorKind::Unavailable =>
-            {
-                OpenNode::client_of_running_node(self.options())?.ok_or(error)
-            }
-            opened => opened,
+    async fn open_or_connect(&self, purpose: Purpose) -> Result<OpenNode> {
+        let error = match OpenNode::open_for(purpose, self.options(), self.config.entries()).await {
+            Ok(node) => return Ok(node),
+            Err(error) => error,
+        };
+
+        // Another process may already run the node. A client of that process is enough to use the stores.
+        if purpose == Purpose::UseStores
+            && error.kind() == ErrorKind::Unavailable
+            && let Some(client) = OpenNode::connect_to_other_process(self.options())?
+        {
+            return Ok(client);
         }
+        Err(error)
     }
 
-    /// Returns the node, or None if this process has not opened it.
+    /// Reads the Raft state machine from disk, without starting the node.
     ///
     /// # Errors
-    /// `UNAVAILABLE` after [`LazyNode::close`].
-    pub(super) async fn opened(&self) -> Result<Option<&OpenNode>> {
-        if self.is_closed().await { Err(closed()) } else { Ok(self.node.get()) }
+    /// `UNAVAILABLE` if the folder can't be read, `INTERNAL` if it is damaged.
+    pub(super) async fn read_saved_machine(&self) -> Result<SavedMachine> {
+        self.machine_cache.get_or_load(read_machine).await
     }
 
-    /// Reads the saved data of the Raft engine from its folder, which any process may have written.
+    /// Reads the CRDT replica from disk, without starting the node. Returns None if no replica was saved.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if it can't be read, `INTERNAL` if it is damaged.
-    pub(super) async fn saved_machine(&self) -> Result<SavedMachine> {
-        self.raft.read(read_machine).await
-    }
-
-    /// Reads the saved durable CRDT replica from its folder. Returns None if the folder has none.
-    ///
-    /// # Errors
-    /// As [`LazyNode::saved_machine`].
-    pub(super) async fn saved_replica(&self) -> Result<Option<Replica>> {
+    /// `UNAVAILABLE` if the folder can't be read, `INTERNAL` if it is damaged.
+    pub(super) async fn read_saved_replica(&self) -> Result<Option<Replica>> {
         let options = replica_options(&self.options().crdt);
-        self.replicas.read(move |copy| read_replica(copy, options)).await
+        self.replica_cache.get_or_load(move |files| read_replica(files, options)).await
     }
 
-    /// Checks that the data folders belong to this node.
+    /// Starts a temporary node, waits until it has removed an expired entry, and stops it again.
     ///
-    /// # Errors
-    /// As [`NodeFolders::check_owner`].
-    pub(super) fn check_owner(&self) -> Result<()> {
-        NodeFolders::of(self.options()).check_owner()
-    }
-
-    /// Runs the node until it has removed an expired entry, so that watches see the removal.
-    ///
-    /// `revision` is the last known one. [`LazyNode::close`] waits until this method is done.
+    /// [`LazyNode::close`] waits until this method is done.
     ///
     /// # Errors
     /// As [`OpenNode::open`]; `UNAVAILABLE` after [`LazyNode::close`].
-    pub(super) async fn remove_expired(&self, revision: u64) -> Result<()> {
+    pub(super) async fn remove_expired_with_temporary_node(
+        &self,
+        revision_before: u64,
+    ) -> Result<()> {
         let is_closed = self.is_closed.read().await;
         if *is_closed {
-            return Err(closed());
+            return Err(engine_closed());
         }
-        let node = OpenNode::open(self.options(), self.config.entries()).await?;
-        if let ClusterAccess::Node(handle) = node.session().access() {
-            // A node removes expired entries by itself. Each removal is a change, and creates a new revision.
-            let mut published = handle.published();
-            let is_done = |published: &PublishedState| published.machine.revision() > revision;
-            // Expired entries that are left after the timeout are removed the next time.
-            _ = timeout(REMOVAL_WAIT, published.wait_for(is_done)).await;
+
+        // A running node removes expired entries by itself, and each removal raises the revision.
+        let temporary_node = OpenNode::open(self.options(), self.config.entries()).await?;
+        if let ClusterAccess::Node(handle) = temporary_node.session().access() {
+            let mut node_state = handle.published();
+            let removal = node_state.wait_for(|state| state.machine.revision() > revision_before);
+            // After a timeout, the entry stays until the next attempt.
+            _ = timeout(REMOVAL_TIMEOUT, removal).await;
         }
-        node.close().await;
+        temporary_node.close().await;
         Ok(())
     }
 
-    /// Returns true if any process has written data to the folders.
+    /// Returns true if the node is running in this process, or has left data on disk.
     pub(super) fn has_data(&self) -> bool {
-        self.node.get().is_some() || !NodeFolders::of(self.options()).are_unused()
+        self.node.initialized() || self.folders().have_data()
     }
 
-    /// Returns true if a process has the data folders open.
-    pub(super) fn is_locked(&self) -> bool {
-        NodeFolders::of(self.options()).are_locked()
-    }
-
-    /// Returns true if the node is the only one of its cluster.
-    pub(super) fn is_only_node(&self) -> bool {
+    /// Returns true if the node is a server that accepts no connections from other nodes.
+    pub(super) fn is_standalone(&self) -> bool {
         let options = self.options();
         options.raft.role == RaftRole::Server && options.membership.socket_addr().is_none()
     }
 
-    /// Returns a value that becomes true once the node is open, or the engine is closed.
-    pub(super) fn is_opened_or_closed(&self) -> watch::Receiver<bool> {
-        self.is_opened_or_closed.subscribe()
+    /// Subscribes to a flag that is set when the node starts or the engine closes.
+    pub(super) fn subscribe_to_stop_polling(&self) -> watch::Receiver<bool> {
+        self.stop_polling.subscribe()
     }
 
     pub(super) async fn is_closed(&self) -> bool {
         *self.is_closed.read().await
     }
 
-    /// Closes the engine's access to the node, and stops the node if it is open.
+    /// Stops the node if it is running, and prevents later starts.
     pub(super) async fn close(&self) {
         *self.is_closed.write().await = true;
-        self.is_opened_or_closed.send_replace(true);
+        self.stop_polling.send_replace(true);
         if let Some(node) = self.node.get() {
             node.close().await;
         }
     }
 
+    pub(super) fn folders(&self) -> NodeFolders<'_> {
+        NodeFolders::new(self.options())
+    }
+
     fn options(&self) -> &ClusterOptions {
-        self.config.cluster().expect("a lazy node has a cluster")
+        self.config.cluster().expect("a node exists only if the configuration enables a cluster")
     }
 }
 
-/// Maximum time for which a node runs to remove expired entries.
-const REMOVAL_WAIT: Duration = Duration::from_secs(2);
+/// Weak reference to a [`LazyNode`], so that a leftover store or watch does not keep a dropped engine's node running.
+#[derive(Clone)]
+pub(super) struct WeakNode(Weak<LazyNode>);
+
+impl WeakNode {
+    pub(super) fn new(node: &Arc<LazyNode>) -> Self {
+        Self(Arc::downgrade(node))
+    }
+
+    /// Returns the node, or `CANCELED` if the engine was dropped.
+    pub(super) fn upgrade(&self) -> Result<Arc<LazyNode>> {
+        self.0.upgrade().ok_or_else(store_closed)
+    }
+}
+
+pub(super) fn store_closed() -> Error {
+    Error::new(ErrorKind::Canceled, "the store is closed")
+}

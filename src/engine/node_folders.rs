@@ -3,37 +3,45 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::config::{ClusterOptions, check_unnamed, is_of_unnamed_nodes, mark_owner};
+use crate::config::{ClusterOptions, default_folder};
 use crate::error::{Error, Result};
 use crate::node::{Disks, storage_error};
 use crate::private_files::folder_builder;
 use crate::storage::{DiskError, DiskErrorKind, StorageError};
 use crate::storage_fs::{self, FsDisk, Patience};
 
+/// Maximum time to wait for another process to release a folder lock. The wait restarts for each new lock holder.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Data folders of a node: one for the Raft engine, one for the CRDT replicas.
 pub(super) struct NodeFolders<'a> {
     options: &'a ClusterOptions,
-    pub(super) raft: PathBuf,
-    pub(super) replicas: PathBuf,
+    pub(super) raft_dir: PathBuf,
+    pub(super) crdt_dir: PathBuf,
 }
 
 impl<'a> NodeFolders<'a> {
-    pub(super) fn of(options: &'a ClusterOptions) -> Self {
-        let system = options.raft.data_dir.join("_sys");
-        Self { options, raft: system.join("raft"), replicas: system.join("kvcrdt") }
+    pub(super) fn new(options: &'a ClusterOptions) -> Self {
+        let system_dir = options.raft.data_dir.join("_sys");
+        Self { options, raft_dir: system_dir.join("raft"), crdt_dir: system_dir.join("kvcrdt") }
     }
 
-    /// Returns true if no node has written data to the folders.
-    pub(super) fn are_unused(&self) -> bool {
-        storage_fs::is_unused(&self.raft)
+    /// Returns true if a node has written data to the folders.
+    pub(super) fn have_data(&self) -> bool {
+        !storage_fs::is_unused(&self.raft_dir)
     }
 
-    /// Checks that the folders belong to this node, as far as that is known.
+    /// Returns true if a process has the folders open.
+    pub(super) fn are_locked(&self) -> bool {
+        storage_fs::is_locked(&self.raft_dir)
+    }
+
+    /// Checks that the node does not start empty while its data lies in a folder named after an old host name.
     ///
     /// # Errors
-    /// `INVALID` if the node has no name, and its data may be in another folder.
-    pub(super) fn check_owner(&self) -> Result<()> {
-        check_unnamed(&self.options.raft.data_dir)
+    /// `INVALID`, with the folders from which the user has to choose.
+    pub(super) fn check_no_data_is_left_behind(&self) -> Result<()> {
+        default_folder::check_no_data_is_left_behind(self.data_dir())
     }
 
     /// Checks that this process may write to the folders, if they exist.
@@ -41,57 +49,58 @@ impl<'a> NodeFolders<'a> {
     /// # Errors
     /// `UNAVAILABLE`, with the path of the folder.
     pub(super) fn check_writable(&self) -> Result<()> {
-        [&self.raft, &self.replicas].into_iter().try_for_each(|folder| {
-            let refusal = storage_fs::write_refusal(folder);
-            refusal.map_or(Ok(()), |error| Err(refused(folder, "written", &error)))
-        })
+        for folder in [&self.raft_dir, &self.crdt_dir] {
+            if let Some(cause) = storage_fs::write_refusal(folder) {
+                return Err(permission_error(folder, "can't be written", &cause));
+            }
+        }
+        Ok(())
     }
 
-    /// Returns true if a process has the folders open.
-    pub(super) fn are_locked(&self) -> bool {
-        storage_fs::is_locked(&self.raft)
-    }
-
-    /// Opens the folders, and creates missing ones. If other processes have them open, waits some seconds for each of
-    /// them.
+    /// Creates and locks the data folders. Waits a few seconds if another process holds the locks.
     ///
-    /// A process that runs `plimsoll node` keeps the folders open for long, so this method waits for it only if
-    /// `runs_node` is true: this process is then to run the node in its place.
-    pub(super) async fn open(&self, runs_node: bool) -> Result<Disks<FsDisk>> {
-        let patience = Patience { for_each: FOLDER_WAIT, waits_for_nodes: runs_node };
-        let is_new = self.are_unused();
-        // Opening a folder blocks its thread until other processes have closed the folder.
-        let (raft, replicas) = (self.raft.clone(), self.replicas.clone());
-        let opening = tokio::task::spawn_blocking(move || {
-            let open = |folder: &Path| FsDisk::open_within(folder, &patience);
-            Ok(Disks { raft: open(&raft)?, crdt: Some(open(&replicas)?) })
+    /// If a server (`plimsoll node`) holds the locks, this fails at once unless `wait_for_server_exit` is set.
+    pub(super) async fn open(&self, wait_for_server_exit: bool) -> Result<Disks<FsDisk>> {
+        let is_new = !self.have_data();
+
+        // Waiting for a file lock blocks the thread.
+        let lock_wait = Patience { for_each: LOCK_TIMEOUT, waits_for_nodes: wait_for_server_exit };
+        let raft_dir = self.raft_dir.clone();
+        let crdt_dir = self.crdt_dir.clone();
+        let open_task = tokio::task::spawn_blocking(move || {
+            let raft = FsDisk::open_within(&raft_dir, &lock_wait)?;
+            let crdt = FsDisk::open_within(&crdt_dir, &lock_wait)?;
+            Ok(Disks { raft, crdt: Some(crdt) })
         });
-        let opened = opening.await.expect("opening a folder does not panic");
-        let disks = opened.map_err(|error| self.explain(error))?;
-        // With this mark, a node without a name finds its folders after its host is renamed.
-        mark_owner(&self.options.name, &self.options.raft.data_dir, is_new);
+        let result = open_task.await.expect("opening a folder does not panic");
+        let disks = result.map_err(|error| self.diagnose_open_error(error))?;
+
+        // Record who owns the folder, so that the node finds its data even if the host is renamed.
+        default_folder::write_owner_marker(&self.options.name, self.data_dir(), is_new);
         Ok(disks)
     }
 
-    /// Returns the error for folders that could not be opened.
-    fn explain(&self, error: DiskError) -> Error {
-        // If the folder could not be created, a second attempt finds the reason.
-        let creation = folder_builder().recursive(true).create(&self.raft);
-        if let Some(refusal) = creation.err().filter(storage_fs::is_refusal) {
-            return refused(&self.options.raft.data_dir, "written", &refusal);
+    /// Converts a failure to open the data folders to an error that names the cause and the fix.
+    fn diagnose_open_error(&self, error: DiskError) -> Error {
+        // A `DiskError` does not show a missing permission. Repeat the creation of the folder to get the OS error.
+        let creation = folder_builder().recursive(true).create(&self.raft_dir);
+        if let Err(cause) = creation
+            && storage_fs::is_refusal(&cause)
+        {
+            return permission_error(self.data_dir(), "can't be written", &cause);
         }
         if error.kind == DiskErrorKind::Locked {
-            return Error::unavailable(format!("{error}; {}", self.remedy(&error)));
+            return Error::unavailable(format!("{error}; {}", self.hint_for_locked_folder(&error)));
         }
         storage_error(&StorageError::Disk(error))
     }
 
-    /// Returns the advice for a folder that another process has open.
-    fn remedy(&self, error: &DiskError) -> String {
+    /// Returns the part of an error message that tells the user what to do about a locked folder.
+    fn hint_for_locked_folder(&self, error: &DiskError) -> String {
         if !storage_fs::is_held_by_node(error) {
             return "wait until that process ends, or stop it".to_owned();
         }
-        if is_of_unnamed_nodes(&self.options.raft.data_dir) {
+        if default_folder::is_shared_by_unnamed_nodes(self.data_dir()) {
             return "stop that node, or give this one a name (cluster.name): nodes without a name share this \
                     folder, also those of other computers with the same home folder"
                 .to_owned();
@@ -105,24 +114,24 @@ impl<'a> NodeFolders<'a> {
                 .to_owned(),
         }
     }
+
+    fn data_dir(&self) -> &Path {
+        &self.options.raft.data_dir
+    }
 }
 
-/// Returns the error for a folder that can't be read.
-pub(super) fn unreadable(folder: &Path, error: DiskError) -> Error {
+/// Converts a failure to read a data folder to an error that names the cause.
+pub(super) fn read_error(folder: &Path, error: DiskError) -> Error {
     match storage_fs::read_refusal(folder) {
-        Some(refusal) => refused(folder, "read", &refusal),
+        Some(cause) => permission_error(folder, "can't be read", &cause),
         None => storage_error(&StorageError::Disk(error)),
     }
 }
 
-/// Returns the error for a folder without the necessary permission. `used` is `read` or `written`.
-fn refused(folder: &Path, used: &str, error: &std::io::Error) -> Error {
+fn permission_error(folder: &Path, problem: &str, cause: &std::io::Error) -> Error {
     Error::unavailable(format!(
-        "the data folder {} can't be {used}: {error}; check the permissions of the folder and its files",
+        "the data folder {} {problem}: {cause}; check the permissions of the folder and its files",
         folder.display()
     ))
     .with_retryable(false)
 }
-
-/// Maximum wait for each process that has the folders open.
-const FOLDER_WAIT: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ use crate::error::{Error, Result};
 pub struct HostAddress {
     /// Host name, or IP address without brackets.
     pub host: String,
-    /// Port, from 1.
+    /// Port number; never 0.
     pub port: u16,
 }
 

@@ -9,16 +9,16 @@ use crate::config::nodes::YamlMapping;
 use crate::error::{Error, Result};
 use crate::limits::{RAFT_FOUNDERS_MAX, RAFT_MEMBERS_MAX};
 
-/// Reads the section `raft`. The path of the data folder is empty if the section has none.
+/// Reads the `cluster.raft` section. Leaves `data_dir` empty if it is not configured.
 pub(super) fn read_raft(fields: &mut Fields<'_>) -> RaftOptions {
-    let founders = |given: &FieldValue<'_>| given.count_up_to(RAFT_FOUNDERS_MAX, "nodes");
-    let members = |given: &FieldValue<'_>| given.count_up_to(RAFT_MEMBERS_MAX, "nodes");
-    let duration = |given: &FieldValue<'_>| given.positive_duration();
+    let founders = |value: &FieldValue<'_>| value.count_up_to(RAFT_FOUNDERS_MAX, "nodes");
+    let members = |value: &FieldValue<'_>| value.count_up_to(RAFT_MEMBERS_MAX, "nodes");
+    let duration = |value: &FieldValue<'_>| value.positive_duration();
     // The caller replaces an empty path with the default data folder.
     let mut options = RaftOptions::new(PathBuf::new());
-    fields.read_into("data_dir", &mut options.data_dir, |given| given.path());
+    fields.read_into("data_dir", &mut options.data_dir, |value| value.path());
     fields.read_into("role", &mut options.role, role);
-    fields.read_into("eligible", &mut options.eligible, |given| given.boolean());
+    fields.read_into("eligible", &mut options.eligible, |value| value.boolean());
     fields.read_into("priority", &mut options.priority, priority);
     fields.read_into("bootstrap_expect", &mut options.bootstrap_expect, founders);
     fields.read_into("max_voters", &mut options.max_voters, members);
@@ -34,13 +34,13 @@ pub(super) fn read_raft(fields: &mut Fields<'_>) -> RaftOptions {
 /// Reads the section `crdt`.
 pub(super) fn read_crdt(fields: &mut Fields<'_>) -> CrdtOptions {
     let mut options = CrdtOptions::default();
-    fields.read_into("clock_bound", &mut options.clock_bound, |given| given.positive_duration());
+    fields.read_into("clock_bound", &mut options.clock_bound, |value| value.positive_duration());
     fields.read_into("max_tombstones", &mut options.max_tombstones, at_least_one);
-    fields.read_into("eviction_horizon", &mut options.eviction_horizon, |given| given.interval());
+    fields.read_into("eviction_horizon", &mut options.eviction_horizon, |value| value.interval());
     options
 }
 
-/// Reports numbers of nodes in the section `raft` that contradict each other.
+/// Checks that `bootstrap_expect`, `max_voters` and `max_standbys` are consistent.
 pub(super) fn check_members(options: &RaftOptions, fields: &Fields<'_>) {
     let &RaftOptions { bootstrap_expect: founders, max_voters, max_standbys, .. } = options;
     if max_voters == 0 {
@@ -50,7 +50,7 @@ pub(super) fn check_members(options: &RaftOptions, fields: &Fields<'_>) {
             "all {founders} nodes that create the cluster vote, but max_voters is {max_voters}; \
              write {max_voters} or fewer, or raise max_voters"
         );
-        report_pair(fields, "bootstrap_expect", "max_voters", Error::invalid(message));
+        report_conflict(fields, "bootstrap_expect", "max_voters", Error::invalid(message));
     }
     if max_voters + max_standbys > RAFT_MEMBERS_MAX {
         let message = format!(
@@ -58,7 +58,7 @@ pub(super) fn check_members(options: &RaftOptions, fields: &Fields<'_>) {
              members that a cluster can have; write fewer"
         );
         let error = Error::invalid(message).with_detail("limit", RAFT_MEMBERS_MAX);
-        report_pair(fields, "max_standbys", "max_voters", error);
+        report_conflict(fields, "max_standbys", "max_voters", error);
     }
 }
 
@@ -72,52 +72,53 @@ pub(super) fn check_timeouts(options: &RaftOptions, fields: &Fields<'_>) {
             "election_timeout is {election} and heartbeat_timeout {heartbeat}: one lost heartbeat \
              must not end a term; make election_timeout longer than two heartbeats"
         );
-        report_pair(fields, "election_timeout", "heartbeat_timeout", Error::invalid(message));
+        report_conflict(fields, "election_timeout", "heartbeat_timeout", Error::invalid(message));
     }
+    // A voter must not count as failed merely because an election is in progress.
     if options.failure_timeout <= options.election_timeout {
         let message = format!(
             "failure_timeout is {failure} and election_timeout {election}: no voter must be \
              replaced while a leader is elected; make failure_timeout longer"
         );
-        report_pair(fields, "failure_timeout", "election_timeout", Error::invalid(message));
+        report_conflict(fields, "failure_timeout", "election_timeout", Error::invalid(message));
     }
 }
 
-/// Reports a problem with two fields at the first one, or at the second one if only that is given.
-fn report_pair(fields: &Fields<'_>, first: &str, second: &str, error: Error) {
+/// Reports a conflict between two fields at `first`. Uses `second` instead if the user wrote only that field.
+fn report_conflict(fields: &Fields<'_>, first: &str, second: &str, error: Error) {
     let name = if fields.has(second) && !fields.has(first) { second } else { first };
     fields.report(name, error);
 }
 
 /// Writes the section `raft`.
 pub(super) fn write_raft(options: &RaftOptions, yaml: &mut YamlMapping) {
-    let mut own = yaml.nested();
-    own.path("data_dir", &options.data_dir);
-    own.text("role", role_name(options.role));
-    own.plain("eligible", options.eligible);
-    own.plain("priority", options.priority);
-    own.plain("bootstrap_expect", options.bootstrap_expect);
-    own.plain("max_voters", options.max_voters);
-    own.plain("max_standbys", options.max_standbys);
-    own.duration("heartbeat_timeout", options.heartbeat_timeout);
-    own.duration("election_timeout", options.election_timeout);
-    own.plain("snapshot_threshold", options.snapshot_threshold);
-    own.duration("clock_bound", options.clock_bound);
-    own.duration("failure_timeout", options.failure_timeout);
-    yaml.mapping("raft", own);
+    let mut section = yaml.new_section();
+    section.add_path("data_dir", &options.data_dir);
+    section.add_text("role", role_name(options.role));
+    section.add_unquoted("eligible", options.eligible);
+    section.add_unquoted("priority", options.priority);
+    section.add_unquoted("bootstrap_expect", options.bootstrap_expect);
+    section.add_unquoted("max_voters", options.max_voters);
+    section.add_unquoted("max_standbys", options.max_standbys);
+    section.add_duration("heartbeat_timeout", options.heartbeat_timeout);
+    section.add_duration("election_timeout", options.election_timeout);
+    section.add_unquoted("snapshot_threshold", options.snapshot_threshold);
+    section.add_duration("clock_bound", options.clock_bound);
+    section.add_duration("failure_timeout", options.failure_timeout);
+    yaml.add_mapping("raft", section);
 }
 
 /// Writes the section `crdt`.
 pub(super) fn write_crdt(options: &CrdtOptions, yaml: &mut YamlMapping) {
-    let mut own = yaml.nested();
-    own.duration("clock_bound", options.clock_bound);
-    own.plain("max_tombstones", options.max_tombstones);
-    own.interval("eviction_horizon", options.eviction_horizon);
-    yaml.mapping("crdt", own);
+    let mut section = yaml.new_section();
+    section.add_duration("clock_bound", options.clock_bound);
+    section.add_unquoted("max_tombstones", options.max_tombstones);
+    section.add_interval("eviction_horizon", options.eviction_horizon);
+    yaml.add_mapping("crdt", section);
 }
 
-fn role(given: &FieldValue<'_>) -> Result<RaftRole> {
-    match given.text()? {
+fn role(value: &FieldValue<'_>) -> Result<RaftRole> {
+    match value.text()? {
         "server" => Ok(RaftRole::Server),
         "client" => Ok(RaftRole::Client),
         other => Err(Error::invalid(format!("{other:?} is unknown; write server or client"))),
@@ -131,15 +132,15 @@ const fn role_name(role: RaftRole) -> &'static str {
     }
 }
 
-fn priority(given: &FieldValue<'_>) -> Result<u32> {
-    let priority = given.whole_number()?;
+fn priority(value: &FieldValue<'_>) -> Result<u32> {
+    let priority = value.whole_number()?;
     priority
         .try_into()
         .map_err(|_| Error::invalid(format!("{priority} is too large; write {} or less", u32::MAX)))
 }
 
-fn at_least_one(given: &FieldValue<'_>) -> Result<u64> {
-    match given.whole_number()? {
+fn at_least_one(value: &FieldValue<'_>) -> Result<u64> {
+    match value.whole_number()? {
         0 => Err(Error::invalid("0 is too few; write 1 or more")),
         number => Ok(number),
     }

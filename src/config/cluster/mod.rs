@@ -10,8 +10,8 @@
 //! TLS is not supported. The section `tls` is rejected with a message that recommends `secret_file`.
 
 mod address;
+pub(crate) mod default_folder;
 mod engines;
-mod machine;
 mod network;
 mod options;
 
@@ -24,40 +24,40 @@ use network::Listener;
 use options::{CLIENT_PORT, HTTP_PORT};
 
 pub use address::HostAddress;
-#[cfg(feature = "node")]
-pub(crate) use machine::{check_unnamed, is_of_unnamed_nodes, mark_owner};
 pub use options::{
     ClusterOptions, CrdtOptions, ListenOptions, MembershipOptions, RaftOptions, RaftRole,
 };
 
-/// Reads the section. Returns None if the cluster is not enabled.
+/// Reads the `cluster` section. Returns None if the cluster is disabled or a field is invalid.
 pub(super) fn read(mut fields: Fields<'_>) -> Option<ClusterOptions> {
     let context = fields.context;
     let environment = context.environment.unwrap_or(&Environment::Process);
-    let problems_before = context.problems.borrow().len();
-    let is_enabled = fields.optional("enabled", |given| given.boolean()).unwrap_or(false);
+    let problem_count_before = context.problems.borrow().len();
+    let is_enabled = fields.optional("enabled", |value| value.boolean()).unwrap_or(false);
     let name = fields.optional("name", node_name);
     let failure_domain = fields.optional("failure_domain", node_name);
-    let secret_file = fields.optional("secret_file", |given| given.path());
-    report_tls(&mut fields);
+    let secret_file = fields.optional("secret_file", |value| value.path());
+    reject_tls_section(&mut fields);
     let mut options = ClusterOptions {
-        name: name.clone().unwrap_or_else(|| machine::node_name(environment)),
+        name: name.clone().unwrap_or_else(|| default_folder::host_name(environment)),
         failure_domain,
         secret_file,
         membership: fields.nested("membership", network::read_membership),
-        client: fields.nested("client", |own| network::read_listener(own, CLIENT_PORT)),
-        http: fields.nested("http", |own| network::read_listener(own, HTTP_PORT)),
+        client: fields.nested("client", |section| network::read_listener(section, CLIENT_PORT)),
+        http: fields.nested("http", |section| network::read_listener(section, HTTP_PORT)),
         raft: fields.nested("raft", engines::read_raft),
         crdt: fields.nested("crdt", engines::read_crdt),
     };
     fields.report_unknown_fields();
+
     // If a field could not be read, checks that compare it with others would report false problems.
-    if !is_enabled || context.problems.borrow().len() > problems_before {
+    let has_invalid_field = context.problems.borrow().len() > problem_count_before;
+    if !is_enabled || has_invalid_field {
         return None;
     }
     check_combinations(&options, &fields);
     if options.raft.data_dir.as_os_str().is_empty() {
-        match machine::data_dir(name.as_deref(), environment) {
+        match default_folder::data_dir(name.as_deref(), environment) {
             Some(folder) => options.raft.data_dir = folder,
             None => {
                 let remedy = "the field is missing, and its default needs a home folder; set HOME, \
@@ -69,15 +69,15 @@ pub(super) fn read(mut fields: Fields<'_>) -> Option<ClusterOptions> {
     Some(options)
 }
 
-/// Writes the fields of an enabled section `cluster`.
+/// Writes the `cluster` section, with `enabled: true`.
 pub(super) fn write(options: &ClusterOptions, yaml: &mut YamlMapping) {
-    yaml.plain("enabled", true);
-    yaml.text("name", &options.name);
+    yaml.add_unquoted("enabled", true);
+    yaml.add_text("name", &options.name);
     if let Some(domain) = &options.failure_domain {
-        yaml.text("failure_domain", domain);
+        yaml.add_text("failure_domain", domain);
     }
     if let Some(file) = &options.secret_file {
-        yaml.path("secret_file", file);
+        yaml.add_path("secret_file", file);
     }
     network::write_membership(&options.membership, yaml);
     network::write_listener("client", &options.client, CLIENT_PORT, yaml);
@@ -94,10 +94,13 @@ fn check_combinations(options: &ClusterOptions, fields: &Fields<'_>) {
     let client = listener("client", options.client.socket_addr());
     let http = listener("http", options.http.socket_addr());
     let is_client = options.raft.role == RaftRole::Client;
-    membership.check_port(&[]);
+
+    membership.check_port_has_address();
     network::check_membership(&options.membership, is_client, &membership.fields);
-    client.check_port(&[&membership]);
-    http.check_port(&[&membership, &client]);
+    client.check_port_has_address();
+    client.check_port_differs_from(&[&membership]);
+    http.check_port_has_address();
+    http.check_port_differs_from(&[&membership, &client]);
 
     let raft = fields.section("raft");
     engines::check_members(&options.raft, &raft);
@@ -107,10 +110,10 @@ fn check_combinations(options: &ClusterOptions, fields: &Fields<'_>) {
 }
 
 fn check_secret(options: &ClusterOptions, fields: &Fields<'_>) {
-    let is_open = options.membership.bind_addr.is_some()
+    let uses_network = options.membership.bind_addr.is_some()
         || !options.membership.join_addrs.is_empty()
         || options.client.bind_addr.is_some();
-    if is_open && options.secret_file.is_none() {
+    if uses_network && options.secret_file.is_none() {
         let remedy = "the field is missing; connections to other nodes and clients need a shared \
                       secret, so add one such as secret_file: cluster.secret";
         fields.report("secret_file", Error::invalid(remedy));
@@ -118,16 +121,16 @@ fn check_secret(options: &ClusterOptions, fields: &Fields<'_>) {
 }
 
 fn check_role(options: &ClusterOptions, raft: &Fields<'_>) {
-    let expected = options.raft.bootstrap_expect;
+    let expected_nodes = options.raft.bootstrap_expect;
     if options.raft.role == RaftRole::Client {
         if options.membership.join_addrs.is_empty() {
             let remedy = "a client needs the address of a server; add membership.join_addrs, or \
                           write server";
             raft.report("role", Error::invalid(remedy));
         }
-    } else if expected != 1 && options.membership.bind_addr.is_none() {
+    } else if expected_nodes != 1 && options.membership.bind_addr.is_none() {
         let message = format!(
-            "with {expected} this node waits for other nodes, but they can't connect to it; add \
+            "with {expected_nodes} this node waits for other nodes, but they can't connect to it; add \
              membership.bind_addr, or write 1"
         );
         raft.report("bootstrap_expect", Error::invalid(message));
@@ -135,13 +138,13 @@ fn check_role(options: &ClusterOptions, raft: &Fields<'_>) {
 }
 
 /// Reads the section `tls`, and reports that it is not supported.
-fn report_tls(fields: &mut Fields<'_>) {
+fn reject_tls_section(fields: &mut Fields<'_>) {
     let Some(mut tls) = fields.mapping("tls") else {
         return;
     };
-    // Otherwise its fields would be reported as unknown too.
+    // Read the usual TLS fields, so that they are not also reported as unknown.
     for name in ["ca", "cert", "key"] {
-        tls.optional(name, |given| given.name().map(drop));
+        tls.optional(name, |value| value.name().map(str::to_owned));
     }
     let remedy = "TLS between nodes is not supported; remove the section, and name a file with the \
                   secret of the cluster in secret_file";
@@ -149,8 +152,8 @@ fn report_tls(fields: &mut Fields<'_>) {
     tls.report_unknown_fields();
 }
 
-fn node_name(given: &FieldValue<'_>) -> Result<String> {
-    let name = given.text()?;
+fn node_name(value: &FieldValue<'_>) -> Result<String> {
+    let name = value.text()?;
     check_name(name).map(|()| name.to_owned())
 }
 

@@ -13,15 +13,15 @@ use crate::limits::RAFT_MEMBERS_MAX;
 pub(super) fn read_listener(fields: &mut Fields<'_>, default_port: u16) -> ListenOptions {
     let mut options = ListenOptions::new(default_port);
     options.bind_addr = fields.optional("bind_addr", bind_addr);
-    fields.read_into("bind_port", &mut options.bind_port, |given| given.port(default_port));
+    fields.read_into("bind_port", &mut options.bind_port, |value| value.port(default_port));
     options
 }
 
 /// Reads the section `membership`.
 pub(super) fn read_membership(fields: &mut Fields<'_>) -> MembershipOptions {
     let ListenOptions { bind_addr, bind_port } = read_listener(fields, MEMBERSHIP_PORT);
-    let advertise_addr = fields.optional("advertise_addr", |given| address(given, bind_port));
-    let join_addrs = fields.list("join_addrs", |given| address(given, MEMBERSHIP_PORT));
+    let advertise_addr = fields.optional("advertise_addr", |value| address(value, bind_port));
+    let join_addrs = fields.list("join_addrs", |value| address(value, MEMBERSHIP_PORT));
     let join_addrs = join_addrs.unwrap_or_default();
     if join_addrs.len() > RAFT_MEMBERS_MAX {
         let message = format!(
@@ -60,7 +60,7 @@ pub(super) fn check_membership(options: &MembershipOptions, is_client: bool, fie
     }
 }
 
-/// Section with an address to listen on.
+/// Configuration section with an address to listen on: `membership`, `client` or `http`.
 pub(super) struct Listener<'a> {
     pub(super) section: &'static str,
     pub(super) fields: Fields<'a>,
@@ -69,78 +69,80 @@ pub(super) struct Listener<'a> {
 }
 
 impl Listener<'_> {
-    /// Reports a port without an address, and a port that an earlier section uses.
-    pub(super) fn check_port(&self, earlier_sections: &[&Self]) {
-        let Some(address) = self.address else {
-            if self.fields.has("bind_port") {
-                let remedy = "the port stays closed without an address; add bind_addr, such as \
-                              127.0.0.1, or remove bind_port";
-                self.fields.report("bind_port", Error::invalid(remedy));
-            }
-            return;
-        };
-        let is_taken = |other: &&&Self| {
-            other.address.is_some_and(|taken| {
-                let is_shared = address.ip() == taken.ip()
-                    || address.ip().is_unspecified()
-                    || taken.ip().is_unspecified();
-                is_shared && address.port() == taken.port()
-            })
-        };
-        if let Some(other) = earlier_sections.iter().find(is_taken) {
-            let message = format!(
-                "cluster.{} and cluster.{} both use the port {}; write another port in one of them",
-                self.section,
-                other.section,
-                address.port()
-            );
-            // If only one of the two sections sets its port, the problem is reported there.
-            let is_default = !self.fields.has("bind_port") && other.fields.has("bind_port");
-            let fields = if is_default { &other.fields } else { &self.fields };
-            fields.report("bind_port", Error::invalid(message));
+    /// Reports a problem if `bind_port` is configured without `bind_addr`.
+    pub(super) fn check_port_has_address(&self) {
+        if self.address.is_none() && self.fields.has("bind_port") {
+            let remedy = "the port stays closed without an address; add bind_addr, such as \
+                          127.0.0.1, or remove bind_port";
+            self.fields.report("bind_port", Error::invalid(remedy));
         }
+    }
+
+    /// Reports a problem if one of the other listeners uses the same address and port.
+    pub(super) fn check_port_differs_from(&self, others: &[&Self]) {
+        let Some(address) = self.address else { return };
+        let Some(other) = others.iter().find(|other| other.listens_on(address)) else { return };
+        let message = format!(
+            "cluster.{} and cluster.{} both use the port {}; write another port in one of them",
+            self.section,
+            other.section,
+            address.port()
+        );
+        // Point the error at a `bind_port` that the user has written.
+        let only_other_sets_port = !self.fields.has("bind_port") && other.fields.has("bind_port");
+        let fields = if only_other_sets_port { &other.fields } else { &self.fields };
+        fields.report("bind_port", Error::invalid(message));
+    }
+
+    fn listens_on(&self, address: SocketAddr) -> bool {
+        let Some(bound) = self.address else { return false };
+        // The unspecified address, such as 0.0.0.0, overlaps with every address.
+        let ips_overlap = bound.ip() == address.ip()
+            || bound.ip().is_unspecified()
+            || address.ip().is_unspecified();
+        ips_overlap && bound.port() == address.port()
     }
 }
 
 /// Writes the section `membership`.
 pub(super) fn write_membership(options: &MembershipOptions, yaml: &mut YamlMapping) {
-    let mut own = yaml.nested();
+    let mut section = yaml.new_section();
     let listen = ListenOptions { bind_addr: options.bind_addr, bind_port: options.bind_port };
-    write_listen(&listen, MEMBERSHIP_PORT, &mut own);
+    write_listen(&listen, MEMBERSHIP_PORT, &mut section);
     if let Some(address) = &options.advertise_addr {
-        own.text("advertise_addr", &address.to_string());
+        section.add_text("advertise_addr", &address.to_string());
     }
-    own.texts("join_addrs", options.join_addrs.iter().map(HostAddress::to_string));
-    yaml.mapping("membership", own);
+    section.add_texts("join_addrs", options.join_addrs.iter().map(HostAddress::to_string));
+    yaml.add_mapping("membership", section);
 }
 
 /// Writes the section `client` or `http`.
 pub(super) fn write_listener(
-    section: &str,
+    name: &str,
     options: &ListenOptions,
     default_port: u16,
     yaml: &mut YamlMapping,
 ) {
-    let mut own = yaml.nested();
-    write_listen(options, default_port, &mut own);
-    yaml.mapping(section, own);
+    let mut section = yaml.new_section();
+    write_listen(options, default_port, &mut section);
+    yaml.add_mapping(name, section);
 }
 
 fn write_listen(options: &ListenOptions, default_port: u16, yaml: &mut YamlMapping) {
     if let Some(address) = options.bind_addr {
-        yaml.text("bind_addr", &address.to_string());
+        yaml.add_text("bind_addr", &address.to_string());
     }
     if options.bind_addr.is_some() || options.bind_port != default_port {
-        yaml.plain("bind_port", options.bind_port);
+        yaml.add_unquoted("bind_port", options.bind_port);
     }
 }
 
-fn address(given: &FieldValue<'_>, default_port: u16) -> Result<HostAddress> {
-    HostAddress::parse(given.text()?.trim(), default_port)
+fn address(value: &FieldValue<'_>, default_port: u16) -> Result<HostAddress> {
+    HostAddress::parse(value.text()?.trim(), default_port)
 }
 
-fn bind_addr(given: &FieldValue<'_>) -> Result<IpAddr> {
-    let text = given.text()?.trim();
+fn bind_addr(value: &FieldValue<'_>) -> Result<IpAddr> {
+    let text = value.text()?.trim();
     text.parse().map_err(|_| {
         Error::invalid(format!(
             "{text:?} is no IP address; write one of this machine, such as 127.0.0.1, or 0.0.0.0 for \

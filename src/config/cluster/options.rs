@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::address::HostAddress;
 
-/// Options of a cluster node. A configuration with these options has its cluster enabled.
+/// Options of a cluster node, from the `cluster` section of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterOptions {
     /// Name of the node, unique in the cluster. It consists of letters, digits, `.`, `_` and `-`, and starts with a
@@ -53,10 +53,11 @@ impl ClusterOptions {
 /// Addresses for the connections between the nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipOptions {
-    /// IP address that accepts other nodes; `0.0.0.0` or `::` for all addresses of the machine. With None, the default,
-    /// the node stays alone.
+    /// IP address on which the node listens for other nodes; `0.0.0.0` or `::` for all addresses of the machine.
+    ///
+    /// By default it is not set: the node is standalone, and accepts no other nodes.
     pub bind_addr: Option<IpAddr>,
-    /// Port that accepts other nodes, from 1; default 7946.
+    /// Port on which the node listens for other nodes; never 0. The default is 7946.
     pub bind_port: u16,
     /// Address at which other nodes reach this one; None if it is `bind_addr` with `bind_port`.
     pub advertise_addr: Option<HostAddress>,
@@ -65,18 +66,18 @@ pub struct MembershipOptions {
 }
 
 impl MembershipOptions {
-    /// Returns the socket address that accepts other nodes, or None if the node stays alone.
+    /// Returns the address on which the node listens for other nodes, or None if `bind_addr` is not set.
     #[must_use]
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         Some(SocketAddr::new(self.bind_addr?, self.bind_port))
     }
 
-    /// Returns the address at which other nodes reach this one, or None if the node stays alone.
+    /// Returns the address at which other nodes reach this one, or None if `bind_addr` is not set.
     #[must_use]
     pub fn advertised(&self) -> Option<HostAddress> {
         let bound = self.bind_addr?;
-        let own = || HostAddress { host: bound.to_string(), port: self.bind_port };
-        Some(self.advertise_addr.clone().unwrap_or_else(own))
+        let section = || HostAddress { host: bound.to_string(), port: self.bind_port };
+        Some(self.advertise_addr.clone().unwrap_or_else(section))
     }
 }
 
@@ -90,9 +91,9 @@ impl Default for MembershipOptions {
 /// Address that accepts clients or HTTP requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenOptions {
-    /// IP address to listen on. With None, the default, the port stays closed.
+    /// IP address to listen on. By default it is not set, which keeps the port closed.
     pub bind_addr: Option<IpAddr>,
-    /// Port to listen on, from 1.
+    /// Port to listen on; never 0.
     pub bind_port: u16,
 }
 
@@ -146,9 +147,9 @@ pub struct RaftOptions {
     ///
     /// It must be longer than two heartbeats.
     pub election_timeout: Duration,
-    /// Number of applied log entries between two snapshots, at least; default 8,192.
+    /// Minimum number of applied log entries between two snapshots; default 8,192.
     pub snapshot_threshold: u64,
-    /// Maximum difference between clocks that count as correct; default 10 s.
+    /// Maximum tolerated clock skew between nodes; default 10 s.
     pub clock_bound: Duration,
     /// Time for which a voter may be unreachable before a standby replaces it; default 10 min.
     pub failure_timeout: Duration,
@@ -178,13 +179,13 @@ impl RaftOptions {
 /// Options of a node's CRDT engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CrdtOptions {
-    /// Maximum difference between the clocks of the nodes; default 5 s.
+    /// Assumed upper bound of the clock skew between nodes; default 5 s.
     ///
-    /// Writes fail if clocks differ by more than half of it.
+    /// Writes already fail if clocks differ by more than half of this bound.
     pub clock_bound: Duration,
     /// Maximum number of deleted and expired entries that the node remembers; default 1,000,000.
     pub max_tombstones: u64,
-    /// Time after which an absent member is evicted. Only None, the default, is supported: members are never evicted.
+    /// Reserved for evicting long-absent members, which is not implemented. Must be None, the default.
     pub eviction_horizon: Option<Duration>,
 }
 

@@ -1,0 +1,179 @@
+//! Watch on a Raft store whose node this process has not started.
+//!
+//! The watch polls the node's files for the changes of other processes. Once this process starts the node, the watch
+//! continues on the node, after the last change that it has reported.
+//!
+//! An expiry becomes a change only when a running node removes the entry. If no process runs the node, the watch
+//! therefore starts a temporary node for the removal.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::timeout;
+
+use super::lazy_node::{LazyNode, WeakNode, store_closed};
+use super::node::{OpenNode, Purpose};
+use crate::clock::{Clock as _, UnixMillis};
+use crate::entry::{Change, Version};
+use crate::error::Result;
+use crate::keyspace::Keyspace;
+use crate::kv::StateMachine;
+use crate::node::SavedMachine;
+use crate::policy::Rights;
+use crate::store::{
+    ChangeSource, NextChange, RaftStore, Store as _, WallClock, Watch, WatchCursor, WatchQuery,
+};
+
+/// Minimum pause between two polls of the node's files.
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
+/// Length of the pause after a poll, as a multiple of the time that the poll took.
+const POLL_PAUSE_FACTOR: u32 = 4;
+/// Minimum time between two attempts to remove the same expired entry.
+const REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Watch that polls the files of a Raft store for the changes of other processes.
+pub(super) struct PollingWatch {
+    node: WeakNode,
+    keyspace: Keyspace,
+    query: WatchQuery,
+    rights: Rights,
+    /// Position after the last reported change, or None until the store is first written.
+    cursor: Option<WatchCursor>,
+    last_removal: Option<RemovalAttempt>,
+    /// The watch on the running node, which replaces polling once this process starts the node.
+    live_watch: Option<Watch>,
+}
+
+/// Attempt to remove an expired entry.
+#[derive(Clone, Copy)]
+struct RemovalAttempt {
+    entry_deadline: UnixMillis,
+    started_at: Instant,
+}
+
+impl PollingWatch {
+    pub(super) fn new(
+        node: &WeakNode,
+        keyspace: &Keyspace,
+        query: &WatchQuery,
+        rights: &Rights,
+        cursor: Option<WatchCursor>,
+    ) -> Self {
+        Self {
+            node: node.clone(),
+            keyspace: keyspace.clone(),
+            query: query.clone(),
+            rights: rights.clone(),
+            cursor,
+            last_removal: None,
+            live_watch: None,
+        }
+    }
+
+    async fn next_change(&mut self) -> Result<Change> {
+        loop {
+            if let Some(live_watch) = &mut self.live_watch {
+                let no_timeout = None;
+                return live_watch.next(no_timeout).await?.ok_or_else(store_closed);
+            }
+
+            let poll_start = Instant::now();
+            let lazy_node = self.node.upgrade()?;
+            if lazy_node.is_closed().await {
+                return Err(store_closed());
+            }
+            if let Some(running_node) = lazy_node.get_if_open().await? {
+                self.switch_to_live_watch(running_node).await?;
+                continue;
+            }
+
+            // The node is not running in this process, so look for changes on disk.
+            if let Some(change) = self.poll_disk(lazy_node).await? {
+                return Ok(change);
+            }
+            pause_after_poll(&self.node, poll_start.elapsed()).await?;
+        }
+    }
+
+    async fn switch_to_live_watch(&mut self, node: &OpenNode) -> Result<()> {
+        let store = RaftStore::new(Arc::clone(node.session()), self.keyspace.clone());
+        let live_watch = match &self.cursor {
+            // Continue after the last reported change.
+            Some(cursor) => store.watch(&cursor.query(), &self.rights).await?,
+            None => store.watch_from_beginning(&self.query, &self.rights).await?,
+        };
+        self.live_watch = Some(live_watch);
+        Ok(())
+    }
+
+    /// Returns the next change in the node's files, or None if the files show no new change.
+    async fn poll_disk(&mut self, node: Arc<LazyNode>) -> Result<Option<Change>> {
+        let machine = match node.read_saved_machine().await? {
+            SavedMachine::Whole(machine) => machine,
+            // The node has not bootstrapped or joined a cluster yet, so there are no changes.
+            SavedMachine::Unfounded => return Ok(None),
+            // Other members have joined, so the files don't show what is committed. Start the node instead.
+            SavedMachine::Shared => {
+                node.get_or_open(Purpose::UseStores).await?;
+                return Ok(None);
+            }
+        };
+        let cursor = match &mut self.cursor {
+            Some(cursor) => cursor,
+            None => self.cursor.insert(self.initial_cursor(&machine)?),
+        };
+        let change = cursor.next(&machine)?;
+        if change.is_none() {
+            // Removing an expired entry creates a change for the next poll.
+            self.remove_expired_entry(node, &machine).await;
+        }
+        Ok(change)
+    }
+
+    /// Returns the cursor for a watch that began before the store's first write.
+    fn initial_cursor(&self, machine: &StateMachine) -> Result<WatchCursor> {
+        let before_first_change = Version::Numbered { epoch: machine.epoch(), revision: 0 };
+        let after = self.query.after.unwrap_or(before_first_change);
+        let query = WatchQuery { after: Some(after), ..self.query.clone() };
+        WatchCursor::new(machine, &self.keyspace, &query, &self.rights)
+    }
+
+    /// Starts a temporary node to remove an expired entry, unless another process runs the node and removes it.
+    async fn remove_expired_entry(&mut self, node: Arc<LazyNode>, machine: &StateMachine) {
+        let Some(entry_deadline) = machine.next_deadline() else { return };
+        if entry_deadline > WallClock::new().now() {
+            return;
+        }
+        let was_just_tried = self.last_removal.is_some_and(|attempt| {
+            attempt.entry_deadline == entry_deadline
+                && attempt.started_at.elapsed() < REMOVAL_RETRY_DELAY
+        });
+        let runs_in_other_process = || node.folders().are_locked();
+        if was_just_tried || runs_in_other_process() {
+            return;
+        }
+        self.last_removal = Some(RemovalAttempt { entry_deadline, started_at: Instant::now() });
+
+        // Spawn a task, so that the removal finishes even if the watch times out.
+        let revision = machine.revision();
+        let removal =
+            tokio::spawn(async move { node.remove_expired_with_temporary_node(revision).await });
+        // Ignore errors such as a full disk: the next process that writes removes the entry.
+        _ = removal.await;
+    }
+}
+
+impl ChangeSource for PollingWatch {
+    fn next(&mut self) -> NextChange<'_> {
+        Box::pin(self.next_change())
+    }
+}
+
+/// Sleeps until the next poll is due. Wakes early if the node starts or the engine closes.
+async fn pause_after_poll(node: &WeakNode, poll_duration: Duration) -> Result<()> {
+    // Pause longer after a slow poll of a large store, to leave time for the writing process.
+    let pause = POLL_PAUSE_MIN.max(POLL_PAUSE_FACTOR * poll_duration);
+    let mut stop_polling = node.upgrade()?.subscribe_to_stop_polling();
+    _ = timeout(pause, stop_polling.wait_for(|should_stop| *should_stop)).await;
+    Ok(())
+}

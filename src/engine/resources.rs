@@ -1,0 +1,269 @@
+//! The stores, the databases and the cluster node that a configuration names. Each opens at its first use.
+//!
+//! SQL tables and the data folders of a standalone node are created by the first write. Only [`Resources::start`], for
+//! entries with `auto_start`, creates them in advance.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+#[cfg(feature = "node")]
+use std::time::Duration;
+
+use tokio::sync::OnceCell;
+
+#[cfg(feature = "node")]
+use super::lazy_node::LazyNode;
+#[cfg(feature = "node")]
+use super::lazy_store::{LazyStore, ReplicatedKind};
+#[cfg(feature = "node")]
+use super::node::Purpose;
+use crate::config::{Config, EntryId, EntryKind, RegistryEntry};
+use crate::error::{Error, Result};
+#[cfg(feature = "postgres")]
+use crate::sql::PostgresDatabase;
+#[cfg(feature = "sql")]
+use crate::sql::{Database, SqliteDatabase, SqliteFile};
+#[cfg(feature = "sql")]
+use crate::store::SqlStore;
+use crate::store::{MemoryStore, Store};
+use crate::value::Value;
+
+/// Stores, databases and cluster node of an engine.
+pub(super) struct Resources {
+    config: Arc<Config>,
+    /// Stores by id. A cell is empty until its store is opened.
+    stores: BTreeMap<EntryId, OnceCell<Arc<dyn Store>>>,
+    /// Databases by id. Each opens its file or connections at its first use.
+    #[cfg(feature = "sql")]
+    databases: BTreeMap<EntryId, Database>,
+    /// Cluster node of this process, or None if the configuration enables no cluster.
+    #[cfg(feature = "node")]
+    node: Option<Arc<LazyNode>>,
+}
+
+impl Resources {
+    pub(super) fn new(config: Arc<Config>) -> Self {
+        let store_entries = config.entries().iter().filter(|entry| entry.kind().is_store());
+        Self {
+            stores: store_entries.map(|entry| (entry.id().clone(), OnceCell::new())).collect(),
+            #[cfg(feature = "sql")]
+            databases: create_databases(&config),
+            #[cfg(feature = "node")]
+            node: LazyNode::from_config(&config).map(Arc::new),
+            config,
+        }
+    }
+
+    pub(super) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(super) fn store_ids(&self) -> impl Iterator<Item = &str> {
+        self.stores.keys().map(EntryId::as_str)
+    }
+
+    #[cfg(feature = "node")]
+    pub(super) fn node(&self) -> Option<&LazyNode> {
+        self.node.as_deref()
+    }
+
+    /// Opens a store or database that is configured with `auto_start`, and creates missing tables and folders.
+    pub(super) async fn start(&self, entry: &RegistryEntry) -> Result<()> {
+        #[cfg(feature = "sql")]
+        if let Some(database) = self.databases.get(entry.id()) {
+            return database.check().await.map_err(|error| add_entry_context(entry, error));
+        }
+        match entry.kind() {
+            // A policy has nothing to open.
+            EntryKind::Policy(_) => Ok(()),
+            // A `kv` entry only points to a store, so start that store.
+            EntryKind::Kv(kv) => self.start_store(self.referenced_entry(kv.store())).await,
+            _ => self.start_store(entry).await,
+        }
+    }
+
+    async fn start_store(&self, entry: &RegistryEntry) -> Result<()> {
+        self.create_storage(entry).await.map_err(|error| add_entry_context(entry, error))?;
+        self.store(entry).await?;
+        Ok(())
+    }
+
+    /// Creates the SQL table or the data folders of a store, instead of leaving that to the first write.
+    async fn create_storage(&self, entry: &RegistryEntry) -> Result<()> {
+        match entry.kind() {
+            #[cfg(feature = "sql")]
+            EntryKind::SqlStore(sql) if sql.options().create_table => {
+                self.check_sqlite_folder_can_be_created(sql.database())?;
+                let database = self.databases[sql.database()].clone();
+                database.create_folder()?;
+                // Open a temporary store, which creates the table.
+                SqlStore::open(database, sql.options().clone()).await?;
+                Ok(())
+            }
+            #[cfg(feature = "node")]
+            EntryKind::RaftStore(_) | EntryKind::CrdtStore(_) => {
+                // Opening the node creates its data folders.
+                let node = self.node().ok_or_else(|| no_cluster_error(entry))?;
+                node.get_or_open(Purpose::UseStores).await?;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns a configured store, and opens the store at the first call.
+    pub(super) async fn store(&self, entry: &RegistryEntry) -> Result<Arc<dyn Store>> {
+        let cell = self.stores.get(entry.id()).ok_or_else(|| not_a_store_error(entry))?;
+        let store = cell.get_or_try_init(|| self.open_store(entry)).await;
+        store.cloned().map_err(|error| add_entry_context(entry, error))
+    }
+
+    async fn open_store(&self, entry: &RegistryEntry) -> Result<Arc<dyn Store>> {
+        match entry.kind() {
+            EntryKind::MemoryStore(options) => Ok(MemoryStore::open(*options)),
+            #[cfg(feature = "sql")]
+            EntryKind::SqlStore(sql) => {
+                let database = self.databases[sql.database()].clone();
+                // Report a wrong path now, not when the first write creates the table.
+                if sql.options().create_table {
+                    self.check_sqlite_folder_can_be_created(sql.database())?;
+                }
+                Ok(SqlStore::open_existing(database, sql.options().clone()).await?)
+            }
+            #[cfg(feature = "node")]
+            EntryKind::RaftStore(options) => {
+                self.open_replicated_store(entry, ReplicatedKind::Raft(options.clone())).await
+            }
+            #[cfg(feature = "node")]
+            EntryKind::CrdtStore(options) => {
+                self.open_replicated_store(entry, ReplicatedKind::Crdt(options.clone())).await
+            }
+            #[cfg(not(feature = "node"))]
+            EntryKind::RaftStore(_) | EntryKind::CrdtStore(_) => Err(self.no_node_error(entry)),
+            _ => Err(not_a_store_error(entry)),
+        }
+    }
+
+    #[cfg(feature = "node")]
+    async fn open_replicated_store(
+        &self,
+        entry: &RegistryEntry,
+        kind: ReplicatedKind,
+    ) -> Result<Arc<dyn Store>> {
+        let lazy_node = self.node.as_ref().ok_or_else(|| no_cluster_error(entry))?;
+
+        // Don't start a standalone node before the first write: a running node locks out other processes.
+        if lazy_node.is_standalone() {
+            let store = LazyStore::new(lazy_node, kind);
+            store.check_saved_data_is_readable().await?;
+            return Ok(Arc::new(store));
+        }
+
+        // Don't wait for the other members, which may be down for long. Each request reports their absence.
+        let sync_timeout = Duration::ZERO;
+        match lazy_node.get_or_open(Purpose::UseStores).await {
+            Ok(node) => Ok(kind.open_store(node, sync_timeout).await),
+            // Another process runs the node and accepts no clients. The data on disk is still readable.
+            Err(_) if lazy_node.folders().are_locked() => {
+                Ok(Arc::new(LazyStore::new(lazy_node, kind)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the error for a replicated store in a build that can't run a node.
+    #[cfg(not(feature = "node"))]
+    fn no_node_error(&self, entry: &RegistryEntry) -> Error {
+        if self.config.cluster().is_none() {
+            return no_cluster_error(entry);
+        }
+        let kind = entry.kind().name();
+        let message =
+            format!("a {kind} needs the feature node, which this build lacks; add it to the build");
+        Error::unavailable(message).with_retryable(false)
+    }
+
+    /// Checks that the folder of an SQLite file exists or can be created. Other databases pass the check.
+    #[cfg(feature = "sql")]
+    fn check_sqlite_folder_can_be_created(&self, database_id: &EntryId) -> Result<()> {
+        let entry = self.referenced_entry(database_id);
+        let EntryKind::SqliteDatabase(options) = entry.kind() else { return Ok(()) };
+        let SqliteFile::Path(file) = &options.file else { return Ok(()) };
+        let Some(folder) = file.parent() else { return Ok(()) };
+        let Some(parent) = folder.parent() else { return Ok(()) };
+
+        // Only one folder level is ever created, so that a typo does not create a whole tree.
+        let parent_is_working_directory = parent.as_os_str().is_empty();
+        if folder.is_dir() || parent_is_working_directory || parent.is_dir() {
+            return Ok(());
+        }
+        let error = Error::invalid(format!(
+            "file: the folder {} can't be made: there is no folder {}; make it, or correct the path",
+            folder.display(),
+            parent.display()
+        ));
+        Err(add_entry_context(entry, error.with_detail("field", "file")))
+    }
+
+    fn referenced_entry(&self, id: &EntryId) -> &RegistryEntry {
+        self.config.entry(id.as_str()).expect("a valid configuration has no dangling references")
+    }
+
+    /// Closes the open stores, then the databases and the node that they use.
+    pub(super) async fn close(&self) {
+        for store in self.stores.values().filter_map(OnceCell::get) {
+            store.close().await;
+        }
+        #[cfg(feature = "sql")]
+        for database in self.databases.values() {
+            database.close().await;
+        }
+        #[cfg(feature = "node")]
+        if let Some(node) = &self.node {
+            node.close().await;
+        }
+    }
+}
+
+#[cfg(feature = "sql")]
+fn create_databases(config: &Config) -> BTreeMap<EntryId, Database> {
+    let mut databases = BTreeMap::new();
+    for entry in config.entries() {
+        let database: Database = match entry.kind() {
+            EntryKind::SqliteDatabase(options) => SqliteDatabase::open(options.clone()).into(),
+            #[cfg(feature = "postgres")]
+            EntryKind::PostgresDatabase(options) => PostgresDatabase::open(options.clone()).into(),
+            _ => continue,
+        };
+        databases.insert(entry.id().clone(), database);
+    }
+    databases
+}
+
+fn not_a_store_error(entry: &RegistryEntry) -> Error {
+    let kind = entry.kind().name();
+    let remedy = match entry.kind() {
+        EntryKind::Policy(_) => "name a store",
+        _ => "name a store that uses it",
+    };
+    Error::invalid(format!("{} is a {kind}, not a store; {remedy}", entry.id()))
+}
+
+fn no_cluster_error(entry: &RegistryEntry) -> Error {
+    let kind = entry.kind().name();
+    Error::invalid(format!(
+        "a {kind} needs a cluster, but none is enabled; write cluster.enabled: true in the \
+         configuration (one node is enough)"
+    ))
+    .with_detail("field", "cluster.enabled")
+}
+
+/// Prefixes an error with the id of the configuration entry that failed to open, and with its file and line.
+fn add_entry_context(entry: &RegistryEntry, error: Error) -> Error {
+    let field = error.detail("field").and_then(Value::as_str).unwrap_or_default();
+    let is_wrong_cluster_option = field.starts_with("cluster.") && field != "cluster.enabled";
+    if is_wrong_cluster_option {
+        // The mistake is in the `cluster` section, so the entry's file and line would mislead.
+        return error.context(entry.id());
+    }
+    error.context(format!("{} ({})", entry.id(), entry.location()))
+}
