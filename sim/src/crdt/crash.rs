@@ -1,85 +1,93 @@
 //! Ends the processes of simulated CRDT nodes.
+//!
+//! The crash seed decides whether only the process ends, or the computer loses power too. Only a
+//! power failure can lose data that was written to the disk, but not synced.
 
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::Storage;
 
+use super::CrdtWorld;
 use super::host::DiskQueue;
-use super::{CrdtWorld, space_index};
 use crate::coverage::Mark;
 use crate::trace::{Crash, EventKind};
 use crate::world::end_process;
 
 impl CrdtWorld {
-    /// Ends the process of a node, and starts it again after `down_us` microseconds if that is set.
+    /// Crashes a node, and starts it again after `down_us` microseconds. Ignores a node that is down.
+    pub(super) fn crash_and_restart(&mut self, host_index: u8, crash_seed: u64, down_us: u64) {
+        if self.hosts[host_index].is_up() {
+            self.crash(host_index, crash_seed);
+            self.schedule_start(host_index, down_us);
+        }
+    }
+
+    /// Crashes a node. Ignores a node that is down.
     ///
     /// `crash_seed` decides whether the power fails too, and which unsynced data then survives.
-    pub(super) fn crash(&mut self, index: u8, crash_seed: u64, down_us: Option<u64>) {
-        // The process of a simulated node ends, in most cases because of a fault. Nothing happens
-        // if it does not run.
-        let host = &mut self.hosts[usize::from(index)];
-        if host.node.take().is_none() {
+    pub(super) fn crash(&mut self, host_index: u8, crash_seed: u64) {
+        let host = &mut self.hosts[host_index];
+        if !host.is_up() {
             return;
         }
 
-        // All scheduled events and disk operations of the process end with it.
-        host.generation += 1;
-        host.inbox = None;
-        host.interrupted_us = self.run.now_us;
-        let disk_queue = std::mem::take(&mut host.disk_queue);
-        let pending_writes = std::mem::take(&mut host.pending_writes);
+        // The events and disk operations of the process end with the process.
+        host.node = None;
+        host.cancel_process_events();
+        host.postponed_events = None;
+        host.last_interrupted_us = self.run.now_us;
+        let unfinished_operations = std::mem::take(&mut host.disk.queue);
 
-        // Either only the process ends, or its computer loses power too. The seed decides that.
-        // Only a power failure can lose data that was written to the disk, but not synced.
-        if let Some(storage) = host.storage.take() {
-            host.disk = Some(storage.into_disk());
+        // Close the disk. The seed decides whether the power fails, which can lose unsynced data.
+        if let Some(storage) = host.disk.storage.take() {
+            host.disk.files = Some(storage.into_disk());
         }
-        let is_power_lost = host.disk.as_mut().is_some_and(|disk| end_process(disk, crash_seed));
-        if let Some(down_us) = down_us {
-            self.schedule_start(index, down_us);
-        }
+        let is_power_lost = match &mut host.disk.files {
+            Some(files) => end_process(files, crash_seed),
+            None => false,
+        };
 
-        // The clients of these writes never learn whether the writes have survived.
-        for write in pending_writes.into_values() {
+        // Clients that wait for the disk get no response.
+        for operation_number in std::mem::take(&mut host.pending_writes).into_keys() {
             self.run.coverage.mark(Mark::WriteLost);
-            self.clients.finish_unknown(write.call.number);
+            self.clients.finish_with_unknown_outcome(operation_number);
         }
 
-        // The volatile replica was only in memory. The checks must not expect its writes any more.
-        self.record_lost_state(ReplicaKind::Volatile, index);
+        self.record_data_loss(host_index, ReplicaKind::Volatile);
         self.run.add_to_hash(crash_seed);
-        self.record_crash(index, is_power_lost, &disk_queue);
+        self.trace_crash(host_index, is_power_lost, &unfinished_operations);
     }
 
-    /// Records how much of the durable replica's log the node had written, and how much the disk
-    /// has kept.
-    fn record_crash(&mut self, index: u8, is_power_lost: bool, disk_queue: &DiskQueue) {
-        // A simulated node has crashed. The trace, a list of events for failure reports, shows how
-        // much of the node's log is left. To find that out, open a copy of the disk.
-        let host = &self.hosts[usize::from(index)];
-        let options = self.run.plan.storage_options();
-        let opened = host.disk.clone().map(|disk| Storage::open(disk, options));
-        let Some(Ok((_, recovered))) = opened else {
-            let event = EventKind::Word("ends, and its disk cannot be opened");
-            return self.run.record(Some(index), event);
+    /// Adds a crash to the trace, with the part of the node's log that has survived.
+    fn trace_crash(&mut self, host_index: u8, is_power_lost: bool, unfinished: &DiskQueue) {
+        let Some(last_surviving_index) = self.last_log_index_on_disk(host_index) else {
+            let trace_text = EventKind::Word("ends, and its disk cannot be opened");
+            return self.run.record(Some(host_index), trace_text);
         };
-        let snapshot_index = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index);
-        let last_on_disk = recovered.entries.last().map_or(snapshot_index, |entry| entry.index);
+        let disk = &self.hosts[host_index].disk;
+        let last_unsynced_index =
+            unfinished.unsynced.map_or(0, |records| disk.log_index(records.last_number));
+        let last_queued_index =
+            unfinished.records.back().map_or(0, |(number, _)| disk.log_index(*number));
 
-        // Before the crash, the node had perhaps written a few more records without a sync, and had
-        // others only in memory. The log index of a record is its number plus the base index.
-        let last_unsynced = disk_queue.unsynced.map(|unsynced| host.base_index + unsynced.last);
-        let last_waiting = disk_queue.records.back().map(|(number, _)| host.base_index + number);
         let crash = Crash {
             is_power_lost,
-            written: last_unsynced.unwrap_or(0).max(last_on_disk),
-            kept: last_on_disk,
-            in_memory: last_waiting.unwrap_or(0),
+            written: last_unsynced_index.max(last_surviving_index),
+            kept: last_surviving_index,
+            in_memory: last_queued_index,
         };
-        self.run.record(Some(index), EventKind::Crash(crash));
+        self.run.record(Some(host_index), EventKind::Crash(crash));
     }
 
-    /// Records that a replica of a node has lost its state.
-    pub(super) fn record_lost_state(&mut self, space: ReplicaKind, index: u8) {
-        self.write_logs[space_index(space)].record_lost_state(index, &self.listed_nodes);
+    /// Returns the last log index on the disk of a crashed node, or None if the disk is unreadable.
+    fn last_log_index_on_disk(&self, host_index: u8) -> Option<u64> {
+        let copy_of_disk = self.hosts[host_index].disk.files.clone()?;
+        let (_, recovered) = Storage::open(copy_of_disk, self.run.plan.storage_options()).ok()?;
+        let snapshot_index = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index);
+        Some(recovered.entries.last().map_or(snapshot_index, |entry| entry.index))
+    }
+
+    /// Records that a replica has lost its data, so that the checks no longer expect its writes.
+    pub(super) fn record_data_loss(&mut self, host_index: u8, replica_kind: ReplicaKind) {
+        self.write_logs[replica_kind].record_lost_state(host_index, &self.member_hosts);
     }
 }

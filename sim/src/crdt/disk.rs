@@ -1,20 +1,22 @@
 //! Disk operations of a simulated CRDT node: write, sync and save a snapshot.
 //!
-//! The node saves its metadata first and then all waiting records in one batch. New records wait
-//! while a batch is being written and synced. An operation may fail, find the disk full, or be
-//! interrupted by a power failure.
+//! The disk performs one operation at a time. The node saves its metadata first, and then all queued
+//! records in one batch. New records wait while a batch is being written and synced. An operation
+//! may fail, find the disk full, or be interrupted by a power failure.
 //!
 //! After a failed operation, the node either ends or continues without its durable replica. In both
 //! cases, it tries to record the failure on the disk. The next start then uses the remaining data
-//! only to begin a new *incarnation* of the replica, which fetches missing data from the others.
+//! only to begin a new incarnation of the replica, which fetches missing data from other members.
 
 use bytes::Bytes;
 use plimsoll::crdt::Replica;
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::{Batch, SnapshotMeta, Storage, StorageError, StoredEntry};
 
-use super::host::{DiskQueue, ReplicaMetadata, UnsyncedRecords};
-use super::{CrdtWorld, Event, SPACES};
+use super::events::ProcessEvent;
+use super::host::{DiskQueue, UnsyncedRecords};
+use super::metadata::ReplicaMetadata;
+use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
 use crate::coverage::Mark;
 use crate::faults::{Fault, FaultKind};
@@ -24,323 +26,277 @@ use crate::world::{
     DOWN_MIN_MS, HashedEvent, SNAPSHOT_FAULT_FACTOR, SNAPSHOT_OPERATIONS, set_fault, write_delay_us,
 };
 
+/// Multiplier for the fault rates of an ordinary disk write. Snapshots have a greater multiplier.
+const WRITE_FAULT_FACTOR: u32 = 1;
+/// Chance per million that the simulator keeps a snapshot as a backup.
+const BACKUP_PER_MILLION: u32 = 300_000;
+
 impl CrdtWorld {
-    /// Adds a later limit for timestamps to the metadata that will be saved, if the node needs one.
+    /// Queues a disk write that reserves more timestamps, if the node is running out of them.
     ///
-    /// The node uses only timestamps below a limit on its disk, so that a restarted node never uses
-    /// one twice.
-    pub(super) fn queue_reservation(&mut self, index: u8) {
-        // A simulated node requests a later limit when its clock has nearly reached the current
-        // one.
-        let now = self.read_clock(index);
-        let host = &mut self.hosts[usize::from(index)];
+    /// A node uses only timestamps that it has reserved on disk, so that a restart never reuses one.
+    pub(super) fn queue_timestamp_reservation(&mut self, host_index: u8) {
+        let now = self.read_clock(host_index);
+        let host = &mut self.hosts[host_index];
         let Some(node) = &host.node else { return };
-        let Some(until) = node.wanted_reservation(now) else { return };
-        let metadata = host.disk_queue.metadata.get_or_insert_with(|| host.metadata.clone());
-        metadata.timestamp_limit = metadata.timestamp_limit.max(until);
-        self.latest_reservation = self.latest_reservation.max(until);
+        let Some(wanted_until) = node.wanted_reservation(now) else { return };
+
+        let metadata = host.disk.queue_metadata();
+        metadata.reserved_until = metadata.reserved_until.max(wanted_until);
+        self.latest_reserved_time = self.latest_reserved_time.max(wanted_until);
     }
 
-    /// Schedules the next write if data is waiting and the disk is idle.
-    pub(super) fn schedule_disk_write(&mut self, index: u8) {
-        // The disk of a simulated node performs one operation at a time. Data that waits meanwhile
-        // forms the next batch.
-        let host = &mut self.hosts[usize::from(index)];
-        let queue = &mut host.disk_queue;
+    /// Schedules the next disk write if data is queued and the disk is idle.
+    pub(super) fn schedule_disk_write(&mut self, host_index: u8) {
+        let host = &mut self.hosts[host_index];
+        let queue = &host.disk.queue;
         let has_data = queue.metadata.is_some() || !queue.records.is_empty();
-        if queue.is_busy || queue.has_failed || !has_data || host.node.is_none() {
+        if !has_data || queue.is_busy || queue.has_failed || !host.is_up() {
             return;
         }
-        queue.is_busy = true;
-        let write = Event::DiskWrite { host: index, generation: host.generation };
-        self.queue.push(self.run.now_us + write_delay_us(host.disk_delay_us), write);
+        host.disk.queue.is_busy = true;
+        let delay_us = write_delay_us(host.disk.extra_delay_us);
+        self.schedule_for_process(host_index, delay_us, ProcessEvent::DiskWrite);
     }
 
-    /// Writes the waiting metadata, or else all waiting records as one batch.
-    pub(super) fn disk_write(&mut self, index: u8) -> Result<(), Violation> {
-        // A simulated node writes to its disk. If a fault has paused the node, the write waits.
-        let host = &self.hosts[usize::from(index)];
-        if host.is_paused() {
-            let generation = host.generation;
-            self.postpone(index, Event::DiskWrite { host: index, generation });
-            return Ok(());
-        }
+    /// Writes queued data to the disk. Queued metadata goes first, and the records then wait.
+    pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
+        let operation_id = self.run.next_disk_operation(host_index);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, WRITE_FAULT_FACTOR);
 
-        // The fault and the duration of a disk operation depend only on its number.
-        let subject = self.run.next_disk_operation(index);
-        let fault = self.run.draw_disk_fault(index, subject, USUAL_FAULT_FACTOR);
-        let host = &mut self.hosts[usize::from(index)];
-        // A node whose disk has failed has no storage any more.
-        let Some(storage) = host.storage.as_mut() else { return Ok(()) };
+        // The storage is closed if the disk has failed earlier.
+        let disk = &mut self.hosts[host_index].disk;
+        let Some(storage) = &mut disk.storage else { return Ok(()) };
         if let Some(fault) = fault {
             set_fault(storage.disk_mut(), fault);
         }
-        match host.disk_queue.metadata.take() {
-            Some(metadata) => self.save_metadata(index, metadata, fault),
-            None => self.write_records(index, subject, fault),
+        match disk.queue.metadata.take() {
+            Some(metadata) => self.save_metadata(host_index, metadata, fault),
+            None => self.write_records(host_index, operation_id, fault),
         }
     }
 
-    /// Saves the metadata of a node, and passes the new values to the node.
+    /// Saves a node's member list and reserved timestamps, and then lets the node use both.
     fn save_metadata(
         &mut self,
-        index: u8,
+        host_index: u8,
         metadata: ReplicaMetadata,
         fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // A simulated node saves its metadata: the newest list of members, and a time limit. The
-        // node uses only timestamps below this limit.
-        let host = &mut self.hosts[usize::from(index)];
-        host.disk_queue.is_busy = false;
-        let storage = host.storage.as_mut().expect("the disk was just used");
-        if let Err(why) = storage.save_identity(&metadata.encode()) {
-            return self.handle_storage_error(index, &why, fault);
+        let disk = &mut self.hosts[host_index].disk;
+        disk.queue.is_busy = false;
+        let storage = disk.storage.as_mut().expect("the storage is open");
+        if let Err(error) = metadata.save(storage) {
+            return self.handle_storage_error(host_index, &error, fault);
         }
+        let has_member_list_changed = disk.metadata.member_list != metadata.member_list;
+        disk.metadata = metadata.clone();
 
-        // A node must ignore messages that were sent before a change of the member list. To test
-        // that, faults hold back some messages to each node. Some of them are delivered now.
-        let old_metadata = std::mem::replace(&mut host.metadata, metadata.clone());
-        if old_metadata.member_list != metadata.member_list {
+        // Test that the node ignores messages that were sent before the member list changed.
+        if has_member_list_changed {
             self.run.coverage.mark(Mark::ListTaken);
-            let n = u32::try_from(metadata.member_list.epoch).expect("few changes");
-            let seed = self.run.rng_for(Subject::Joint { n }).next();
-            self.deliver_held_messages(index, seed ^ u64::from(index));
+            let seed = self.rng_for_member_list(metadata.member_list.epoch).next();
+            self.deliver_held_messages(host_index, seed ^ u64::from(host_index));
         }
 
-        // The node may use the new values only now, because a crash can no longer undo them.
-        let event = EventKind::Detail("has saved its clock range and member list");
-        self.run.record_and_hash(Some(index), event, metadata.timestamp_limit.0);
-        self.call_node(index, |node, now| {
-            node.reserve(metadata.timestamp_limit);
+        // The node may use the metadata only now that a crash can no longer undo the change.
+        let trace_text = EventKind::Detail("has saved its clock range and member list");
+        self.run.record_and_hash(Some(host_index), trace_text, metadata.reserved_until.0);
+        self.call_node(host_index, |node, now| {
+            node.reserve(metadata.reserved_until);
             node.set_list(&metadata.member_list, now);
         })?;
-        SPACES.into_iter().try_for_each(|space| self.check_known_to_all(index, space))
+        for replica_kind in REPLICA_KINDS {
+            self.check_fully_replicated_writes(host_index, replica_kind)?;
+        }
+        Ok(())
     }
 
-    /// Writes all waiting records of the durable replica as log entries, and schedules their sync.
+    /// Appends all queued records of the durable replica to the log, and schedules their sync.
     fn write_records(
         &mut self,
-        index: u8,
-        subject: Subject,
+        host_index: u8,
+        operation_id: Subject,
         fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // A simulated node saves the newest changes of its durable replica. Each record contains
-        // some of them, and has a number.
-        let host = &mut self.hosts[usize::from(index)];
-        let records = std::mem::take(&mut host.disk_queue.records);
-        let Some(last) = records.back().map(|(number, _)| *number) else {
-            host.disk_queue.is_busy = false;
+        let host = &mut self.hosts[host_index];
+        let term = host.replica(ReplicaKind::Durable).map_or(0, log_term);
+        let disk = &mut host.disk;
+        let records = std::mem::take(&mut disk.queue.records);
+        let Some(&(last_number, _)) = records.back() else {
+            disk.queue.is_busy = false;
             return Ok(());
         };
 
-        // The storage was made for Raft, so each record becomes a log entry with a term and an
-        // index. A replica that has lost data starts again as a new *incarnation*, with a greater
-        // number, and counts its records from the beginning. The incarnation therefore serves as
-        // the term, and the index at which it began is added to the number of each record.
-        let replica = host.replica(ReplicaKind::Durable);
-        let term = replica.map_or(0, |replica| replica.author().incarnation.0);
-        let base_index = host.base_index;
+        // The storage is a Raft log, so each record becomes a log entry.
         let mut entries = Vec::with_capacity(records.len());
         for (number, data) in records {
-            host.disk_queue.record_bytes += data.len() as u64;
-            entries.push(StoredEntry {
-                index: base_index + number,
-                term,
-                kind: 0,
-                context: Bytes::new(),
-                data,
-            });
+            disk.queue.bytes_since_snapshot += data.len() as u64;
+            let index = disk.log_index(number);
+            entries.push(StoredEntry { index, term, kind: 0, context: Bytes::new(), data });
         }
-        let storage = host.storage.as_mut().expect("the disk was just used");
-        if let Err(why) = storage.write(&Batch { entries, ..Batch::default() }) {
-            return self.handle_storage_error(index, &why, fault);
+        let storage = disk.storage.as_mut().expect("the storage is open");
+        if let Err(error) = storage.write(&Batch { entries, ..Batch::default() }) {
+            return self.handle_storage_error(host_index, &error, fault);
         }
+        disk.queue.unsynced = Some(UnsyncedRecords { last_number, fault });
 
-        host.disk_queue.unsynced = Some(UnsyncedRecords { last, fault });
-        let sync = Event::DiskSync { host: index, generation: host.generation };
-        let duration_us = host.disk_delay_us + self.run.disk_duration_us(subject);
-        self.queue.push(self.run.now_us + duration_us, sync);
-        let event = EventKind::Write { number: last, last: base_index + last };
-        self.run.record_and_hash(Some(index), event, last);
+        let written = EventKind::Write { number: last_number, last: disk.log_index(last_number) };
+        let sync_delay_us = disk.extra_delay_us + self.run.disk_duration_us(operation_id);
+        self.schedule_for_process(host_index, sync_delay_us, ProcessEvent::DiskSync);
+        self.run.record_and_hash(Some(host_index), written, last_number);
         Ok(())
     }
 
     /// Syncs the written records and reports them to the node as durable.
-    pub(super) fn disk_sync(&mut self, index: u8) -> Result<(), Violation> {
-        // A simulated node syncs its disk, so that a power failure can no longer undo its writes.
-        // If a fault has paused the node, the sync waits.
-        let host = &mut self.hosts[usize::from(index)];
-        if host.is_paused() {
-            let generation = host.generation;
-            self.postpone(index, Event::DiskSync { host: index, generation });
-            return Ok(());
-        }
+    pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
+        let disk = &mut self.hosts[host_index].disk;
+        let Some(storage) = &mut disk.storage else { return Ok(()) };
+        let Some(records) = disk.queue.unsynced.take() else { return Ok(()) };
 
-        // After the sync, the storage prepares the next log file.
-        let Some(storage) = host.storage.as_mut() else { return Ok(()) };
-        let Some(unsynced) = host.disk_queue.unsynced.take() else { return Ok(()) };
-        if let Err(why) = storage.sync().and_then(|()| storage.make_spare()) {
-            return self.handle_storage_error(index, &why, unsynced.fault);
+        // Sync, and then create a spare file for the next segment of the log.
+        if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
+            return self.handle_storage_error(host_index, &error, records.fault);
         }
-        host.disk_queue.is_busy = false;
+        disk.queue.is_busy = false;
 
-        // The replica now shows the writes in these records, and their clients get responses.
-        let number = unsynced.last;
-        self.run.record_and_hash(Some(index), EventKind::Sync { number }, number);
-        self.call_node(index, |node, now| node.handle_durable(number, now))?;
-        self.acknowledge_durable_writes(index, number)?;
-        self.schedule_snapshot_if_due(index);
+        let last_durable = records.last_number;
+        let synced = EventKind::Sync { number: last_durable };
+        self.run.record_and_hash(Some(host_index), synced, last_durable);
+        self.call_node(host_index, |node, now| node.handle_durable(last_durable, now))?;
+        self.acknowledge_durable_writes(host_index, last_durable)?;
+        self.schedule_snapshot_if_due(host_index);
         Ok(())
     }
 
-    /// Schedules a snapshot of the durable replica if its records have become too large.
-    fn schedule_snapshot_if_due(&mut self, index: u8) {
-        // A simulated node saves each change of its data as a record. A snapshot replaces all
-        // records before it, which would otherwise fill the disk.
-        let host = &mut self.hosts[usize::from(index)];
-        let is_due = host.disk_queue.record_bytes > self.run.plan.record_bytes_max;
-        if !is_due || host.disk_queue.has_scheduled_snapshot {
+    /// Schedules a snapshot of the durable replica if its log has grown too large.
+    fn schedule_snapshot_if_due(&mut self, host_index: u8) {
+        let disk = &mut self.hosts[host_index].disk;
+        let is_due = disk.queue.bytes_since_snapshot > self.run.plan.record_bytes_max;
+        if !is_due || disk.queue.has_scheduled_snapshot {
             return;
         }
-        host.disk_queue.has_scheduled_snapshot = true;
-        let duration_us = SNAPSHOT_OPERATIONS * self.run.plan.disk_us_max + host.disk_delay_us;
-        let save = Event::SaveSnapshot { host: index, generation: host.generation };
-        self.queue.push(self.run.now_us + duration_us, save);
+        disk.queue.has_scheduled_snapshot = true;
+        let duration_us = SNAPSHOT_OPERATIONS * self.run.plan.disk_us_max + disk.extra_delay_us;
+        self.schedule_for_process(host_index, duration_us, ProcessEvent::SaveSnapshot);
     }
 
-    /// Saves a snapshot of the durable replica, which replaces its records.
-    pub(super) fn save_snapshot(&mut self, index: u8) -> Result<(), Violation> {
-        // A simulated node saves a snapshot of its durable replica, which replaces the records of
-        // earlier changes. If a fault has paused the node, the snapshot waits.
-        let host = &self.hosts[usize::from(index)];
-        if host.is_paused() {
-            let generation = host.generation;
-            self.postpone(index, Event::SaveSnapshot { host: index, generation });
-            return Ok(());
-        }
+    /// Saves a snapshot of the durable replica, and compacts the log.
+    pub(super) fn save_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
+        let operation_id = self.run.next_disk_operation(host_index);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_FACTOR);
 
-        // The fault of a disk operation depends only on its number. Snapshots are rare, so their
-        // faults are more frequent than those of other operations.
-        let subject = self.run.next_disk_operation(index);
-        let fault = self.run.draw_disk_fault(index, subject, SNAPSHOT_FAULT_FACTOR);
-        let host = &mut self.hosts[usize::from(index)];
-        // A node whose disk has failed has neither a storage nor a durable replica any more.
-        let Some(storage) = host.storage.as_mut() else { return Ok(()) };
-        let node = host.node.as_ref().expect("the process runs");
+        // The storage and the durable replica are gone if the disk has failed earlier.
+        let host = &mut self.hosts[host_index];
+        let Some(storage) = &mut host.disk.storage else { return Ok(()) };
+        let node = host.node.as_ref().expect("the node is up");
         let Some(replica) = node.replica(ReplicaKind::Durable) else { return Ok(()) };
+
         if let Some(fault) = fault {
             set_fault(storage.disk_mut(), fault);
         }
-        let (meta, bytes) = encode_snapshot(replica, host.base_index);
-        let saved = storage.save_snapshot(meta, &bytes).and_then(|()| storage.compact(meta.index));
-        if let Err(why) = saved {
-            return self.handle_storage_error(index, &why, fault);
+        let (meta, bytes) = encode_snapshot(replica, host.disk.log_index_offset);
+        let result = storage.save_snapshot(meta, &bytes).and_then(|()| storage.compact(meta.index));
+        if let Err(error) = result {
+            return self.handle_storage_error(host_index, &error, fault);
         }
+        host.disk.queue.has_scheduled_snapshot = false;
+        host.disk.queue.bytes_since_snapshot = 0;
 
-        host.disk_queue.has_scheduled_snapshot = false;
-        host.disk_queue.record_bytes = 0;
-        // A later fault can restore this copy, like an operator with an old backup.
-        if self.run.rng_for(subject).chance(BACKUPS_PER_MILLION) {
-            host.old_snapshot = Some(bytes);
+        let should_keep_backup = self.run.rng_for(operation_id).chance(BACKUP_PER_MILLION);
+        if should_keep_backup {
+            host.disk.backup = Some(bytes);
         }
         self.run.coverage.mark(Mark::SnapshotTaken);
-        let event = EventKind::Snapshot { index: meta.index };
-        self.run.record_and_hash(Some(index), event, meta.index);
+        let saved = EventKind::Snapshot { index: meta.index };
+        self.run.record_and_hash(Some(host_index), saved, meta.index);
         Ok(())
     }
 
-    /// Handles a storage failure.
-    ///
-    /// Either the power fails during the operation, or the process ends, or the node continues for
-    /// a while without its durable replica.
+    /// Handles a failed disk operation: the node crashes, or continues with its in-memory data only.
     fn handle_storage_error(
         &mut self,
-        index: u8,
-        why: &StorageError,
+        host_index: u8,
+        error: &StorageError,
         fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // The disk of a simulated node is full, or a fault has made an operation fail.
-        let is_disk_full = matches!(why, StorageError::Full(_));
-        self.hosts[usize::from(index)].is_disk_full |= is_disk_full;
+        if matches!(error, StorageError::Full(_)) {
+            self.hosts[host_index].disk.is_full = true;
+        }
 
-        // If the disk has failed while the power is on, it may lack data that the replica has sent
-        // to others. The next start must know that.
+        // A node that still has power notes the failure for its next start.
         let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
         if !is_power_failure {
             self.run.coverage.mark(Mark::StorageStopped);
-            self.record_disk_failure(index);
+            self.close_failed_storage(host_index);
         }
 
-        // A node without a power failure either ends, or serves only its volatile replica for a
-        // while. The crash seed decides that, and which unsynced data survives.
-        let crash_seed = fault.map_or(0, |fault| fault.set);
-        let down_ms = fault.map_or(0, |fault| fault.for_ms).max(DOWN_MIN_MS);
-        let is_end_drawn = crash_seed & 1 == 1;
-        let ends_process = is_power_failure || self.run.is_healed || is_end_drawn;
-        if ends_process {
-            self.crash(index, crash_seed, Some(down_ms * 1_000));
+        // Half of all crash seeds make the node crash at once.
+        let crash_seed = crash_seed_of(fault);
+        let is_crash_chosen = crash_seed % 2 == 1;
+        let down_us = fault.map_or(0, |fault| fault.for_ms).max(DOWN_MIN_MS) * 1_000;
+        if is_power_failure || is_crash_chosen || self.run.is_healed {
+            self.crash_and_restart(host_index, crash_seed, down_us);
             return Ok(());
         }
-        self.stop_durable_replica(index, crash_seed, down_ms * 1_000)
+
+        // Otherwise the node runs without its durable replica for a while, and crashes later.
+        self.stop_durable_replica(host_index);
+        let crash = ProcessEvent::Crash { crash_seed, down_ms: DOWN_MIN_MS };
+        self.schedule_for_process(host_index, down_us, crash);
+        self.process_outputs(host_index)
     }
 
-    /// Closes the storage of a node, and records on the disk that it has failed.
-    fn record_disk_failure(&mut self, index: u8) {
-        // The disk of a simulated node has failed, so some data may be missing. The node must know
-        // that at its next start, to fetch the data from other members.
-        let options = self.run.plan.storage_options();
-        let host = &mut self.hosts[usize::from(index)];
-        let Some(storage) = host.storage.take() else { return };
-        let metadata = ReplicaMetadata { has_disk_failed: true, ..host.metadata.clone() };
-        let mut disk = storage.into_disk();
-        if let Ok((mut storage, _)) = Storage::open(&mut disk, options) {
-            // The failed disk may reject this write too.
-            _ = storage.save_identity(&metadata.encode());
+    /// Closes a storage after an error, and tries to leave a note on the disk that data may be
+    /// missing.
+    fn close_failed_storage(&mut self, host_index: u8) {
+        let disk = &mut self.hosts[host_index].disk;
+        let Some(failed_storage) = disk.storage.take() else { return };
+        let mut files = failed_storage.into_disk();
+
+        // A failed storage rejects all writes, so reopen the files to set the failure flag.
+        if let Ok((mut storage, _)) = Storage::open(&mut files, self.run.plan.storage_options()) {
+            let metadata = ReplicaMetadata { has_disk_failed: true, ..disk.metadata.clone() };
+            // Ignore errors: the disk may reject this write too.
+            _ = metadata.save(&mut storage);
         }
-        host.disk = Some(disk);
-        host.disk_queue = DiskQueue { has_failed: true, ..DiskQueue::default() };
+        disk.files = Some(files);
+        disk.queue = DiskQueue { has_failed: true, ..DiskQueue::default() };
     }
 
-    /// Stops the durable replica of a node. The node continues with the volatile one, and ends
-    /// after `remaining_us` microseconds.
-    fn stop_durable_replica(
-        &mut self,
-        index: u8,
-        crash_seed: u64,
-        remaining_us: u64,
-    ) -> Result<(), Violation> {
-        // The disk of a simulated node has failed, so its durable replica can save no more writes.
-        // The volatile one needs no disk.
+    /// Stops the durable replica of a node whose disk has failed. The volatile replica continues.
+    fn stop_durable_replica(&mut self, host_index: u8) {
         self.run.coverage.mark(Mark::DurableReplicaStopped);
-        let host = &mut self.hosts[usize::from(index)];
-        let node = host.node.as_mut().expect("the process runs");
+        let host = &mut self.hosts[host_index];
+        let node = host.node.as_mut().expect("the node is up");
         node.stop(ReplicaKind::Durable);
-        // The clients of unsynced writes never learn whether the writes have survived.
-        for write in std::mem::take(&mut host.pending_writes).into_values() {
-            self.clients.finish_unknown(write.call.number);
-        }
 
-        // The node runs without a durable replica only for a while. Then it crashes and restarts.
-        let fault = Fault::new(FaultKind::Crash).on(crash_seed).lasting(DOWN_MIN_MS).at(index);
-        let crash = Event::Crash { host: index, generation: host.generation, fault };
-        self.queue.push(self.run.now_us + remaining_us, crash);
-        let event = EventKind::Word("stops its durable replica after a disk failure");
-        self.run.record_and_hash(Some(index), event, HashedEvent::ReplicaStop as u64);
-        self.process_outputs(index)
+        // Clients that wait for the disk get no response.
+        for operation_number in std::mem::take(&mut host.pending_writes).into_keys() {
+            self.clients.finish_with_unknown_outcome(operation_number);
+        }
+        let trace_text = EventKind::Word("stops its durable replica after a disk failure");
+        self.run.record_and_hash(Some(host_index), trace_text, HashedEvent::ReplicaStop as u64);
     }
 }
 
-/// Encodes the durable state of a replica as a snapshot of its log.
-///
-/// `base_index` is the log index at which the replica's current incarnation began.
-pub(super) fn encode_snapshot(replica: &Replica, base_index: u64) -> (SnapshotMeta, Bytes) {
-    let (last_record, bytes) = replica.snapshot();
-    let term = replica.author().incarnation.0;
-    (SnapshotMeta { index: base_index + last_record, term }, bytes)
+/// Encodes a replica as a snapshot, and returns the snapshot's log position and bytes.
+pub(super) fn encode_snapshot(replica: &Replica, log_index_offset: u64) -> (SnapshotMeta, Bytes) {
+    let (last_record_number, bytes) = replica.snapshot();
+    let index = log_index_offset + last_record_number;
+    (SnapshotMeta { index, term: log_term(replica) }, bytes)
 }
 
-/// Factor for the probability of a fault in an ordinary disk operation. Faults are more frequent in
-/// rare operations, which have a greater factor.
-const USUAL_FAULT_FACTOR: u32 = 1;
-/// Probability that a copy of a snapshot is kept, so that a fault can restore it, per million.
-const BACKUPS_PER_MILLION: u32 = 300_000;
+/// Returns the term under which a replica's records are saved in the log.
+fn log_term(replica: &Replica) -> u64 {
+    // Like a Raft term, the incarnation only grows: it changes when the replica has lost data.
+    replica.author().incarnation.0
+}
+
+/// Returns the seed that decides which unsynced data survives a disk fault, or 0 without a fault.
+pub(super) const fn crash_seed_of(disk_fault: Option<Fault>) -> u64 {
+    match disk_fault {
+        Some(Fault { set: crash_seed, .. }) => crash_seed,
+        None => 0,
+    }
+}

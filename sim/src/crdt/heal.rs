@@ -1,221 +1,226 @@
-//! End of a run: repairs all faults and checks that the cluster recovers.
+//! End of a run: heals all faults and checks that the cluster recovers.
 //!
-//! The repair ends partitions, pauses and disk faults, and starts stopped nodes. All replicas must
-//! then converge. They can do so only once no timestamp is ahead of any clock by more than the
-//! clock bound. Waiting for that could take hours of virtual time in which nothing else happens.
-//! The simulator therefore sets all clocks to a time after every timestamp and every deadline.
+//! Healing ends partitions, pauses and disk faults, and starts stopped nodes. All replicas must then
+//! converge. They can do so only once no timestamp is ahead of any clock by more than the clock
+//! bound. Waiting for that could take hours of virtual time in which nothing else happens. The
+//! simulator therefore sets all clocks to a time after every timestamp and every deadline.
 
+use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{Replica, ReplicaRejection};
 use plimsoll::gossip::{Node, ReplicaKind};
 
-use super::clients::Call;
-use super::requests::value;
-use super::{CrdtWorld, Event, SPACES, space_index};
+use super::checks::contents_hash;
+use super::events::Event;
+use super::messages::IMMEDIATELY_US;
+use super::requests::{self, Change, Operation};
+use super::writes::WriteDecision;
+use super::{CrdtWorld, REPLICA_KINDS};
 use crate::invariants::{
     NO_ALARM, OPERATION_ENDS, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, Violation,
 };
 use crate::names::{MemberName, NodeName};
 use crate::trace::EventKind;
-use crate::world::{HashedEvent, WALL_START_MS};
+use crate::world::HashedEvent;
+
+/// Seed that decides which unsynced data survives the final restart of a node with a failed disk.
+const FINAL_CRASH_SEED: u64 = 0;
+/// Time from the end of all faults until each node receives the newest member list, in microseconds.
+const FINAL_LIST_DELAY_US: u64 = 500_000;
+/// Time from the end of all faults until each node must accept writes again, in microseconds.
+const RECOVERY_TIME_US: u64 = 40_000_000;
+/// Time within which the replicas must converge and drop all tombstones, in microseconds.
+const CONVERGENCE_TIME_US: u64 = 20_000_000;
 
 impl CrdtWorld {
-    /// Repairs all faults.
+    /// Ends all faults, and schedules the check that the cluster recovers.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        // At the end of a simulated run, no new faults occur, and the cluster must recover from all
-        // earlier ones. The messages that faults have held back arrive now.
         self.run.is_healed = true;
-        let event = EventKind::Word("all faults are repaired");
-        self.run.record_and_hash(None, event, HashedEvent::Repair as u64);
-        let held_messages = self.held_messages.heal();
-        for packet in self.network.heal().into_iter().chain(held_messages) {
-            self.queue.push(self.run.now_us + 1, Event::Deliver(packet));
-        }
-        self.set_clocks();
+        let trace_text = EventKind::Word("all faults are repaired");
+        self.run.record_and_hash(None, trace_text, HashedEvent::Repair as u64);
 
-        // All members must run with working disks and the newest list of members.
-        for index in 0..u8::try_from(self.hosts.len()).expect("few nodes") {
-            self.free_disk(index);
-            self.hosts[usize::from(index)].disk_delay_us = 0;
-            self.resume(index)?;
-            // A node whose disk has failed must restart to get its durable replica back.
-            if self.hosts[usize::from(index)].disk_queue.has_failed {
-                self.crash(index, REPAIR_CRASH_SEED, None);
-            }
-            if !self.listed_nodes.contains(&index) {
-                self.stop_removed(index);
-                continue;
-            }
-            if self.hosts[usize::from(index)].node.is_none() {
-                self.schedule_start(index, 1);
-            }
-            let receive_list = Event::ReceiveMemberList { host: index };
-            self.queue.push(self.run.now_us + LIST_ARRIVES_US, receive_list);
+        // Deliver all messages that faults have held back.
+        let mut delayed_packets = self.network.heal();
+        delayed_packets.extend(self.held_messages.release_all());
+        for packet in delayed_packets {
+            self.schedule(IMMEDIATELY_US, Event::Deliver(packet));
         }
-        self.queue.push(self.run.now_us + SERVING_US, Event::ExpectServing);
+
+        self.synchronize_clocks();
+        for host_index in self.hosts.indexes() {
+            self.heal_host(host_index)?;
+        }
+        self.schedule(RECOVERY_TIME_US, Event::CheckRecovery);
+        Ok(())
+    }
+
+    /// Makes a member run with a working disk and the newest member list. Stops a removed member.
+    fn heal_host(&mut self, host_index: u8) -> Result<(), Violation> {
+        let disk = &mut self.hosts[host_index].disk;
+        disk.set_full(false);
+        disk.extra_delay_us = 0;
+        self.resume(host_index)?;
+
+        // A node whose disk has failed must restart to get its durable replica back.
+        if self.hosts[host_index].disk.queue.has_failed {
+            self.crash(host_index, FINAL_CRASH_SEED);
+        }
+        if !self.member_hosts.contains(&host_index) {
+            self.stop_removed_member(host_index);
+            return Ok(());
+        }
+        if !self.hosts[host_index].is_up() {
+            self.schedule_start(host_index, IMMEDIATELY_US);
+        }
+        self.schedule(FINAL_LIST_DELAY_US, Event::ReceiveMemberList { host_index });
         Ok(())
     }
 
     /// Sets all clocks to the same time, which is not earlier than any timestamp or deadline.
-    fn set_clocks(&mut self) {
-        // At the end of a simulated run, all replicas must become equal. But they reject writes
-        // with a timestamp far in the future, and wrong clocks may have produced some that are
-        // hours ahead. Instead of waiting for that time, set all clocks to it.
-        let correct_ms = WALL_START_MS + self.run.now_us / 1_000;
-        let mut latest_ms = correct_ms;
-        for write_log in &self.write_logs {
-            latest_ms = latest_ms.max(write_log.latest_instant().0);
+    fn synchronize_clocks(&mut self) {
+        // Replicas reject timestamps far in the future, so skip ahead to the latest timestamp.
+        let mut target_time = self.true_wall_time().max(self.latest_reserved_time);
+        for replica_kind in REPLICA_KINDS {
+            target_time = target_time.max(self.write_logs[replica_kind].latest_instant());
         }
-        // Each node has saved a time limit on its disk, and may use timestamps up to it.
-        latest_ms = latest_ms.max(self.latest_reservation.0);
+        let UnixMillis(target_ms) = target_time;
 
         self.has_changed_clocks = true;
-        for host in &mut self.hosts {
-            // From now on, the clock runs neither fast nor slow.
+        for host_index in self.hosts.indexes() {
+            let clock = &mut self.hosts[host_index].clock;
             let drift_ppm = 0;
-            host.clock.drift(self.run.now_us, drift_ppm);
-            let shown_ms = host.now(self.run.now_us).wall.0;
-            let correction_ms = latest_ms.cast_signed() - shown_ms.cast_signed();
-            host.clock.step(correction_ms);
+            clock.drift(self.run.now_us, drift_ppm);
+            let UnixMillis(current_ms) = clock.now(self.run.now_us).wall;
+            clock.step(target_ms.cast_signed() - current_ms.cast_signed());
         }
-        let event = EventKind::Word("all clocks are set to the same time");
-        self.run.record_and_hash(None, event, latest_ms);
+        let trace_text = EventKind::Word("all clocks are set to the same time");
+        self.run.record_and_hash(None, trace_text, target_ms);
     }
 
-    /// Checks that every member accepts reads and writes and sees all others as alive.
-    pub(super) fn expect_serving(&mut self) -> Result<(), Violation> {
-        // Some time ago, the simulator has repaired all faults. By now, every member must run and
-        // know that all others are alive.
-        for index in &self.listed_nodes {
-            let Some(node) = &self.hosts[usize::from(*index)].node else {
-                return Err(SERVES_AFTER_HEALING.broken(self.host_text(*index)));
-            };
-            self.check_sees_members(*index, node)?;
-            // A replica serves clients only after it has fetched the data of the other members.
-            for space in SPACES {
-                if !node.replica(space).is_some_and(Replica::has_joined) {
-                    return Err(SERVES_AFTER_HEALING.broken(self.host_text(*index)));
-                }
+    /// Checks that every member runs, sees all other members alive, and accepts writes.
+    pub(super) fn check_recovery(&mut self) -> Result<(), Violation> {
+        for host_index in &self.member_hosts {
+            self.check_member_is_ready(*host_index)?;
+        }
+        for host_index in self.member_hosts.clone() {
+            for replica_kind in REPLICA_KINDS {
+                self.check_accepts_write(host_index, replica_kind)?;
             }
         }
-        self.check_writes()?;
 
-        // The last writes must reach all replicas before the end, even if two clocks are wrong by
-        // the clock bound in opposite directions.
-        let clock_error_us = 2 * self.run.plan.clock_bound_ms * 1_000;
-        self.queue.push(self.run.now_us + clock_error_us + SETTLE_US, Event::End);
+        // Leave extra time for two clocks that are off by the tolerated skew in opposite directions.
+        let clock_skew_us = 2 * self.run.plan.clock_bound_ms * 1_000;
+        self.schedule(CONVERGENCE_TIME_US + clock_skew_us, Event::End);
         Ok(())
     }
 
-    /// Checks that a node sees all other members as alive.
-    fn check_sees_members(&self, index: u8, node: &Node) -> Result<(), Violation> {
-        // All faults of the simulated run are repaired, so the node's failure detector must now
-        // report that all other members are alive.
-        for other in self.listed_nodes.iter().filter(|other| **other != index) {
-            let member = self.hosts[usize::from(*other)].member();
-            let mut alive = node.peers().filter(|sight| sight.is_up);
-            if !alive.any(|sight| sight.peer.id == member) {
-                let (name, other_name) = (NodeName(index), MemberName(member.0));
-                let details = format!("{name} does not see {other_name} as alive");
-                return Err(SEEN_AFTER_HEALING.broken(details));
+    /// Checks that a member runs, sees all other members alive, and has fetched their data.
+    fn check_member_is_ready(&self, host_index: u8) -> Result<(), Violation> {
+        let host = &self.hosts[host_index];
+        let not_ready = || SERVES_AFTER_HEALING.broken(host.describe(self.run.now_us));
+        let node = host.node.as_ref().ok_or_else(not_ready)?;
+        self.check_sees_other_members(host_index, node)?;
+        for replica_kind in REPLICA_KINDS {
+            if !node.replica(replica_kind).is_some_and(Replica::has_joined) {
+                return Err(not_ready());
             }
         }
         Ok(())
     }
 
-    /// Checks that every replica of every member accepts a write.
-    fn check_writes(&mut self) -> Result<(), Violation> {
-        // All faults of the simulated run are repaired, so each member must accept writes again. It
-        // has two replicas, a volatile and a durable one.
-        for index in self.listed_nodes.clone() {
-            for space in SPACES {
-                if self.replica(index, space).is_none() {
-                    let details = format!("{} has no {} replica", NodeName(index), space.as_str());
-                    return Err(SERVES_AFTER_HEALING.broken(details));
-                }
-                let key = self.clients.keys[space_index(space)][0].clone();
-                let number = self.clients.begin_operation(index, self.run.now_us);
-                let call = Call { number, client: 0, space };
-                let padding_bytes = 0;
-                let unique_value = value(number, padding_bytes);
-                let refusal = self.write(index, call, &key, Some(unique_value), None)?;
-
-                // A tombstone marks a deleted key. In some runs, a replica may have only one, and
-                // rejects writes while it has reached this limit.
-                let may_be_full = self.run.plan.tombstones_max == 1;
-                match refusal {
-                    None => {}
-                    Some(ReplicaRejection::Tombstones) if may_be_full => {}
-                    Some(refusal) => {
-                        return Err(SERVES_AFTER_HEALING.broken(format!(
-                            "the {} replica of {} rejects a write: {refusal:?}",
-                            space.as_str(),
-                            NodeName(index)
-                        )));
-                    }
-                }
+    /// Checks that the failure detector of a node reports all other members as alive.
+    fn check_sees_other_members(&self, host_index: u8, node: &Node) -> Result<(), Violation> {
+        for other_host in self.member_hosts.iter().filter(|other| **other != host_index) {
+            let member = self.hosts[*other_host].member_id();
+            let is_alive = node.peers().any(|status| status.is_up && status.peer.id == member);
+            if !is_alive {
+                return Err(SEEN_AFTER_HEALING.broken(format!(
+                    "{} does not see {} as alive",
+                    NodeName(host_index),
+                    MemberName(member.0)
+                )));
             }
         }
         Ok(())
     }
 
-    /// Checks that the replicas of all members contain the same entries, and that all operations
-    /// have ended.
-    pub(super) fn end(&mut self) -> Result<(), Violation> {
-        // This is the end of a simulated run. All faults were repaired long ago, so each operation
-        // of a client must have succeeded or failed.
+    fn check_accepts_write(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) -> Result<(), Violation> {
+        let node_name = NodeName(host_index);
+        let kind_name = replica_kind.as_str();
+        if self.hosts[host_index].replica(replica_kind).is_none() {
+            let details = format!("{node_name} has no {kind_name} replica");
+            return Err(SERVES_AFTER_HEALING.broken(details));
+        }
+
+        let key = self.clients.keys(replica_kind)[0].clone();
+        let number = self.clients.begin_operation(host_index, self.run.now_us);
+        let operation = Operation { number, client_index: 0, replica_kind };
+        let padding_bytes = 0;
+        let put = Change::Put { value: requests::value(number, padding_bytes), ttl: None };
+
+        // In runs with a limit of one tombstone, even a healthy replica can be at its limit.
+        let has_tiny_tombstone_limit = self.run.plan.tombstones_max == 1;
+        match self.write(host_index, operation, &key, put)? {
+            WriteDecision::Accepted => Ok(()),
+            WriteDecision::Rejected(ReplicaRejection::Tombstones) if has_tiny_tombstone_limit => {
+                Ok(())
+            }
+            WriteDecision::Rejected(reason) => Err(SERVES_AFTER_HEALING.broken(format!(
+                "the {kind_name} replica of {node_name} rejects a write: {reason:?}"
+            ))),
+        }
+    }
+
+    /// Ends the run. Checks that all operations have ended, and that all members have the same data.
+    pub(super) fn end_run(&mut self) -> Result<(), Violation> {
         self.run.is_over = true;
-        let pending = self.clients.pending();
-        if pending > 0 {
-            let operations = self.clients.describe_pending();
-            let details = format!("{pending} operations have no outcome{operations}");
-            return Err(OPERATION_ENDS.broken(details));
+        self.check_no_pending_operations()?;
+        for replica_kind in REPLICA_KINDS {
+            self.check_convergence(replica_kind)?;
         }
 
-        // All members must have the same data, both in their volatile and in their durable
-        // replicas.
-        for space in SPACES {
-            let mut replicas = Vec::new();
-            for index in &self.listed_nodes {
-                let Some(replica) = self.replica(*index, space) else {
-                    return Err(SERVES_AFTER_HEALING.broken("a replica is missing"));
-                };
-                replicas.push((*index, replica));
-            }
-            self.write_logs[space_index(space)].check_end(&replicas)?;
-        }
+        // All durable replicas are equal, so one of them is enough for the hash of the run.
+        let first_member = self.member_hosts.first().map(|host_index| &self.hosts[*host_index]);
+        let replica = first_member.and_then(|host| host.replica(ReplicaKind::Durable));
+        let data_hash = replica.map_or(0, contents_hash);
+        let trace_text = EventKind::Word("end of the run");
+        self.run.record_and_hash(None, trace_text, data_hash);
 
-        // The hash of the run shows whether a repetition has the same result. All durable replicas
-        // are equal, so the hash of one of them is enough.
-        let first_member = self.listed_nodes.first();
-        let replica = first_member.and_then(|index| self.replica(*index, ReplicaKind::Durable));
-        let digest = replica.map_or(0, |replica| (replica.map().trie().root() >> 64) as u64);
-        self.run.record_and_hash(None, EventKind::Word("end of the run"), digest);
-        self.check_malformed()
+        self.check_no_malformed_messages()
     }
 
-    /// Checks that no node has received a malformed message.
-    fn check_malformed(&self) -> Result<(), Violation> {
+    fn check_no_pending_operations(&self) -> Result<(), Violation> {
+        let count = self.clients.pending_count();
+        if count == 0 {
+            return Ok(());
+        }
+        let descriptions = self.clients.describe_pending();
+        Err(OPERATION_ENDS.broken(format!("{count} operations have no outcome{descriptions}")))
+    }
+
+    /// Checks that all members have the same entries in this kind of replica.
+    fn check_convergence(&self, replica_kind: ReplicaKind) -> Result<(), Violation> {
+        let mut replicas = Vec::new();
+        for host_index in &self.member_hosts {
+            let Some(replica) = self.hosts[*host_index].replica(replica_kind) else {
+                return Err(SERVES_AFTER_HEALING.broken("a replica is missing"));
+            };
+            replicas.push((*host_index, replica));
+        }
+        self.write_logs[replica_kind].check_end(&replicas)
+    }
+
+    fn check_no_malformed_messages(&self) -> Result<(), Violation> {
         for node in self.hosts.iter().filter_map(|host| host.node.as_ref()) {
-            let (name, count) = (MemberName(node.me().id.0), node.malformed());
+            let count = node.malformed();
             if count > 0 {
+                let name = MemberName(node.me().id.0);
                 return Err(NO_ALARM.broken(format!("{name} received {count} malformed messages")));
             }
         }
         Ok(())
     }
-
-    /// Describes a node for reports.
-    fn host_text(&self, index: u8) -> String {
-        self.hosts[usize::from(index)].text(self.run.now_us)
-    }
 }
-
-/// Seed that decides which unsynced data survives when the repair restarts a node.
-const REPAIR_CRASH_SEED: u64 = 0;
-/// Time from the repair until all nodes receive the newest list of members, in microseconds.
-const LIST_ARRIVES_US: u64 = 500_000;
-/// Time from the repair until every node must accept writes and see all others, in microseconds.
-const SERVING_US: u64 = 40_000_000;
-/// Time in which all writes must reach all replicas and all tombstones must be dropped, in
-/// microseconds.
-const SETTLE_US: u64 = 20_000_000;

@@ -1,96 +1,89 @@
-//! Messages that arrive only after their receiver has restarted.
+//! Delays messages until their receiver has restarted, or has changed to a new member list.
 //!
 //! Such a message is based on an older state of the receiver, and must not confuse the new one.
 //! Messages with random delays rarely arrive at exactly this time.
 
+use super::CrdtWorld;
+use super::events::Event;
 use super::packet::Packet;
-use super::{CrdtWorld, Event};
 use crate::rng::Rng;
 
-/// Messages that are held until their receiver restarts or changes to another list of members.
+/// Largest number of hosts in a simulated cluster.
+const HOSTS_MAX: usize = 8;
+/// Largest number of messages that the simulator holds back. Further messages are sent normally.
+const HELD_MESSAGES_MAX: usize = 2_000;
+/// Chance per million that a restart of the receiver releases a message that was held back. The
+/// remaining messages wait for a later restart.
+const RELEASE_PER_MILLION: u32 = 500_000;
+/// Delays from which one is picked for each released message, in microseconds.
+///
+/// With a short delay, the message reaches a restarted node before the node has fetched its data.
+const RELEASE_DELAYS_US: [u64; 5] = [100, 500, 2_000, 100_000, 1_500_000];
+
+/// Messages that the simulator holds back, to test that a restarted node ignores old messages.
 #[derive(Debug, Default)]
 pub(super) struct HeldMessages {
-    /// Fault that holds the messages of each node, by the index of the sender.
-    faults: [HoldFault; NODES_MAX],
-    messages: Vec<Packet>,
+    /// Period in which each sender's messages are held back, by host index.
+    periods: [Option<HoldPeriod>; HOSTS_MAX],
+    packets: Vec<Packet>,
 }
 
-/// Fault that holds the messages of one sender.
-#[derive(Clone, Copy, Debug, Default)]
-struct HoldFault {
-    /// Time at which the fault ends, in microseconds; 0 if no messages are held.
-    until_us: u64,
-    /// True if each message is delivered normally, and a copy of it arrives again later.
-    holds_copies: bool,
+/// Period in which the simulator holds back all messages that one node sends.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HoldPeriod {
+    /// End of the period in microseconds.
+    pub until_us: u64,
+    /// True if each message is also delivered normally, so that only a copy is held back.
+    pub holds_copies: bool,
 }
 
 impl HeldMessages {
-    /// Holds back all messages that a node sends until `until_us`, so that they arrive only after
-    /// their receivers have restarted.
+    /// Starts to hold back the messages that a node sends.
+    pub const fn start_holding(&mut self, sender: u8, period: HoldPeriod) {
+        self.periods[sender as usize] = Some(period);
+    }
+
+    /// Lets the future messages of a sender pass. Its earlier messages remain held back.
+    pub const fn stop_holding(&mut self, sender: u8) {
+        self.periods[sender as usize] = None;
+    }
+
+    /// Holds back a packet, or a copy of it, if the messages of its sender are being delayed.
     ///
-    /// If `holds_copies` is true, each message also arrives normally, and a copy is held back.
-    pub fn begin(&mut self, sender: u8, until_us: u64, holds_copies: bool) {
-        self.faults[usize::from(sender)] = HoldFault { until_us, holds_copies };
-    }
-
-    /// Stops holding new messages of a node.
-    pub fn stop(&mut self, sender: u8) {
-        self.faults[usize::from(sender)] = HoldFault::default();
-    }
-
-    /// Holds a message if a fault requires it. Returns the message if it must also be sent now.
-    pub fn hold(&mut self, packet: Packet) -> Option<Packet> {
-        // In this simulation, some messages arrive only after their receiver has restarted. For
-        // that, a fault holds back all messages of one sender until a certain time in microseconds,
-        // or copies of them.
-        let (sender, _) = packet.message.link;
-        let fault = self.faults[usize::from(sender)];
-        if packet.sent_us >= fault.until_us || self.messages.len() >= HELD_MAX {
+    /// Returns the packet to send now, or None if nothing remains to be sent.
+    pub fn hold_or_pass(&mut self, packet: Packet) -> Option<Packet> {
+        let Some(period) = self.periods[usize::from(packet.sender())] else { return Some(packet) };
+        let has_period_ended = packet.sent_us >= period.until_us;
+        if has_period_ended || self.packets.len() >= HELD_MESSAGES_MAX {
             return Some(packet);
         }
-        let original = if fault.holds_copies { Some(packet.clone()) } else { None };
-        self.messages.push(packet);
-        original
+        let packet_to_send_now = if period.holds_copies { Some(packet.clone()) } else { None };
+        self.packets.push(packet);
+        packet_to_send_now
     }
 
-    /// Removes and returns about half of the messages that are held for a receiver.
-    fn release(&mut self, receiver: u8, rng: &mut Rng) -> Vec<Packet> {
-        let is_released = |packet: &mut Packet| {
-            let (_, to) = packet.message.link;
-            to == receiver && rng.chance(RELEASED_PER_MILLION)
-        };
-        self.messages.extract_if(.., is_released).collect()
+    /// Removes and returns a random part of the messages that wait for this receiver.
+    fn release_some(&mut self, receiver: u8, rng: &mut Rng) -> Vec<Packet> {
+        let should_release =
+            |packet: &mut Packet| packet.receiver() == receiver && rng.chance(RELEASE_PER_MILLION);
+        self.packets.extract_if(.., should_release).collect()
     }
 
-    /// Removes and returns all held messages, and stops holding new ones.
-    pub fn heal(&mut self) -> Vec<Packet> {
-        self.faults = [HoldFault::default(); NODES_MAX];
-        std::mem::take(&mut self.messages)
+    /// Removes and returns all messages that were held back, and lets all future messages pass.
+    pub fn release_all(&mut self) -> Vec<Packet> {
+        std::mem::take(self).packets
     }
 }
 
 impl CrdtWorld {
-    /// Schedules the arrival of about half of the messages that were held for a node.
+    /// Delivers some of the old messages that the simulator has held back for a node.
     ///
-    /// Call this when the node has restarted or received a new list of members.
+    /// Call this when the node has restarted or received a new member list.
     pub(super) fn deliver_held_messages(&mut self, receiver: u8, seed: u64) {
         let mut rng = Rng::new(seed);
-        for packet in self.held_messages.release(receiver, &mut rng) {
-            let delay_us = rng.pick(&DELAYS_US);
-            self.queue.push(self.run.now_us + delay_us, Event::Deliver(packet));
+        for packet in self.held_messages.release_some(receiver, &mut rng) {
+            let delay_us = rng.pick(&RELEASE_DELAYS_US);
+            self.schedule(delay_us, Event::Deliver(packet));
         }
     }
 }
-
-/// Possible delays between the restart of a node and the arrival of an old message, in
-/// microseconds.
-///
-/// A fault holds messages until their receiver has restarted, or uses a new list of members. With a
-/// short delay, they arrive before the receiver has fetched the data of the other members.
-const DELAYS_US: [u64; 5] = [100, 500, 2_000, 100_000, 1_500_000];
-/// Largest number of nodes in a simulated cluster.
-const NODES_MAX: usize = 8;
-/// Probability that a held message arrives after the first restart of its receiver, per million.
-const RELEASED_PER_MILLION: u32 = 500_000;
-/// Maximum number of held messages. Further messages are sent without a delay.
-const HELD_MAX: usize = 2_000;

@@ -1,113 +1,150 @@
 //! State of a simulated host: its CRDT node, its clock and its disk.
 //!
-//! The id of a member belongs to one disk, so a replaced member has a new id. The disk contains:
+//! The id of a member belongs to one disk, so a replaced member has a new id. The disk uses the
+//! storage of Raft, and contains:
 //!
-//! - [`ReplicaMetadata`], saved as the identity of the storage: everything that the node must
-//!   remember in addition to its durable replica.
-//! - Snapshots and records of the durable replica, saved as Raft snapshots and log entries. The
-//!   term of an entry is the *incarnation* of the replica, a number that grows when the replica
-//!   starts without all of its data. The index of an entry is the number of the record plus the
-//!   index at which the incarnation began.
+//! - [`ReplicaMetadata`], saved as the identity of the storage.
+//! - Snapshots and records of the durable replica, saved as Raft snapshots and log entries. The term
+//!   of an entry is the incarnation of the replica. The index of an entry is the number of the
+//!   record plus the index at which the incarnation began.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Index, IndexMut, Range};
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::codec::{DecodeError, Reader, Writer};
 use plimsoll::crdt::{MemberId, MemberList, Replica};
 use plimsoll::gossip::{Node, ReplicaKind};
 use plimsoll::storage::{MemDisk, Storage};
 
-use super::clients::AcceptedWrite;
+use super::PerReplica;
 use super::clocks::ClockReports;
-use super::{Event, SPACES};
+use super::events::{Event, ProcessId};
+use super::metadata::ReplicaMetadata;
+use super::node_set::NodeSet;
+use super::situations::ReplicaProgress;
+use super::writes::AcceptedWrite;
 use crate::faults::Fault;
 use crate::names::{MemberName, member_names};
 use crate::world::{HostClock, raft_id};
 
+/// Number of events that can wait for a paused node. Further messages are lost.
+const POSTPONED_EVENTS_MAX: usize = 2_000;
+
+/// All simulated computers, by host index.
+#[derive(Debug)]
+pub(super) struct Hosts(Vec<Host>);
+
+impl Hosts {
+    pub fn new(count: u8) -> Self {
+        Self((0..count).map(Host::new).collect())
+    }
+
+    pub fn count(&self) -> u8 {
+        u8::try_from(self.0.len()).expect("at most 255 hosts")
+    }
+
+    pub fn indexes(&self) -> Range<u8> {
+        0..self.count()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Host> {
+        self.0.iter()
+    }
+}
+
+impl Index<u8> for Hosts {
+    type Output = Host;
+
+    fn index(&self, host_index: u8) -> &Host {
+        &self.0[usize::from(host_index)]
+    }
+}
+
+impl IndexMut<u8> for Hosts {
+    fn index_mut(&mut self, host_index: u8) -> &mut Host {
+        &mut self.0[usize::from(host_index)]
+    }
+}
+
 /// Simulated computer with its node, its clock and its disk.
-///
-/// The node has two replicas of the data: a *volatile* one in memory and a *durable* one on disk.
-/// Each array contains first an element for the volatile replica, and then one for the durable one.
 #[derive(Debug)]
 pub(super) struct Host {
-    pub index: u8,
-    /// Number of the current member on this host, from 1. A new member has a new id and an empty
-    /// disk.
-    pub member_number: u64,
-    /// Node while its process runs.
+    /// Number of member ids that this host has had. Each new member on the host gets a new id.
+    member_id_count: u64,
+    /// Running node, or None while the node is down.
     pub node: Option<Node>,
+    /// Id of the running process, or of the next start while the node is down.
+    pub process_id: ProcessId,
+    /// Number of attempts to start the node. The loss of the disk does not reset the count.
+    pub start_count: u64,
+    /// Events that wait for the end of a pause, or None if the node is not paused.
+    pub postponed_events: Option<VecDeque<Event>>,
+    /// Time at which the node was last paused, resumed or crashed, in microseconds.
+    pub last_interrupted_us: u64,
+    pub next_tick: NextTick,
+    pub disk: HostDisk,
+    /// Writes of clients that are not durable yet, by the number of the operation.
+    pub pending_writes: BTreeMap<u64, AcceptedWrite>,
+    /// Member list with which the node first started. Only a deliberate bug reads it.
+    pub first_member_list: Option<MemberList>,
     pub clock: HostClock,
     /// Latest time that the wall clock has shown.
-    pub latest_wall: UnixMillis,
-    /// Clock times of other members that each replica knows from their messages.
-    pub clock_reports: [ClockReports; 2],
-    /// The replica in memory has deleted all values whose deadline is before this time.
-    pub expired_until: UnixMillis,
-    /// Clock time with which the simulator compares the timestamps of newly accepted writes. They
-    /// must not be far ahead of it.
+    pub latest_wall_time: UnixMillis,
+    /// Highest wall clock reading since the oldest unfinished write arrived at each replica.
     ///
-    /// A replica compares each write with the clock when the write arrives, but may accept it only
-    /// later. This is therefore the latest time that the clock has shown since the oldest write
-    /// arrived that is not accepted yet.
-    pub latest_since_write_arrival: [UnixMillis; 2],
-    /// Counter that grows when the process starts or ends. Events with an older value are ignored.
-    pub generation: u32,
-    /// Number of times that the process has started. The loss of the disk does not reset it.
-    pub starts: u64,
-    /// Open storage while the process runs. Otherwise `disk` contains the disk.
+    /// A replica compares the timestamp of a write with the clock on arrival, but may accept the
+    /// write later. The simulator checks that the timestamp is not far ahead of this reading.
+    pub clock_peak_during_writes: PerReplica<UnixMillis>,
+    pub observed: ObservedNode,
+}
+
+/// Tick of a node's timer that was scheduled last. Earlier ticks in the event queue are ignored.
+#[derive(Debug, Default)]
+pub(super) struct NextTick {
+    pub number: u64,
+    /// Time of the tick in microseconds, or None if no tick is pending.
+    pub due_us: Option<u64>,
+}
+
+/// Facts that the simulator has observed about a node since the node started.
+#[derive(Debug, Default)]
+pub(super) struct ObservedNode {
+    /// Clock times that the node's replicas have received from other members.
+    pub clock_reports: PerReplica<ClockReports>,
+    /// Time up to which the replica in memory has deleted expired values.
+    pub expired_until: UnixMillis,
+    pub progress: PerReplica<ReplicaProgress>,
+    /// Peers that the node considers failed.
+    pub failed_peers: NodeSet,
+}
+
+/// Disk of a simulated computer, with its pending operations and its faults.
+#[derive(Debug, Default)]
+pub(super) struct HostDisk {
+    /// Storage through which the node uses the disk, or None if the node is down or the disk has
+    /// failed.
     pub storage: Option<Storage<MemDisk>>,
-    pub disk: Option<MemDisk>,
-    /// Metadata that the node has saved on its disk.
+    /// Files on the disk, or None while `storage` owns the files.
+    pub files: Option<MemDisk>,
+    /// Metadata that the node has saved.
     pub metadata: ReplicaMetadata,
-    /// Log index that is added to the number of each record of the durable replica: record 5 is the
-    /// log entry with the index `base_index + 5`.
+    /// Difference between the log index of a saved record and the number of that record.
     ///
     /// A replica that has lost data numbers its records from the start again, but the indexes of a
     /// log must always grow.
-    pub base_index: u64,
-    pub is_disk_full: bool,
+    pub log_index_offset: u64,
+    pub queue: DiskQueue,
+    pub is_full: bool,
     /// Time by which faults prolong each disk operation, in microseconds.
-    pub disk_delay_us: u64,
-    pub disk_queue: DiskQueue,
-    /// Events that wait for a paused node; None if the node is not paused.
-    pub inbox: Option<VecDeque<Event>>,
-    /// Writes of clients that are not durable yet, by the number of the operation.
-    pub pending_writes: BTreeMap<u64, AcceptedWrite>,
-    /// Earlier snapshot of the durable replica, which a fault can restore.
-    pub old_snapshot: Option<Bytes>,
-    /// True if the next start must restore the old snapshot.
-    pub should_restore_snapshot: bool,
-    /// List of members that the node received before it first started as this member.
-    ///
-    /// Only a deliberate bug uses the list again, at later starts.
-    pub first_member_list: Option<MemberList>,
-    /// Time at which the node was last paused, resumed or ended, in microseconds.
-    pub interrupted_us: u64,
-    /// State of each replica after its previous event.
-    pub last_states: [LastState; 2],
-    /// Number of the tick that was scheduled last.
-    pub tick_number: u64,
-    /// Time of the next tick in microseconds, or 0 if none is scheduled.
-    pub next_tick_us: u64,
-    /// Nodes that this node considers failed, with one bit for each node.
-    pub failed_nodes: u64,
+    pub extra_delay_us: u64,
+    /// Copy of an earlier snapshot, from which the simulator can restore the node.
+    pub backup: Option<Bytes>,
+    /// True if the node must use the backup instead of its current data at its next start.
+    pub should_restore_backup: bool,
 }
 
-/// State of a replica after its previous event. The simulator compares it with the next state, to
-/// count rare situations.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LastState {
-    pub has_joined: bool,
-    /// Number of tombstones that the replica had dropped.
-    pub dropped_tombstones: u64,
-    /// Number of writes that the replica had rejected because their time was in the future.
-    pub future_rejections: u64,
-    /// Number of the last exchange in which the replica requested missing data.
-    pub exchange: u64,
-}
-
-/// Disk operations of a node that are not complete.
+/// Unfinished disk operations of a node.
 #[derive(Debug, Default)]
 pub(super) struct DiskQueue {
     /// Metadata that the node saves next, or None.
@@ -118,195 +155,162 @@ pub(super) struct DiskQueue {
     pub is_busy: bool,
     /// Records that are written but not synced.
     pub unsynced: Option<UnsyncedRecords>,
-    /// Size of the records since the last snapshot, in bytes.
-    pub record_bytes: u64,
-    /// True if a snapshot is scheduled.
+    /// Size of the records that were written since the last snapshot, in bytes.
+    pub bytes_since_snapshot: u64,
     pub has_scheduled_snapshot: bool,
-    /// True if the disk has failed. The node no longer uses it.
+    /// True if the disk has failed. The node no longer uses the disk.
     pub has_failed: bool,
 }
 
 /// Records of a durable replica that are written but not synced.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnsyncedRecords {
-    /// Number of the newest record that is written but not synced.
-    pub last: u64,
+    /// Number of the newest unsynced record.
+    pub last_number: u64,
     /// Injected fault that makes the write or the sync of the records fail, or None.
     pub fault: Option<Fault>,
 }
 
-/// Data that a node saves on its disk next to its durable replica, and needs after a restart.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ReplicaMetadata {
-    /// Limit for the timestamps of the node's writes. A restarted node continues after it.
-    pub timestamp_limit: UnixMillis,
-    /// True if the disk has failed while the durable replica was using it.
-    ///
-    /// The disk may lack data, so the next start begins a new incarnation of the replica.
-    pub has_disk_failed: bool,
-    /// Newest list of members that the node has saved.
-    pub member_list: MemberList,
-}
-
-impl ReplicaMetadata {
-    pub fn encode(&self) -> Bytes {
-        // A simulated node saves these details on its disk, next to the data of its replica. It
-        // needs them when it restarts.
-        let mut writer = Writer::new();
-        writer.unsigned(self.timestamp_limit.0);
-        writer.byte(u8::from(self.has_disk_failed));
-        writer.unsigned(self.member_list.epoch);
-        writer.count(self.member_list.members.len());
-        for member in &self.member_list.members {
-            writer.fixed(member.0);
-        }
-        writer.finish()
-    }
-
-    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        // A simulated node reads these details from its disk when it restarts. All writes before
-        // the restart have timestamps below the limit, and all later ones must be above it. The
-        // texts name the expected fields in an error.
-        let mut reader = Reader::new(bytes);
-        let timestamp_limit = UnixMillis(reader.unsigned("a bound")?);
-        let has_disk_failed = reader.byte("a flag")? == 1;
-        let epoch = reader.unsigned("an epoch")?;
-        let bytes_per_member = size_of::<u64>();
-        let count = reader.count(bytes_per_member, "the number of members")?;
-        let members = (0..count).map(|_| Ok(MemberId(reader.fixed("a member")?)));
-        let members = members.collect::<Result<_, DecodeError>>()?;
-        reader.finish("the end of the metadata")?;
-        let member_list = MemberList { epoch, members };
-        Ok(Self { timestamp_limit, has_disk_failed, member_list })
-    }
-}
-
 impl Host {
-    /// Creates a host with an empty disk and no running node.
-    pub fn new(index: u8) -> Self {
-        // A host is a simulated computer that runs one node of the cluster. The node has a volatile
-        // and a durable replica of the data, so each array has two elements.
+    /// Creates a host with an empty disk, a correct clock and no running node.
+    fn new(host_index: u8) -> Self {
         Self {
-            index,
-            member_number: 1,
-
-            // The process of the node has not started yet.
+            member_id_count: 1,
             node: None,
-            generation: 0,
-            starts: 0,
-            inbox: None,
-            interrupted_us: 0,
-            tick_number: 0,
-            next_tick_us: 0,
-
-            // The disk is empty. The log of the durable replica will begin at the base index.
-            disk: Some(MemDisk::new()),
-            storage: None,
-            metadata: ReplicaMetadata::default(),
-            base_index: 0,
-            is_disk_full: false,
-            disk_delay_us: 0,
-            disk_queue: DiskQueue::default(),
+            process_id: ProcessId { host_index, generation: 0 },
+            start_count: 0,
+            postponed_events: None,
+            last_interrupted_us: 0,
+            next_tick: NextTick::default(),
+            disk: HostDisk { files: Some(MemDisk::new()), ..HostDisk::default() },
             pending_writes: BTreeMap::new(),
-
-            // Later faults can bring these old states back.
-            old_snapshot: None,
-            should_restore_snapshot: false,
             first_member_list: None,
-
-            // The clock is correct. The checks compare the timestamps of writes, and the time up to
-            // which values have expired, with the times that the clocks have shown.
             clock: HostClock::right(),
-            latest_wall: UnixMillis(0),
-            latest_since_write_arrival: [UnixMillis(0); 2],
-            expired_until: UnixMillis(0),
-            clock_reports: Default::default(),
-
-            // The simulator compares the node with this earlier state to notice changes.
-            last_states: [LastState::default(); 2],
-            failed_nodes: 0,
+            latest_wall_time: UnixMillis(0),
+            clock_peak_during_writes: PerReplica::default(),
+            observed: ObservedNode::default(),
         }
     }
 
-    /// Returns the id of the node as a member. It changes when the member is replaced.
-    pub const fn member(&self) -> MemberId {
-        MemberId(raft_id(self.index, self.member_number).0)
+    /// Returns the id under which this host's node appears in member lists.
+    pub const fn member_id(&self) -> MemberId {
+        let id = raft_id(self.process_id.host_index, self.member_id_count);
+        MemberId(id.0)
+    }
+
+    /// Returns true if the node's process exists, even if the process is paused.
+    pub const fn is_up(&self) -> bool {
+        self.node.is_some()
     }
 
     pub const fn is_paused(&self) -> bool {
-        self.inbox.is_some()
+        self.postponed_events.is_some()
     }
 
-    /// Returns the time that the host's clocks show. `true_us` is the simulated time in
-    /// microseconds.
+    /// Keeps an event until the pause of the node ends. Drops a message if too many events wait.
+    pub fn postpone(&mut self, event: Event) {
+        let postponed = self.postponed_events.as_mut().expect("the node is paused");
+        let is_message = matches!(event, Event::Deliver(_));
+        if is_message && postponed.len() >= POSTPONED_EVENTS_MAX {
+            return;
+        }
+        postponed.push_back(event);
+    }
+
+    /// Cancels all events that are scheduled for the current process, by changing the process id.
+    pub const fn cancel_process_events(&mut self) {
+        self.process_id = self.process_id.next();
+    }
+
+    /// Returns the time that the host's clocks show at the simulated time `true_us`.
     pub fn now(&self, true_us: u64) -> Now {
         self.clock.now(true_us)
     }
 
-    /// Returns one replica of the node, or None if the node or the replica does not run.
-    pub fn replica(&self, space: ReplicaKind) -> Option<&Replica> {
-        self.node.as_ref()?.replica(space)
+    /// Returns one replica of the node, or None if the node is down or has stopped the replica.
+    pub fn replica(&self, kind: ReplicaKind) -> Option<&Replica> {
+        self.node.as_ref()?.replica(kind)
     }
 
-    /// Returns true if a replica may still accept writes that arrived earlier.
-    pub fn has_writes_in_progress(&self, space: ReplicaKind) -> bool {
-        // A replica compares the timestamp of a write with the clock when the write arrives. The
-        // simulator checks that later, so it remembers the clock times since the arrival until no
-        // write is in progress. It also keeps them while the replica does not run.
-        let Some(replica) = self.replica(space) else { return true };
-
-        // A replica fetches missing writes in an *exchange* of several messages, and accepts them
-        // only at its end. A durable replica shows writes only once their records are synced.
-        let has_exchange = replica.exchange_server().is_some();
-        let queue = &self.disk_queue;
-        let has_unsynced_records =
-            queue.is_busy || !queue.records.is_empty() || queue.unsynced.is_some();
-        has_exchange || space == ReplicaKind::Durable && has_unsynced_records
+    /// Returns true if a replica is running and has finished all writes that it has received.
+    pub fn is_replica_idle(&self, kind: ReplicaKind) -> bool {
+        let Some(replica) = self.replica(kind) else { return false };
+        let is_fetching_writes = replica.exchange_server().is_some();
+        let is_waiting_for_disk = kind == ReplicaKind::Durable && !self.disk.queue.is_synced();
+        !is_fetching_writes && !is_waiting_for_disk
     }
 
-    /// Replaces the disk with an empty one. The node remains the same member of the cluster.
-    pub fn replace_disk(&mut self) {
-        self.disk = Some(MemDisk::new());
-        self.metadata = ReplicaMetadata::default();
-        self.should_restore_snapshot = false;
-    }
-
-    /// Replaces the disk with an empty one, and makes the node a new member with a new id.
-    pub fn replace_member(&mut self) {
-        self.replace_disk();
-        self.member_number += 1;
-        // A fault may restore old data of a member, but never that of its predecessor.
-        self.old_snapshot = None;
+    /// Gives the host an empty disk and a new member id.
+    pub fn become_new_member(&mut self) {
+        self.disk.erase();
+        self.member_id_count += 1;
+        // The new member must never be restored from the data of its predecessor.
+        self.disk.backup = None;
         self.first_member_list = None;
     }
 
-    /// Describes the node for reports.
-    pub fn text(&self, now_us: u64) -> String {
-        // When the simulator has found a bug, its report describes the last state of each node.
-        let state = match &self.node {
-            None => "down".to_owned(),
-            Some(node) => {
-                let [volatile, durable] = SPACES.map(|space| replica_text(node.replica(space)));
-                let paused = if self.is_paused() { ", paused" } else { "" };
-                format!(
-                    "start {}{paused}\n  volatile replica: {volatile}\n  durable replica: {durable}",
-                    self.starts
-                )
-            }
-        };
-        let name = MemberName(self.member().0);
+    /// Describes the host's clock and node for failure reports.
+    pub fn describe(&self, now_us: u64) -> String {
+        let name = MemberName(self.member_id().0);
+        let node_text = self.describe_node();
         match self.clock.error_ms(now_us) {
-            0 => format!("{name}: {state}"),
-            error_ms => format!("{name}, wall clock wrong by {error_ms} ms: {state}"),
+            0 => format!("{name}: {node_text}"),
+            error_ms => format!("{name}, wall clock wrong by {error_ms} ms: {node_text}"),
         }
+    }
+
+    fn describe_node(&self) -> String {
+        let Some(node) = &self.node else { return "down".to_owned() };
+        let start_number = self.start_count;
+        let paused = if self.is_paused() { ", paused" } else { "" };
+        let volatile = describe_replica(node, ReplicaKind::Volatile);
+        let durable = describe_replica(node, ReplicaKind::Durable);
+        format!(
+            "start {start_number}{paused}\n  volatile replica: {volatile}\n  durable replica: {durable}"
+        )
     }
 }
 
-/// Describes a replica for reports. None stands for a replica that has stopped.
-fn replica_text(replica: Option<&Replica>) -> String {
-    // When the simulator has found a bug, its report describes the last state of each replica. Only
-    // a disk failure stops a replica while its node runs.
-    let Some(replica) = replica else { return "stopped after a disk failure".to_owned() };
+impl HostDisk {
+    /// Returns the log index under which the record with this number is saved.
+    pub const fn log_index(&self, record_number: u64) -> u64 {
+        self.log_index_offset + record_number
+    }
+
+    /// Queues a save of the metadata, and returns the queued copy for the caller to change.
+    pub fn queue_metadata(&mut self) -> &mut ReplicaMetadata {
+        self.queue.metadata.get_or_insert_with(|| self.metadata.clone())
+    }
+
+    /// Takes all free space from the disk, or gives the space back.
+    pub fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
+        if let Some(storage) = &mut self.storage {
+            let capacity_bytes = if is_full { Some(0) } else { None };
+            storage.disk_mut().set_capacity(capacity_bytes);
+        }
+    }
+
+    /// Deletes all files. The backup remains.
+    pub fn erase(&mut self) {
+        self.files = Some(MemDisk::new());
+        self.metadata = ReplicaMetadata::default();
+        self.should_restore_backup = false;
+    }
+}
+
+impl DiskQueue {
+    /// Returns true if the disk is idle, and all records are written and synced.
+    fn is_synced(&self) -> bool {
+        !self.is_busy && self.records.is_empty() && self.unsynced.is_none()
+    }
+}
+
+/// Describes one replica of a running node for failure reports.
+fn describe_replica(node: &Node, kind: ReplicaKind) -> String {
+    let Some(replica) = node.replica(kind) else {
+        return "stopped after a disk failure".to_owned();
+    };
     let status = replica.status();
     let mut text = if status.has_joined {
         format!("entries: {}, tombstones: {}", status.registers, status.tombstones)
@@ -315,36 +319,10 @@ fn replica_text(replica: Option<&Replica>) -> String {
     };
     text += &format!(", member list {}", status.epoch);
 
-    // A tombstone marks a deleted key. A replica drops it once all members know of the delete.
-    if !status.blocking.is_empty() {
-        let members = status.blocking.iter().map(|member| member.0);
-        text += &format!(", keeps tombstones until it hears from {}", member_names(members));
+    let awaited_members = &status.blocking;
+    if !awaited_members.is_empty() {
+        let names = member_names(awaited_members.iter().map(|member| member.0));
+        text += &format!(", keeps tombstones until it hears from {names}");
     }
     text
-}
-
-/// Returns the network address of the node with this index.
-pub(super) fn address(index: u8) -> String {
-    format!("n{index}")
-}
-
-/// Returns the index of the node at this address, or None if the address is invalid.
-pub(super) fn node_at(address: &str) -> Option<u8> {
-    address.strip_prefix('n')?.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn simulated_replica_metadata_round_trips() {
-        // A simulated node saves these details on its disk, and reads them when it restarts.
-        let members = [MemberId(3), MemberId(258)].into();
-        let member_list = MemberList { epoch: 4, members };
-        let timestamp_limit = UnixMillis(77);
-        let metadata = ReplicaMetadata { timestamp_limit, has_disk_failed: true, member_list };
-        assert_eq!(ReplicaMetadata::decode(metadata.encode()), Ok(metadata));
-        assert_eq!(node_at(&address(6)), Some(6));
-    }
 }

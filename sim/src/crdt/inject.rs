@@ -1,356 +1,239 @@
 //! Injects faults into a cluster of CRDT nodes.
 //!
-//! CRDT replicas need no majority, so there are no limits: all disks may be lost at once, all
-//! clocks may be wrong, and partitions may last long. The invariants take into account which writes
-//! can survive.
+//! Simulated time is divided into *slots* of 100 ms, and at most one fault begins in each. CRDT
+//! replicas need no majority, so there are no limits: all disks may be lost at once, all clocks may
+//! be wrong, and partitions may last long. The invariants take into account which writes can survive.
+//!
+//! The meaning of two fields of a [`Fault`] depends on its kind. `set` contains links, nodes or a
+//! crash seed. `amount` is a delay in microseconds, the error of a clock, or a flag.
 
 use plimsoll::gossip::ReplicaKind;
 
+use super::events::{Event, ProcessEvent};
+use super::held_messages::HoldPeriod;
 use super::members::ListDelays;
-use super::shifting_partitions::PartitionFaults;
-use super::{CrdtWorld, Event};
+use super::messages::IMMEDIATELY_US;
+use super::node_set::NodeSet;
+use super::random_faults::{KEEP_BACKUP_FLAG, NEW_MEMBER_FLAG, draw_slot_fault};
+use super::rounds::has_shifting_partitions;
+use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
-use crate::faults::{Fault, FaultKind, Rates};
-use crate::invariants::Violation;
+use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
 use crate::trace::EventKind;
-use crate::world::{SLOT_US, draw_message, draw_slot};
+use crate::world::SLOT_US;
+
+/// Divisor that turns the tolerated clock skew into the greatest initial error of a clock.
+const INITIAL_CLOCK_ERROR_DIVISOR: u64 = 16;
+/// Greatest time between the restarts of two nodes after a crash of all nodes, in microseconds.
+const RESTART_JITTER_US: u64 = 500_000;
 
 impl CrdtWorld {
-    /// Begins a time slot, in which at most one fault begins.
-    pub(super) fn begin_slot(&mut self) -> Result<(), Violation> {
-        // Simulated time is divided into short slots, and at most one fault begins in each, such as
-        // a crash or a partition. After the repair at the end of the run, there are no more faults.
+    /// Begins the next time slot, and injects the slot's fault if one is drawn.
+    pub(super) fn begin_fault_slot(&mut self) {
         if self.run.is_healed {
-            return Ok(());
+            return;
         }
-        self.queue.push(self.run.now_us + SLOT_US, Event::Slot);
+        self.schedule(SLOT_US, Event::NextFaultSlot);
         self.run.slots += 1;
 
-        // In some runs, the partitions shift: every few seconds, other nodes can reach each other.
-        // These runs also contain scripts, which are prepared sequences of faults. In all other
-        // runs, the faults are only random.
-        let slot_number = self.run.slots;
-        let subject = Subject::Slot { n: slot_number };
-        let host_count = self.hosts.len() as u64;
-        let chosen = if self.run.plan.shift_ms > 0 {
-            self.draw_script_if_due();
-            let faults = PartitionFaults {
-                plan: &self.run.plan,
-                rates: &self.run.rates,
-                scripted_faults: &self.scripted_faults,
-                listed_nodes: &self.listed_nodes,
-                host_count,
-            };
-            self.run.choices.choose_fault(subject, |rng| faults.draw(slot_number, rng))
-        } else {
-            self.run.draw_fault(subject, |rates, rng| {
-                // Some faults prefer the leader of a Raft cluster, but CRDT nodes have none.
-                let (rate_factor, leader) = (1, None);
-                let fault = draw_slot(rates, rate_factor, host_count, leader, rng)?;
-                Some(prolong_fault(fault, rng))
-            })
-        };
-        let Some(fault) = chosen else { return Ok(()) };
-
-        // The schedule is the record from which the run can be replayed. It contains only faults
-        // that had an effect.
-        if self.inject(fault)? {
-            self.run.coverage.fault(fault.kind);
-            self.run.record_and_hash(None, EventKind::Fault(fault), fault.set ^ fault.for_ms);
-        } else {
-            self.run.choices.skip(subject);
+        let slot_id = Subject::Slot { n: self.run.slots };
+        let Some(fault) = self.choose_slot_fault(slot_id) else { return };
+        let has_effect = self.try_inject(fault);
+        if !has_effect {
+            // A replay of the run needs only the faults that had an effect.
+            self.run.choices.skip(slot_id);
+            return;
         }
-        Ok(())
+        self.run.coverage.fault(fault.kind);
+        let fault_hash = fault.set ^ fault.for_ms;
+        self.run.record_and_hash(None, EventKind::Fault(fault), fault_hash);
     }
 
-    /// Injects a fault. Returns false if it does not apply.
-    fn inject(&mut self, fault: Fault) -> Result<bool, Violation> {
-        // A simulated fault begins. The meaning of two fields depends on its kind: `set` contains
-        // links, nodes, or the seed for the data that survives a crash, and `amount` is a delay in
-        // microseconds, an error of a clock, or a flag.
-        let Fault { kind, node, set, for_ms, amount } = fault;
-        let duration_us = for_ms * 1_000;
-        let until_us = self.run.now_us + duration_us;
-        let index = usize::from(node);
-        let Some(host) = self.hosts.get(index) else { return Ok(false) };
-        let is_up = host.node.is_some();
-        match kind {
-            _ if kind.has_links() => {
+    fn choose_slot_fault(&mut self, slot_id: Subject) -> Option<Fault> {
+        if has_shifting_partitions(&self.run.plan) {
+            return self.choose_fault_with_shifting_partitions(slot_id);
+        }
+        let host_count = self.hosts.count();
+        self.run.draw_fault(slot_id, |rates, rng| draw_slot_fault(rates, host_count, rng))
+    }
+
+    /// Injects a fault. Returns false if the fault does not apply to the current state of its node.
+    fn try_inject(&mut self, fault: Fault) -> bool {
+        let host_index = fault.node;
+        if host_index >= self.hosts.count() {
+            return false;
+        }
+        let duration_us = fault.for_ms * 1_000;
+        let host = &mut self.hosts[host_index];
+        match fault.kind {
+            kind if kind.has_links() => {
                 self.network.begin_fault(fault);
-                self.queue.push(until_us, Event::EndFault(fault));
+                self.schedule(duration_us, Event::EndFault(fault));
             }
-            FaultKind::Straggle => {
-                let holds_copies = amount > 0;
-                self.held_messages.begin(node, until_us, holds_copies);
+            FaultKind::Straggle => self.hold_back_messages(fault),
+            FaultKind::Pause if host.is_up() && !host.is_paused() => {
+                self.pause(host_index, duration_us);
             }
-            FaultKind::Pause if is_up && !host.is_paused() => self.pause(node, duration_us),
-            FaultKind::Crash if is_up => {
-                self.crash(node, set, Some(duration_us));
-                self.schedule_second_crash(fault);
+            FaultKind::Crash if host.is_up() => self.crash_once_or_twice(fault),
+            FaultKind::CrashAll => self.crash_all(fault),
+            FaultKind::LostDisk if host.is_up() => self.lose_disk(fault),
+            FaultKind::SetBack if host.is_up() && host.disk.backup.is_some() => {
+                self.restart_from_backup(fault);
             }
-            FaultKind::CrashAll => self.crash_all(set, duration_us),
-            FaultKind::LostDisk if is_up => self.lose_disk(node, set, duration_us),
-            FaultKind::SetBack if is_up && host.old_snapshot.is_some() => {
-                self.hosts[index].should_restore_snapshot = true;
-                self.crash(node, set, Some(duration_us));
-            }
-            FaultKind::DiskFull if is_up && host.storage.is_some() => {
-                let host = &mut self.hosts[index];
-                host.is_disk_full = true;
-                let storage = host.storage.as_mut().expect("it was just there");
-                storage.disk_mut().set_capacity(Some(0));
-                self.queue.push(until_us, Event::EndFault(fault));
+            FaultKind::DiskFull if host.is_up() && host.disk.storage.is_some() => {
+                host.disk.set_full(true);
+                self.schedule(duration_us, Event::EndFault(fault));
             }
             FaultKind::SlowDisk => {
-                self.hosts[index].disk_delay_us += amount.unsigned_abs();
-                self.queue.push(until_us, Event::EndFault(fault));
+                host.disk.extra_delay_us += fault.amount.unsigned_abs();
+                self.schedule(duration_us, Event::EndFault(fault));
             }
             FaultKind::ClockStep => self.step_clock(fault),
             FaultKind::ClockDrift => {
-                self.hosts[index].clock.drift(self.run.now_us, amount);
+                host.clock.drift(self.run.now_us, fault.amount);
                 self.has_changed_clocks = true;
             }
-            FaultKind::Add => return Ok(self.add_member(node)),
-            FaultKind::Remove => {
-                let delays = ListDelays { informed_nodes: set, late_ms: for_ms };
-                return Ok(self.remove_member(node, delays));
+            FaultKind::Add if self.can_add_member(host_index) => self.add_member(host_index),
+            FaultKind::Remove if self.can_remove_member(host_index) => {
+                self.remove_member(host_index, list_delays_of_removal(fault));
             }
-            // The fault does not apply to the current state of the node.
-            _ => return Ok(false),
+            _ => return false,
         }
-        Ok(true)
+        true
     }
 
-    /// Ends a fault.
+    /// Ends a fault of a disk or of some links, unless the whole cluster is already healed.
     pub(super) fn end_fault(&mut self, fault: Fault) {
-        // Some simulated faults last for a while, such as a partition or a full disk. This one ends
-        // now, unless the repair at the end of the run has already ended all faults.
         if self.run.is_healed {
             return;
         }
         self.run.record_end_of_fault(fault);
+        let disk = &mut self.hosts[fault.node].disk;
         match fault.kind {
-            FaultKind::DiskFull => self.free_disk(fault.node),
+            FaultKind::DiskFull => disk.set_full(false),
             FaultKind::SlowDisk => {
-                let host = &mut self.hosts[usize::from(fault.node)];
-                host.disk_delay_us = host.disk_delay_us.saturating_sub(fault.amount.unsigned_abs());
+                let delay_us = fault.amount.unsigned_abs();
+                disk.extra_delay_us = disk.extra_delay_us.saturating_sub(delay_us);
             }
-            // The fault has affected links, which deliver the messages that they have held.
+            // The remaining faults affect links, which now deliver their delayed messages.
             _ => {
                 for packet in self.network.end_fault(fault) {
-                    self.queue.push(self.run.now_us + 1, Event::Deliver(packet));
+                    self.schedule(IMMEDIATELY_US, Event::Deliver(packet));
                 }
             }
         }
     }
 
-    /// Gives a full disk free space again.
-    pub(super) fn free_disk(&mut self, index: u8) {
-        let host = &mut self.hosts[usize::from(index)];
-        host.is_disk_full = false;
-        if let Some(storage) = &mut host.storage {
-            storage.disk_mut().set_capacity(None);
-        }
+    /// Starts to delay the messages of a node until their receivers restart.
+    fn hold_back_messages(&mut self, fault: Fault) {
+        let Fault { node: sender, for_ms: duration_ms, amount: copies_flag, .. } = fault;
+        let until_us = self.run.now_us + duration_ms * 1_000;
+        let period = HoldPeriod { until_us, holds_copies: copies_flag > 0 };
+        self.held_messages.start_holding(sender, period);
     }
 
-    /// Schedules a second crash soon after the restart, if the fault asks for one.
-    fn schedule_second_crash(&mut self, fault: Fault) {
-        // Some bugs appear only if a node crashes again soon after its restart. The amount of a
-        // simulated crash is the time between the restart and a second crash, in microseconds. It
-        // is 0 if there is only one crash.
-        if fault.amount <= 0 {
-            return;
-        }
-        let restart_us = self.run.now_us + fault.for_ms * 1_000;
-        let second_crash_us = restart_us + fault.amount.unsigned_abs();
+    /// Crashes and restarts a node. Some faults crash the node again soon after the restart.
+    fn crash_once_or_twice(&mut self, fault: Fault) {
+        let Fault { node: host_index, set: crash_seed, for_ms: down_ms, .. } = fault;
+        self.crash_and_restart(host_index, crash_seed, down_ms * 1_000);
 
-        // The restart increases the generation, and the crash applies to the new process.
-        let generation = self.hosts[usize::from(fault.node)].generation + 1;
-        let second_fault = Fault { amount: 0, ..fault };
-        let event = Event::Crash { host: fault.node, generation, fault: second_fault };
-        self.queue.push(second_crash_us, event);
+        // Some bugs appear only if a node crashes again soon after its restart.
+        let uptime_before_second_crash_us = fault.amount;
+        if uptime_before_second_crash_us > 0 {
+            let restarted_process = self.hosts[host_index].process_id.next();
+            let delay_us = down_ms * 1_000 + uptime_before_second_crash_us.unsigned_abs();
+            let crash = ProcessEvent::Crash { crash_seed, down_ms };
+            self.schedule(delay_us, Event::Process(restarted_process, crash));
+        }
     }
 
     /// Crashes all nodes at once. They restart at different times.
-    fn crash_all(&mut self, seed: u64, down_us: u64) {
-        for index in 0..u8::try_from(self.hosts.len()).expect("few nodes") {
-            // The crash seed decides which unsynced data of the node survives.
-            let mut rng = Rng::of(seed, u64::from(index));
+    fn crash_all(&mut self, fault: Fault) {
+        let Fault { set: seed, for_ms: down_ms, .. } = fault;
+        for host_index in self.hosts.indexes() {
+            let mut rng = Rng::of(seed, u64::from(host_index));
             let crash_seed = rng.next();
-            let restart_delay_us = down_us + rng.below(RESTART_DIFFERENCE_US);
-            self.crash(index, crash_seed, Some(restart_delay_us));
+            let down_us = down_ms * 1_000 + rng.below(RESTART_JITTER_US);
+            self.crash_and_restart(host_index, crash_seed, down_us);
         }
+    }
+
+    fn restart_from_backup(&mut self, fault: Fault) {
+        let Fault { node: host_index, set: crash_seed, for_ms: down_ms, .. } = fault;
+        self.hosts[host_index].disk.should_restore_backup = true;
+        self.crash_and_restart(host_index, crash_seed, down_ms * 1_000);
     }
 
     /// Restarts a node with an empty disk, as the same member or as a new one.
-    ///
-    /// The lowest bit of the seed decides whether the member is new. With the next bit, a later
-    /// fault can restore the lost data.
-    fn lose_disk(&mut self, index: u8, seed: u64, down_us: u64) {
-        // The disk of a simulated node is lost. Two bits of the random seed are decisions: whether
-        // a new member replaces the old one, and whether a later fault can restore the lost data.
-        let is_replacement_drawn = seed & 1 == 1;
-        let has_backup = seed & 2 == 2;
-        let host = &mut self.hosts[usize::from(index)];
-        if has_backup && let Some(replica) = host.replica(ReplicaKind::Durable) {
+    fn lose_disk(&mut self, fault: Fault) {
+        // Two bits of the random crash seed also serve as flags.
+        let Fault { node: host_index, set: crash_seed, for_ms: down_ms, .. } = fault;
+        let should_keep_backup = crash_seed & KEEP_BACKUP_FLAG != 0;
+        let should_become_new_member =
+            crash_seed & NEW_MEMBER_FLAG != 0 && self.member_hosts.contains(&host_index);
+
+        // Take a backup before the loss, from which a later fault can restore the node.
+        let host = &mut self.hosts[host_index];
+        let old_id = host.member_id();
+        if should_keep_backup && let Some(replica) = host.replica(ReplicaKind::Durable) {
             let (_, snapshot) = replica.snapshot();
-            host.old_snapshot = Some(snapshot);
+            host.disk.backup = Some(snapshot);
         }
-        self.crash(index, seed, None);
-        self.record_lost_state(ReplicaKind::Durable, index);
+        self.crash(host_index, crash_seed);
+        self.record_data_loss(host_index, ReplicaKind::Durable);
 
-        // The checks require that the timestamps of a member's writes always grow. Without its
-        // disk, the member may use earlier ones again.
-        let old_member = self.hosts[usize::from(index)].member();
-        for write_log in &mut self.write_logs {
-            write_log.forget_last_stamp(old_member);
+        // Without its disk, the member may reuse timestamps. The checks must allow that.
+        for replica_kind in REPLICA_KINDS {
+            self.write_logs[replica_kind].forget_last_stamp(old_id);
         }
 
-        // Only a node on the list of members can be replaced. A new member has a new id.
-        let is_replaced = is_replacement_drawn && self.listed_nodes.contains(&index);
-        let host = &mut self.hosts[usize::from(index)];
-        if is_replaced {
-            host.replace_member();
-            let new_member = host.member();
-            self.replace_in_list(old_member, new_member);
+        let host = &mut self.hosts[host_index];
+        if should_become_new_member {
+            host.become_new_member();
+            let new_id = host.member_id();
+            self.replace_member(old_id, new_id);
         } else {
-            host.replace_disk();
+            host.disk.erase();
         }
-        self.schedule_start(index, down_us);
+        self.schedule_start(host_index, down_ms * 1_000);
     }
 
-    /// Moves a wall clock. If the fault has a duration, the clock is corrected afterwards.
+    /// Makes a wall clock jump. If the fault has a duration, the clock is corrected afterwards.
     fn step_clock(&mut self, fault: Fault) {
-        let Fault { node, for_ms, amount, .. } = fault;
-        self.hosts[usize::from(node)].clock.step(amount);
+        let Fault { node: host_index, for_ms: duration_ms, amount: step_ms, .. } = fault;
+        self.hosts[host_index].clock.step(step_ms);
         self.has_changed_clocks = true;
-        if for_ms > 0 {
-            let at_us = self.run.now_us + for_ms * 1_000;
-            self.queue.push(at_us, Event::CorrectClock { host: node, by_ms: -amount });
+        if duration_ms > 0 {
+            self.schedule(duration_ms * 1_000, Event::CorrectClock { host_index, by_ms: -step_ms });
         }
     }
 
     /// Undoes the jump of a wall clock.
-    pub(super) fn correct_clock(&mut self, index: u8, by_ms: i64) {
-        // The final repair has already set all clocks.
+    pub(super) fn correct_clock(&mut self, host_index: u8, by_ms: i64) {
+        // Healing the cluster has already corrected all clocks.
         if !self.run.is_healed {
-            self.hosts[usize::from(index)].clock.step(by_ms);
+            self.hosts[host_index].clock.step(by_ms);
         }
     }
 
     /// Gives a wall clock a small random error at the beginning of the run.
-    pub(super) fn set_initial_clock_error(&mut self, index: u8) {
-        let subject = Subject::Start { node: index, n: 0 };
-        let error_max_ms = self.run.plan.clock_bound_ms / CLOCK_BOUND_PART;
-        let drawn_ms = self.run.rng_for(subject).between(0, 2 * error_max_ms);
-        let error_ms = drawn_ms.cast_signed() - error_max_ms.cast_signed();
-        self.hosts[usize::from(index)].clock.step(error_ms);
+    pub(super) fn set_initial_clock_error(&mut self, host_index: u8) {
+        let before_first_start = Subject::Start { node: host_index, n: 0 };
+        let mut rng = self.run.rng_for(before_first_start);
+
+        // Draw an error between -error_max_ms and +error_max_ms.
+        let error_max_ms = self.run.plan.clock_bound_ms / INITIAL_CLOCK_ERROR_DIVISOR;
+        let error_ms = rng.between(0, 2 * error_max_ms).cast_signed() - error_max_ms.cast_signed();
+        self.hosts[host_index].clock.step(error_ms);
     }
 }
 
-/// Makes some partitions and pauses last longer, and changes some clock jumps with
-/// [`enlarge_clock_step`].
-fn prolong_fault(fault: Fault, rng: &mut Rng) -> Fault {
-    // The simulator disturbs a cluster with random faults. CRDT replicas work without a majority of
-    // the nodes, so they must tolerate especially long partitions and pauses.
-    match fault.kind {
-        FaultKind::Partition
-        | FaultKind::OneWay
-        | FaultKind::Bridge
-        | FaultKind::Clog
-        | FaultKind::Pause
-            if rng.chance(PROLONGED_PER_MILLION) =>
-        {
-            let factor = rng.between(PROLONGATION_MIN, PROLONGATION_MAX);
-            fault.lasting(fault.for_ms * factor)
-        }
-        FaultKind::ClockStep => enlarge_clock_step(fault, rng),
-        _ => fault,
+/// Returns the delays after which the nodes learn that a fault has removed a member.
+const fn list_delays_of_removal(removal: Fault) -> ListDelays {
+    let Fault { set: early_node_bits, for_ms: late_ms, .. } = removal;
+    if late_ms == 0 {
+        return ListDelays::Random;
     }
+    ListDelays::Fixed { early_nodes: NodeSet { bits: early_node_bits }, late_ms }
 }
-
-/// Enlarges some clock jumps to up to half a day, and lets most jumps end after a few seconds.
-pub(super) fn enlarge_clock_step(fault: Fault, rng: &mut Rng) -> Fault {
-    // The amount is the error of the clock in milliseconds, and the duration the time in
-    // milliseconds after which the clock is corrected.
-    let factor = rng.pick(&CLOCK_STEP_FACTORS);
-    let fault = fault.by(fault.amount * factor);
-    if rng.chance(CORRECTED_STEPS_PER_MILLION) {
-        fault.lasting(rng.between(CORRECTED_AFTER_MS_MIN, CORRECTED_AFTER_MS_MAX))
-    } else {
-        fault
-    }
-}
-
-/// Draws a fault for one message, or None.
-///
-/// A few messages are delayed for very long, by up to `delay_max_us` microseconds. A fault with a
-/// duration also crashes the sender, which restarts before the message arrives.
-pub(super) fn draw_message_fault(rates: &Rates, delay_max_us: u64, rng: &mut Rng) -> Option<Fault> {
-    // The simulator loses, duplicates or delays some of the messages between nodes. The factor 1
-    // keeps the usual rates of these faults.
-    let rate_factor = 1;
-    let mut fault = draw_message(rates, rate_factor, rng)?;
-
-    // Some messages arrive so late that the receiver has long forgotten their context. The amount
-    // of the fault is the delay in microseconds.
-    let has_long_delay = fault.kind != FaultKind::Drop && rng.chance(LONG_DELAYS_PER_MILLION);
-    let delay_factor = rng.pick(&LONG_DELAY_FACTORS);
-    if has_long_delay {
-        fault.amount = (fault.amount * delay_factor).min(delay_max_us.cast_signed());
-    }
-
-    // In rare cases, the sender also crashes right after it has sent the message. A delayed message
-    // uses only the amount of its fault. The other two fields are free to describe the crash: the
-    // seed that decides which unsynced data survives, and the time until the restart. Later,
-    // `sender_crash` reads them.
-    if fault.kind == FaultKind::Reorder && rng.chance(SENDER_CRASHES_PER_MILLION) {
-        let crash_seed = rng.next();
-        let down_ms = rng.pick(&SENDER_DOWN_MS);
-        fault.set = crash_seed;
-        fault.for_ms = down_ms;
-    }
-    Some(fault)
-}
-
-/// Returns the crash of the sender that belongs to a fault of a message, or None.
-///
-/// In rare cases, a node crashes right after it has sent a delayed message. The fault of the
-/// message then also contains the parameters of the crash.
-pub(super) fn sender_crash(message_fault: Fault) -> Option<Fault> {
-    // Faults of messages have no duration. If there is one, it is the time until the sender
-    // restarts.
-    let has_crash = message_fault.for_ms > 0;
-    has_crash.then_some(Fault { kind: FaultKind::Crash, ..message_fault })
-}
-
-/// The initial error of a clock is at most the clock bound divided by this number. The clock bound
-/// is the difference between two clocks that the cluster tolerates.
-const CLOCK_BOUND_PART: u64 = 16;
-/// Greatest time between the restarts of two nodes after a crash of all nodes, in microseconds.
-const RESTART_DIFFERENCE_US: u64 = 500_000;
-/// Probability that a partition or a pause lasts longer than usual, per million.
-const PROLONGED_PER_MILLION: u32 = 300_000;
-/// Smallest factor by which a partition or a pause lasts longer than usual.
-const PROLONGATION_MIN: u64 = 3;
-/// Greatest factor by which a partition or a pause lasts longer than usual.
-const PROLONGATION_MAX: u64 = 10;
-/// Factors for the size of a clock's jump. The simulator picks one at random, so that one in three
-/// jumps is larger than usual.
-const CLOCK_STEP_FACTORS: [i64; 3] = [1, 1, 12];
-/// Probability that a clock that has jumped is corrected later, per million.
-const CORRECTED_STEPS_PER_MILLION: u32 = 800_000;
-/// Shortest time until a clock that has jumped is corrected, in milliseconds.
-const CORRECTED_AFTER_MS_MIN: u64 = 200;
-/// Longest time until a clock that has jumped is corrected, in milliseconds.
-const CORRECTED_AFTER_MS_MAX: u64 = 8_000;
-/// Probability that a delayed or duplicated message arrives especially late, per million.
-const LONG_DELAYS_PER_MILLION: u32 = 100_000;
-/// Possible factors for the delay of a message that arrives especially late.
-const LONG_DELAY_FACTORS: [i64; 3] = [20, 60, 600];
-/// Probability that the sender of a delayed message crashes after sending it, per million.
-const SENDER_CRASHES_PER_MILLION: u32 = 20_000;
-/// Possible times until a node restarts that has crashed right after sending a message, in
-/// milliseconds.
-const SENDER_DOWN_MS: [u64; 3] = [10, 20, 50];

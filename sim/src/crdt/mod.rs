@@ -1,160 +1,120 @@
 //! Simulates a cluster of CRDT nodes in one thread.
 //!
-//! Each simulated node runs the shipped `gossip::Node` with its two CRDT replicas: a *volatile* one
-//! in memory and a *durable* one on disk. The network, the clocks, the disks and the faults come
-//! from [`crate::world`], which simulates Raft clusters. No Raft runs here: the simulator itself
-//! decides who is a member, and each node receives the newest list of members after a delay of its
-//! own. The invariants are in [`crate::invariants`].
+//! Each simulated node runs the real `gossip::Node` with its two CRDT replicas: a *volatile* one in
+//! memory and a *durable* one on disk. The network, the clocks, the disks and the faults come from
+//! [`crate::world`], which simulates Raft clusters. No Raft runs here: the simulator itself decides
+//! the membership. The invariants are in [`crate::invariants`].
+//!
+//! A run is a queue of events, and simulated time jumps from one event to the next. Clients send
+//! operations while faults occur. At the end, the simulator *heals* the cluster: all faults end, and
+//! the replicas must converge. Each random choice depends only on the seed of the run and on the id
+//! of the affected event (a `Subject`), so that a replay repeats the choice.
 //!
 //! Terms:
 //! - A *host* is a simulated computer with its node, its clock and its disk.
-//! - The *generation* of a host is a counter that grows when its process starts or ends. An event
-//!   of an earlier generation is ignored.
-//! - A *crash seed* decides which unsynced data survives a crash.
+//! - A *crash seed* decides whether a crash is a power failure, and which unsynced data survives.
 //! - A replica has *joined* once it has fetched the data of the other members. Only then does it
 //!   serve clients.
+//! - An *exchange* is a series of requests and answers in which one replica fetches missing writes
+//!   from another. A *push* sends new writes without a request.
+//! - An *incarnation* is a number of a replica that grows when the replica starts without all of its
+//!   data.
+//! - A node *reserves* timestamps: it saves a limit on disk and stamps its writes below that limit.
+//!   After a restart, it continues above the limit, and so never uses a timestamp twice.
 //!
 //! The submodules:
-//! - `host` contains the state of a host, `drive` the inputs and outputs of its node, and `disk`
-//!   its disk operations.
-//! - `start` and `crash` start and end nodes, and `clocks` checks how replicas use their clocks.
-//! - `situations` counts rare situations, so that reports can show what was not tested.
-//! - `members` changes the list of members.
-//! - `inject` injects random faults. `shifting_partitions`, `scripted_faults` and `held_messages`
-//!   produce orders of faults that are rare at random.
-//! - `clients`, `requests` and `reads` contain the clients and their operations.
-//! - `heal` repairs all faults and makes the final checks.
+//! - `events` dispatches the events, and `host` and `metadata` contain the state of a host.
+//! - `start` and `crash` start and end nodes. `drive`, `messages`, `packet` and `disk` carry out
+//!   their inputs and outputs, and `members` changes the member list.
+//! - `clients`, `requests`, `reads` and `writes` contain the clients and their operations.
+//! - `inject` applies the faults that `random_faults` draws. `shifting_partitions`, `rounds`,
+//!   `scripted_faults` and `held_messages` produce orders of faults that are rare at random.
+//! - `checks` and `clocks` check a node after each event, and `situations` counts rare situations.
+//! - `heal` ends all faults and makes the final checks.
 
+mod checks;
 mod clients;
 mod clocks;
 mod crash;
 mod disk;
 mod drive;
+mod events;
 mod heal;
 mod held_messages;
 mod host;
 mod inject;
 mod members;
+mod messages;
+mod metadata;
+mod node_set;
 mod packet;
+mod random_faults;
 mod reads;
 pub(crate) mod requests;
+mod rounds;
 mod scripted_faults;
 mod shifting_partitions;
 mod situations;
 mod start;
+mod writes;
 
 use std::collections::BTreeSet;
+use std::ops::{Index, IndexMut};
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::MemberList;
 use plimsoll::gossip::ReplicaKind;
 
-use crate::faults::Fault;
 use crate::invariants::{Violation, WriteLog};
 use crate::names::NodeName;
 use crate::scenario::Plan;
 use crate::trace::{Filter, Payload};
 use crate::world::{FaultSource, Network, Queue, Run, SLOT_US, Simulated, Summary};
-use clients::{Clients, Operation};
+use clients::Clients;
+use events::Event;
 use held_messages::HeldMessages;
-use host::Host;
+use host::Hosts;
 use members::ListDelays;
 use packet::Packet;
-use scripted_faults::ScriptedFaults;
+use scripted_faults::Script;
+
+/// The two replicas of each node: one in memory and one on disk.
+pub(crate) const REPLICA_KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
+#[deprecated(note = "renamed to `REPLICA_KINDS`")] // TEMPORARY
+#[allow(dead_code)]
+pub(crate) const SPACES: [ReplicaKind; 2] = REPLICA_KINDS;
+
+/// Time between the first starts of two successive nodes, in microseconds.
+const NODE_START_INTERVAL_US: u64 = 7_919;
+/// Time at which the first client sends its first operations, in microseconds.
+const FIRST_CLIENT_START_US: u64 = 1_500_000;
+/// Time between the first operations of two successive clients, in microseconds.
+const CLIENT_START_INTERVAL_US: u64 = 37_000;
 
 /// Simulated cluster of CRDT nodes with its clients, network and faults.
 pub struct CrdtWorld {
     run: Run,
     queue: Queue<Event>,
-    hosts: Vec<Host>,
+    hosts: Hosts,
     network: Network<Packet>,
     held_messages: HeldMessages,
-    scripted_faults: ScriptedFaults,
-    /// Newest list of members. Some nodes may still use an older one.
+    /// Predefined sequence of faults that is in progress, or None if all faults are random.
+    script: Option<Script>,
+    /// Newest member list. Some nodes may still use an older one.
     member_list: MemberList,
-    /// Indexes of the nodes on the newest list of members.
-    listed_nodes: BTreeSet<u8>,
+    /// Indexes of the hosts whose nodes are on the newest member list.
+    member_hosts: BTreeSet<u8>,
     clients: Clients,
-    /// Recorded writes of the volatile and the durable replicas.
-    write_logs: [WriteLog; 2],
+    /// Writes that clients have made. The simulator compares the replicas with these writes.
+    write_logs: PerReplica<WriteLog>,
     /// Latest time that any wall clock has shown.
-    latest_wall: UnixMillis,
-    /// Latest time that any node may use as the timestamp of a write.
+    latest_wall_time: UnixMillis,
+    /// Latest time up to which any node has tried to reserve timestamps for its writes.
+    latest_reserved_time: UnixMillis,
+    /// True once the simulator has changed the time or the speed of any clock.
     ///
-    /// Each node saves a limit for its timestamps on disk, and later raises it. This is the latest
-    /// of all these limits, even if a node has failed to save it.
-    latest_reservation: UnixMillis,
-    /// True if a fault or the final repair has changed any clock.
-    ///
-    /// A corrected clock counts too, because replicas use earlier reports of it for a while.
+    /// Correcting the clock does not reset this flag, because other nodes remember the wrong time.
     has_changed_clocks: bool,
-}
-
-/// Scheduled event.
-///
-/// The field `generation` is a counter of the host, which grows when the host's process starts or
-/// ends. An event with an older value belongs to a process that no longer exists, and is ignored.
-#[derive(Debug)]
-enum Event {
-    /// The timer of a node ticks. Only the tick that was scheduled last is valid, by its `number`.
-    Tick { host: u8, generation: u32, number: u64 },
-    /// A message arrives at its receiver.
-    Deliver(Packet),
-    /// A node writes the waiting data to its disk.
-    DiskWrite { host: u8, generation: u32 },
-    /// A node syncs the records that it has written.
-    DiskSync { host: u8, generation: u32 },
-    /// A node saves a snapshot of its durable replica.
-    SaveSnapshot { host: u8, generation: u32 },
-    /// The operation of a client arrives at a node.
-    ReceiveOperation { host: u8, operation: Box<Operation> },
-    /// A client stops waiting for the response to an operation.
-    GiveUp { operation: u64 },
-    /// A client starts its next operations.
-    Wake { client: u8 },
-    /// The process of a node starts.
-    Start { host: u8, generation: u32 },
-    /// The pause of a node ends.
-    Resume { host: u8, generation: u32 },
-    /// The process of a node ends, or its computer loses power.
-    Crash { host: u8, generation: u32, fault: Fault },
-    /// A node receives the newest list of members.
-    ReceiveMemberList { host: u8 },
-    /// The process of a removed member ends for good.
-    StopRemoved { host: u8 },
-    /// A time slot begins, in which at most one fault can begin.
-    Slot,
-    /// A fault with a limited duration ends.
-    EndFault(Fault),
-    /// A wall clock that has jumped is corrected by `by_ms` milliseconds.
-    CorrectClock { host: u8, by_ms: i64 },
-    /// All faults end, and no new ones begin.
-    Heal,
-    /// All members must accept writes by now.
-    ExpectServing,
-    /// The run ends after a comparison of all members.
-    End,
-}
-
-impl Event {
-    /// Returns the host and the generation of the process that the event concerns, or None if the
-    /// event does not depend on a process.
-    const fn process(&self) -> Option<(u8, u32)> {
-        // The process of a simulated node may end before a scheduled event is due. The event is
-        // then ignored, because it contains the *generation* of the process: a counter that grows
-        // whenever the process of this host starts or ends.
-        match self {
-            Self::Tick { host, generation, .. }
-            | Self::DiskWrite { host, generation }
-            | Self::DiskSync { host, generation }
-            | Self::SaveSnapshot { host, generation }
-            | Self::Start { host, generation }
-            | Self::Resume { host, generation }
-            | Self::Crash { host, generation, .. } => Some((*host, *generation)),
-            // All other events are valid even if a process has ended.
-            _ => None,
-        }
-    }
 }
 
 impl CrdtWorld {
@@ -163,59 +123,52 @@ impl CrdtWorld {
     /// `printed` selects the events that are printed as they occur.
     #[must_use]
     pub fn new(plan: Plan, fault_source: FaultSource, printed: Option<Filter>) -> Self {
-        // Some hosts are spare: they have no node until a fault adds a member.
-        let hosts = u8::try_from(plan.nodes + plan.spares).expect("a world has few nodes");
-        let write_log = || WriteLog::new(usize::from(hosts), plan.clock_bound_ms);
+        // A spare host has no node until a fault adds a member.
+        let host_count = u8::try_from(plan.nodes + plan.spares).expect("at most 255 hosts");
+        let empty_write_log = || WriteLog::new(usize::from(host_count), plan.clock_bound_ms);
 
         let mut world = Self {
-            hosts: (0..hosts).map(Host::new).collect(),
+            queue: Queue::default(),
+            hosts: Hosts::new(host_count),
             network: Network::new(),
             held_messages: HeldMessages::default(),
-            scripted_faults: ScriptedFaults::default(),
-            queue: Queue::default(),
+            script: None,
             member_list: MemberList::default(),
-            listed_nodes: BTreeSet::new(),
+            member_hosts: BTreeSet::new(),
             clients: Clients::new(&plan),
-            write_logs: [write_log(), write_log()],
+            write_logs: PerReplica { volatile: empty_write_log(), durable: empty_write_log() },
             run: Run::new(plan, fault_source, printed),
-            latest_wall: UnixMillis(0),
-            latest_reservation: UnixMillis(0),
+            latest_wall_time: UnixMillis(0),
+            latest_reserved_time: UnixMillis(0),
             has_changed_clocks: false,
         };
-        world.schedule_first_events();
+        world.schedule_first_members();
+        world.schedule_clients();
+        world.schedule(SLOT_US, Event::NextFaultSlot);
+        world.schedule(world.run.plan.duration_ms * 1_000, Event::Heal);
         world
     }
 
-    /// Creates the first list of members, and schedules the start of the nodes, the clients and the
-    /// faults.
-    fn schedule_first_events(&mut self) {
-        // A simulated run is a queue of events, each with its time in microseconds. The first
-        // events schedule all others.
-        //
-        // The first hosts are members of the cluster from the start. Faults may add members on the
-        // others later. Each node receives the list of members after a random delay.
-        let member_count = usize::try_from(self.run.plan.nodes).expect("a world has few nodes");
-        let members = self.hosts[..member_count].iter().map(Host::member).collect();
-        let random_delays = ListDelays::default();
-        self.set_members(members, random_delays);
+    /// Creates the first member list, and schedules the start of each member.
+    fn schedule_first_members(&mut self) {
+        let member_count = u8::try_from(self.run.plan.nodes).expect("at most 255 nodes");
+        let members = (0..member_count).map(|host_index| self.hosts[host_index].member_id());
+        self.set_members(members.collect(), ListDelays::Random);
 
-        // Different start times prevent the nodes from ticking at the same moments.
-        for index in 0..u8::try_from(member_count).expect("few") {
-            self.set_initial_clock_error(index);
-            let start_us = u64::from(index) * BETWEEN_STARTS_US;
-            self.queue.push(start_us, Event::Start { host: index, generation: 0 });
+        // Stagger the starts, so that the nodes do not tick at the same moments.
+        for host_index in 0..member_count {
+            self.set_initial_clock_error(host_index);
+            self.schedule_start(host_index, u64::from(host_index) * NODE_START_INTERVAL_US);
         }
+    }
 
-        // A client that wakes up sends some operations, and schedules the next time to wake up.
-        for client in 0..u8::try_from(self.run.plan.clients).expect("few clients") {
-            let wake_us = FIRST_BURST_US + u64::from(client) * BETWEEN_CLIENTS_US;
-            self.queue.push(wake_us, Event::Wake { client });
+    /// Schedules the first operations of each client.
+    fn schedule_clients(&mut self) {
+        let client_count = u8::try_from(self.run.plan.clients).expect("at most 255 clients");
+        for client_index in 0..client_count {
+            let offset_us = u64::from(client_index) * CLIENT_START_INTERVAL_US;
+            self.schedule(FIRST_CLIENT_START_US + offset_us, Event::ClientBurst { client_index });
         }
-
-        // Time is divided into slots, and at most one fault begins in each. In the end, all faults
-        // are repaired, and the cluster must recover.
-        self.queue.push(SLOT_US, Event::Slot);
-        self.queue.push(self.run.plan.duration_ms * 1_000, Event::Heal);
     }
 
     /// Processes the next event. Returns false after the last one.
@@ -223,71 +176,9 @@ impl CrdtWorld {
     /// # Errors
     /// Returns the invariant that the event violates.
     pub fn step(&mut self) -> Result<bool, Violation> {
-        // Simulated time jumps to the next scheduled event, such as the arrival of a message. The
-        // run ends with the final checks, even if the queue contains more events.
         let Some(event) = self.run.next_event(&mut self.queue) else { return Ok(false) };
         self.handle(event)?;
         Ok(!self.run.is_over)
-    }
-
-    fn handle(&mut self, event: Event) -> Result<(), Violation> {
-        // This event of the simulated run is due. The process for which it was scheduled may have
-        // ended in the meantime, for example in a crash.
-        if let Some((host, generation)) = event.process()
-            && !self.is_current(host, generation)
-        {
-            return Ok(());
-        }
-        match event {
-            Event::Tick { host, number, .. } => self.tick(host, number),
-            Event::Deliver(packet) => self.deliver(packet),
-            Event::DiskWrite { host, .. } => self.disk_write(host),
-            Event::DiskSync { host, .. } => self.disk_sync(host),
-            Event::SaveSnapshot { host, .. } => self.save_snapshot(host),
-            Event::ReceiveOperation { host, operation } => self.receive_operation(host, operation),
-            Event::GiveUp { operation } => self.give_up(operation),
-            Event::Start { host, .. } => self.start(host),
-            Event::Resume { host, .. } => self.resume(host),
-            Event::ReceiveMemberList { host } => self.receive_member_list(host),
-            Event::Slot => self.begin_slot(),
-            Event::Heal => self.heal(),
-            Event::ExpectServing => self.expect_serving(),
-            Event::End => self.end(),
-            // None of the remaining events can violate an invariant.
-            Event::Wake { client } => {
-                self.run_burst(client);
-                Ok(())
-            }
-            Event::Crash { host, fault, .. } => {
-                if !self.run.is_healed {
-                    self.run.coverage.fault(fault.kind);
-                    self.crash(host, fault.set, Some(fault.for_ms * 1_000));
-                }
-                Ok(())
-            }
-            Event::StopRemoved { host } => {
-                self.stop_removed(host);
-                Ok(())
-            }
-            Event::EndFault(fault) => {
-                self.end_fault(fault);
-                Ok(())
-            }
-            Event::CorrectClock { host, by_ms } => {
-                self.correct_clock(host, by_ms);
-                Ok(())
-            }
-        }
-    }
-
-    /// Returns true if no process of the host has started or ended since this generation began.
-    fn is_current(&self, host: u8, generation: u32) -> bool {
-        self.hosts[usize::from(host)].generation == generation
-    }
-
-    /// Returns the recorded writes of the volatile or of the durable replicas.
-    fn write_log(&mut self, space: ReplicaKind) -> &mut WriteLog {
-        &mut self.write_logs[space_index(space)]
     }
 }
 
@@ -306,10 +197,10 @@ impl Simulated for CrdtWorld {
 
     fn overview(&self) -> String {
         let names: Vec<_> =
-            self.listed_nodes.iter().map(|node| NodeName(*node).to_string()).collect();
+            self.member_hosts.iter().map(|host_index| NodeName(*host_index).to_string()).collect();
         let mut text = format!("member list {}: {}", self.member_list.epoch, names.join(", "));
-        for host in &self.hosts {
-            text += &format!("\n{}", host.text(self.run.now_us));
+        for host in self.hosts.iter() {
+            text += &format!("\n{}", host.describe(self.run.now_us));
         }
         text
     }
@@ -319,20 +210,43 @@ impl Simulated for CrdtWorld {
     }
 }
 
-/// Kinds of replicas. Each node has one of each.
-pub(crate) const SPACES: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
+/// One value for the volatile replica and one for the durable replica.
+#[derive(Clone, Debug, Default)]
+struct PerReplica<T> {
+    volatile: T,
+    durable: T,
+}
 
-/// Returns the index of a kind of replica in [`SPACES`], and in arrays with one element for each.
-pub(crate) const fn space_index(space: ReplicaKind) -> usize {
-    match space {
+impl<T> Index<ReplicaKind> for PerReplica<T> {
+    type Output = T;
+
+    fn index(&self, kind: ReplicaKind) -> &T {
+        match kind {
+            ReplicaKind::Volatile => &self.volatile,
+            ReplicaKind::Durable => &self.durable,
+        }
+    }
+}
+
+impl<T> IndexMut<ReplicaKind> for PerReplica<T> {
+    fn index_mut(&mut self, kind: ReplicaKind) -> &mut T {
+        match kind {
+            ReplicaKind::Volatile => &mut self.volatile,
+            ReplicaKind::Durable => &mut self.durable,
+        }
+    }
+}
+
+/// Returns the position of `kind` in [`REPLICA_KINDS`].
+pub(crate) const fn replica_kind_index(kind: ReplicaKind) -> usize {
+    match kind {
         ReplicaKind::Volatile => 0,
         ReplicaKind::Durable => 1,
     }
 }
 
-/// Time between the first starts of two successive nodes, in microseconds.
-const BETWEEN_STARTS_US: u64 = 7_919;
-/// Time of the first client's first operations, in microseconds.
-const FIRST_BURST_US: u64 = 1_500_000;
-/// Time between the first operations of two successive clients, in microseconds.
-const BETWEEN_CLIENTS_US: u64 = 37_000;
+#[deprecated(note = "renamed to `replica_kind_index`")] // TEMPORARY
+#[allow(dead_code)]
+pub(crate) const fn space_index(kind: ReplicaKind) -> usize {
+    replica_kind_index(kind)
+}

@@ -1,153 +1,207 @@
 //! Messages between CRDT nodes, with the details that the simulator needs.
+//!
+//! The simulator delivers the bytes that a node sends, unchanged. It also decodes them, to describe
+//! each message in traces and to count the situations that it has tested.
+//!
+//! The first byte is the type of the message. Unless the message belongs to the failure detector
+//! (SWIM), the second byte selects the replica, and the contents follow.
 
 use bytes::Bytes;
-use plimsoll::crdt::{Author, Body, Envelope, ExchangeData, ExchangeQuery};
+use plimsoll::crdt::{
+    Author, Body, Envelope, ExchangeData, ExchangeQuery, ExchangeResponse, MemberId,
+};
 use plimsoll::gossip::{ReplicaKind, Transmit};
 use plimsoll::limits::GOSSIP_PUSHED_BYTES_MAX;
 use plimsoll::raft::RaftId;
 
-use super::host::node_at;
 use crate::trace::CrdtMessage;
 use crate::world::host_of;
+
+/// First byte of a message of the failure detector, which finds out which nodes are alive.
+const FAILURE_DETECTOR_TYPE: u8 = 0;
+/// First byte of a message that contains an encoded [`Envelope`] from one replica to another.
+const ENVELOPE_TYPE: u8 = 1;
+/// First byte of a hint: a message that lists recent writes of its sender.
+const HINT_TYPE: u8 = 2;
+/// Second byte of a message for the durable replica.
+const DURABLE_REPLICA: u8 = 1;
+/// Number of bytes before the contents of a message between two replicas.
+const HEADER_BYTES: usize = 2;
+/// Receiver id of a message whose sender knows only the address of the receiver.
+const UNKNOWN_MEMBER: MemberId = MemberId(0);
+
+// Kinds of messages, as traces show them.
+pub(super) const PUSH: &str = "push";
+const DIGEST: &str = "digest";
+const SUMMARY: &str = "summary";
+pub(super) const ASK: &str = "ask";
+pub(super) const ANSWER: &str = "answer";
 
 /// Message on the network.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
     /// Summary of the message for the trace.
     pub message: CrdtMessage,
-    /// Member id of the receiver, or 0 for any member at the address.
-    pub to: u64,
+    receiver_id: MemberId,
     pub bytes: Bytes,
     /// Time at which the message was sent, in microseconds.
     pub sent_us: u64,
-    /// Time by which the sender's wall clock was ahead of simulated time, in milliseconds.
-    pub clock_lead_ms: u64,
-    /// Replica that sent the message. None if the message is not from a replica, as for the packets
-    /// of the failure detector (SWIM).
+    /// Time by which the sender's wall clock was ahead of the true time, in milliseconds.
+    pub sender_clock_ahead_ms: u64,
+    /// Replica that sent the message, or None if the message does not name a replica.
     pub author: Option<Author>,
-    /// True if the message is an answer with data from a replica that has joined, so that its own
-    /// data is complete.
-    pub is_answer_of_joined: bool,
+    /// True if the message answers a request for data, and its sender has a complete replica.
+    pub is_answer_from_complete_replica: bool,
     /// True if the message requests nodes of the hash trie, to find the entries that differ.
     pub requests_trie_nodes: bool,
-    /// True if the message contains an entry that is too large for a push.
+    /// True if the message contains an entry so large that nodes send it only on request.
     pub has_large_entry: bool,
 }
 
 impl Packet {
-    /// Creates a packet from a message that the node `from` sends.
-    ///
-    /// Returns None if the address of the receiver is invalid.
-    pub fn new(from: u8, transmit: Transmit, sent_us: u64, clock_lead_ms: u64) -> Option<Self> {
-        // A node sends encoded messages. The simulator delivers the same bytes later, but also
-        // looks into them, to describe the message in traces and to know which situations it tests.
-        let Transmit { to, address, bytes } = transmit;
-        let receiver = match to.0 {
-            // The sender does not know the id of the receiver, only its address.
-            0 => node_at(&address?)?,
-            id => host_of(RaftId(id)),
+    /// Wraps an outgoing message. Returns None if the address of the receiver is invalid.
+    pub fn new(
+        sender: u8,
+        transmit: Transmit,
+        sent_us: u64,
+        sender_clock_ahead_ms: u64,
+    ) -> Option<Self> {
+        let Transmit { to: receiver_id, address, bytes } = transmit;
+        let receiver = match receiver_id {
+            UNKNOWN_MEMBER => host_at_address(&address?)?,
+            _ => host_of_member(receiver_id),
         };
+        let is_envelope = bytes.first() == Some(&ENVELOPE_TYPE);
 
-        // The first byte is the type of the message. If the message concerns a replica, the second
-        // byte is 1 for the durable one, and 0 for the volatile one.
-        let message_type = bytes.first().copied().unwrap_or(FAILURE_DETECTION);
-        let concerns_replica = message_type != FAILURE_DETECTION;
-        let kind = match message_type {
-            FAILURE_DETECTION => SWIM,
-            ENVELOPE => "envelope",
-            HINT => "hint",
-            _ => "pull",
-        };
-        let message = CrdtMessage {
-            link: (from, receiver),
-            kind,
-            is_durable: concerns_replica && bytes.get(1) == Some(&1),
-            numbers: [0; 4],
-            bytes: bytes.len(),
-        };
-
-        // An envelope is a message in which one replica sends data to another, or requests it. Only
-        // envelopes contain the remaining details.
         let mut packet = Self {
-            message,
-            to: to.0,
+            message: summarize_header(sender, receiver, &bytes),
+            receiver_id,
             bytes,
             sent_us,
-            clock_lead_ms,
+            sender_clock_ahead_ms,
             author: None,
-            is_answer_of_joined: false,
+            is_answer_from_complete_replica: false,
             requests_trie_nodes: false,
             has_large_entry: false,
         };
-        if message_type == ENVELOPE {
-            packet.read_envelope();
+        if is_envelope && let Ok(envelope) = Envelope::decode(packet.bytes.slice(HEADER_BYTES..)) {
+            packet.fill_in_from_envelope(&envelope);
         }
         Some(packet)
     }
 
-    /// Returns the kind of replica that the message concerns.
-    pub const fn space(&self) -> ReplicaKind {
-        if self.message.is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile }
-    }
-
-    /// Reads the details of a message between two replicas.
-    fn read_envelope(&mut self) {
-        // The simulator looks into the messages between two replicas, to describe them in traces
-        // and to know which situations it tests. The contents follow after two bytes: the type of
-        // the message, and the kind of replica that it concerns.
-        let Ok(envelope) = Envelope::decode(self.bytes.slice(HEADER_BYTES..)) else { return };
+    /// Sets the fields of the packet that depend on the decoded message.
+    fn fill_in_from_envelope(&mut self, envelope: &Envelope) {
         self.author = Some(envelope.from);
-        self.message.kind = match &envelope.body {
-            Body::Push(_) => PUSH,
-            Body::Digest(_) => DIGEST,
-            Body::Summary(_) => SUMMARY,
-            Body::WantDigest => "digest request",
-            Body::Ask(_) => ASK,
-            Body::Answer(_) => ANSWER,
-        };
-
-        // A replica fetches missing data from another one in a numbered *exchange*, which consists
-        // of requests and answers. Each request is a numbered step. Other messages have no such
-        // numbers.
-        let (mut exchange, mut step) = (0, 0);
+        self.message.kind = body_name(&envelope.body);
+        self.message.numbers = numbers_for_trace(envelope);
         match &envelope.body {
-            Body::Ask(ask) => {
-                (exchange, step) = (ask.exchange.number, ask.step);
-                // A request for nodes of the hash trie serves to find the keys that differ.
-                self.requests_trie_nodes = matches!(ask.question, ExchangeQuery::Nodes(_));
+            Body::Ask(request) => {
+                self.requests_trie_nodes = matches!(request.question, ExchangeQuery::Nodes(_));
             }
-            Body::Answer(answer) => {
-                (exchange, step) = (answer.exchange.number, answer.step);
-                // An answer also describes the state of its sender.
-                let sender_state = &answer.image;
-                self.is_answer_of_joined = sender_state.has_joined;
-                if let ExchangeData::Entries { entries, .. } = &answer.reply {
-                    self.has_large_entry =
-                        entries.iter().any(|entry| entry.size() > GOSSIP_PUSHED_BYTES_MAX);
-                }
+            Body::Answer(response) => {
+                let ExchangeResponse { image: sender_report, reply: data, .. } = &**response;
+                self.is_answer_from_complete_replica = sender_report.has_joined;
+                self.has_large_entry = contains_large_entry(data);
             }
             Body::Push(_) | Body::Digest(_) | Body::Summary(_) | Body::WantDigest => {}
         }
+    }
 
-        // Traces show these four numbers. The epoch is the number of the sender's list of members.
-        let (incarnation, epoch) = (envelope.from.incarnation.0, envelope.epoch);
-        self.message.numbers = [incarnation, epoch, exchange, step];
+    /// Returns the host index of the sender.
+    pub const fn sender(&self) -> u8 {
+        self.message.link.0
+    }
+
+    /// Returns the host index of the receiver.
+    pub const fn receiver(&self) -> u8 {
+        self.message.link.1
+    }
+
+    /// Returns true if the message is for this member, or for any member at the receiver's address.
+    pub fn is_addressed_to(&self, member: MemberId) -> bool {
+        self.receiver_id == member || self.receiver_id == UNKNOWN_MEMBER
+    }
+
+    /// Returns whether the message is for the volatile or for the durable replica.
+    pub const fn replica_kind(&self) -> ReplicaKind {
+        if self.message.is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile }
+    }
+
+    /// Returns true if the message reports which writes its sender has received.
+    pub fn lists_received_writes(&self) -> bool {
+        [DIGEST, SUMMARY, ANSWER].contains(&self.message.kind)
     }
 }
 
-/// First byte of a message of the failure detector, which finds out which nodes are alive.
-const FAILURE_DETECTION: u8 = 0;
-/// First byte of a message in which one replica sends data to another, or requests it.
-const ENVELOPE: u8 = 1;
-/// First byte of a message that lists recent writes of its sender.
-const HINT: u8 = 2;
-/// Number of bytes before the contents of a message between two replicas.
-const HEADER_BYTES: usize = 2;
+/// Summarizes an encoded message for the trace, from its first two bytes.
+fn summarize_header(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
+    let message_type = bytes.first().copied().unwrap_or(FAILURE_DETECTOR_TYPE);
+    let kind = match message_type {
+        FAILURE_DETECTOR_TYPE => "swim",
+        ENVELOPE_TYPE => "envelope",
+        HINT_TYPE => "hint",
+        _ => "pull",
+    };
+    let is_for_replica = message_type != FAILURE_DETECTOR_TYPE;
+    let is_durable = is_for_replica && bytes.get(1) == Some(&DURABLE_REPLICA);
+    let numbers = Default::default();
+    CrdtMessage { link: (sender, receiver), kind, is_durable, numbers, bytes: bytes.len() }
+}
 
-// Kinds of messages, as traces show them.
-const SWIM: &str = "swim";
-pub(super) const PUSH: &str = "push";
-pub(super) const DIGEST: &str = "digest";
-pub(super) const SUMMARY: &str = "summary";
-pub(super) const ASK: &str = "ask";
-pub(super) const ANSWER: &str = "answer";
+const fn body_name(body: &Body) -> &'static str {
+    match body {
+        Body::Push(_) => PUSH,
+        Body::Digest(_) => DIGEST,
+        Body::Summary(_) => SUMMARY,
+        Body::WantDigest => "digest request",
+        Body::Ask(_) => ASK,
+        Body::Answer(_) => ANSWER,
+    }
+}
+
+/// Returns the four numbers that a trace shows for a message between two replicas.
+fn numbers_for_trace(envelope: &Envelope) -> [u64; 4] {
+    let sender_incarnation = envelope.from.incarnation.0;
+    let member_list_epoch = envelope.epoch;
+
+    // Only requests and their answers belong to an exchange.
+    let (exchange_number, step) = match &envelope.body {
+        Body::Ask(request) => (request.exchange.number, request.step),
+        Body::Answer(response) => (response.exchange.number, response.step),
+        _ => (0, 0),
+    };
+    [sender_incarnation, member_list_epoch, exchange_number, step]
+}
+
+fn contains_large_entry(data: &ExchangeData) -> bool {
+    let ExchangeData::Entries { entries, .. } = data else { return false };
+    entries.iter().any(|entry| entry.size() > GOSSIP_PUSHED_BYTES_MAX)
+}
+
+/// Returns the network address of a host.
+pub(super) fn address(host_index: u8) -> String {
+    format!("n{host_index}")
+}
+
+/// Returns the index of the host at this address, or None if the address is invalid.
+fn host_at_address(address: &str) -> Option<u8> {
+    address.strip_prefix('n')?.parse().ok()
+}
+
+/// Returns the index of the host on which a member runs.
+pub(super) const fn host_of_member(MemberId(id): MemberId) -> u8 {
+    // The simulator builds member ids and Raft ids from the host index in the same way.
+    host_of(RaftId(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_index_round_trips_through_address() {
+        let host_index = 6;
+        assert_eq!(host_at_address(&address(host_index)), Some(host_index));
+    }
+}

@@ -1,4 +1,7 @@
 //! Reads of CRDT clients, and the checks of their results.
+//!
+//! A read must return the newest write that the replica has received, unless the value has expired.
+//! A replica may reject reads, for example until it has joined.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -8,9 +11,8 @@ use plimsoll::crdt::{Entry, Replica, VisibleValue};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 
-use super::clients::Call;
-use super::requests::record_seen_stamp;
-use super::{CrdtWorld, space_index};
+use super::CrdtWorld;
+use super::requests::{Operation, record_seen_stamp};
 use crate::coverage::Mark;
 use crate::invariants::{ClockReadings, READS_WHAT_WAS_WRITTEN, Violation};
 use crate::names::NodeName;
@@ -20,123 +22,114 @@ impl CrdtWorld {
     /// Reads a key for a client, and checks the result.
     pub(super) fn get(
         &mut self,
-        index: u8,
-        call: Call,
+        host_index: u8,
+        operation: Operation,
         key: &QualifiedKey,
     ) -> Result<(), Violation> {
-        // A simulated client reads a key from the volatile or the durable replica of a node. Either
-        // may reject reads, for example until it has fetched the data of the other members.
-        let now = self.read_clock(index);
-        let Some(replica) = self.replica(index, call.space) else { return Ok(()) };
+        let now = self.read_clock(host_index);
+        let host = &self.hosts[host_index];
+        let Some(replica) = host.replica(operation.replica_kind) else { return Ok(()) };
         let entry = match replica.get(key, now.wall) {
             Ok(entry) => entry.cloned(),
-            Err(refusal) => return self.handle_refusal(index, call, refusal),
+            Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
-        self.finish_read(index, call);
-        self.check_result(index, call, key, entry.as_ref())
+        self.finish_read(host_index, operation);
+        self.check_read(host_index, operation, key, entry.as_ref())
     }
 
     /// Lists all keys for a client, and checks the result for each key.
-    pub(super) fn list(&mut self, index: u8, call: Call) -> Result<(), Violation> {
-        // A simulated client lists all keys of the volatile or the durable replica of a node. The
-        // result must be in the order of the keys.
-        let now = self.read_clock(index);
-        let Some(replica) = self.replica(index, call.space) else { return Ok(()) };
-        let entries = replica.range(Bound::Unbounded, now.wall);
-        let entries = match entries.map(|entries| entries.cloned().collect::<Vec<_>>()) {
+    pub(super) fn list(&mut self, host_index: u8, operation: Operation) -> Result<(), Violation> {
+        let now = self.read_clock(host_index);
+        let host = &self.hosts[host_index];
+        let Some(replica) = host.replica(operation.replica_kind) else { return Ok(()) };
+        let result = replica.range(Bound::Unbounded, now.wall);
+        let entries = match result.map(|entries| entries.cloned().collect::<Vec<_>>()) {
             Ok(entries) => entries,
-            Err(refusal) => return self.handle_refusal(index, call, refusal),
+            Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
-        if !entries.is_sorted_by(|one, other| one.key_bytes() < other.key_bytes()) {
+        if !entries.is_sorted_by(|first, second| first.key_bytes() < second.key_bytes()) {
             return Err(READS_WHAT_WAS_WRITTEN.broken(format!(
                 "{} returned a list that is not in the order of its keys",
-                NodeName(index)
+                NodeName(host_index)
             )));
         }
-        self.finish_read(index, call);
+        self.finish_read(host_index, operation);
 
         // Check each key like a single read. A key that is not on the list has no value.
-        let entries: BTreeMap<_, _> =
+        let entries_by_key: BTreeMap<_, _> =
             entries.into_iter().map(|entry| (entry.key(), entry)).collect();
-        for key in self.clients.keys[space_index(call.space)].clone() {
-            self.check_result(index, call, &key, entries.get(&key))?;
+        let all_keys = self.clients.keys(operation.replica_kind).to_vec();
+        for key in &all_keys {
+            self.check_read(host_index, operation, key, entries_by_key.get(key))?;
         }
         Ok(())
     }
 
     /// Ends a successful read.
-    fn finish_read(&mut self, index: u8, call: Call) {
-        let event = EventKind::Answer { request: call.number, how: "done" };
-        self.run.record(Some(index), event);
-        self.clients.finish(call.number);
+    fn finish_read(&mut self, host_index: u8, operation: Operation) {
+        let response = EventKind::Answer { request: operation.number, how: "done" };
+        self.run.record(Some(host_index), response);
+        self.clients.finish(operation.number);
     }
 
-    /// Returns one replica of a node, or None if the node or the replica does not run.
-    pub(super) fn replica(&self, index: u8, space: ReplicaKind) -> Option<&Replica> {
-        self.hosts[usize::from(index)].replica(space)
-    }
-
-    /// Checks the entry that a client has read, and records that the client has seen it.
-    ///
-    /// The entry is None if the replica returned no value for the key.
-    fn check_result(
+    /// Checks the result of a read: the entry of the key, or None if the key had no value.
+    fn check_read(
         &mut self,
-        index: u8,
-        call: Call,
+        host_index: u8,
+        operation: Operation,
         key: &QualifiedKey,
         entry: Option<&Entry>,
     ) -> Result<(), Violation> {
-        // A simulated client has read a key. The result may be missing because the value has
-        // expired, which depends on the clocks.
-        let now = self.read_clock(index).wall;
-        let Some(replica) = self.replica(index, call.space) else { return Ok(()) };
-        let author = replica.author();
-        let clocks = self.clock_readings(index, call.space, replica, now);
+        let replica_kind = operation.replica_kind;
+        let now = self.read_clock(host_index).wall;
+        let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return Ok(()) };
 
-        // The stamp of a write contains its time. Remember the newest write that this client has
-        // seen in this replica.
-        let seen_stamps = self.clients.seen_stamps(call, index, author);
-        let last_seen = seen_stamps.get(key).copied();
+        // Remember the newest write of this key that the client has seen.
+        let seen_stamps = self.clients.seen_stamps(operation, host_index, replica.author());
+        let previously_seen = seen_stamps.get(key).copied();
         if let Some(entry) = entry {
             record_seen_stamp(seen_stamps, key, entry.stamp());
         }
 
-        // The result must be the newest write that this replica has received.
-        let result = entry.map(|entry| VisibleValue {
-            value: entry.value().expect("a read returns no deletes"),
-            stamp: entry.stamp(),
-            deadline: entry.deadline(),
-        });
-        let Some(replica) = self.replica(index, call.space) else { return Ok(()) };
-        let write_log = &self.write_logs[space_index(call.space)];
-        let has_expired = write_log.check_newest((index, replica), key, result.as_ref(), clocks)?;
+        // The result must be the replica's newest write, unless that value has expired.
+        let result = entry.map(visible_value);
+        let clocks = self.clocks_for_expiry(host_index, replica_kind, replica, now);
+        let write_log = &self.write_logs[replica_kind];
+        let has_expired =
+            write_log.check_newest((host_index, replica), key, result.as_ref(), clocks)?;
         if has_expired {
             self.run.coverage.mark(Mark::ExpiredRead);
         }
 
-        // It must also be as a client has written it, and not older than what this client has seen.
-        write_log.check_read(key, result.as_ref(), last_seen, self.latest_wall)
+        // The result must match a recorded write, and must not go back in time for this client.
+        write_log.check_read(key, result.as_ref(), previously_seen, self.latest_wall_time)
     }
 
-    /// Returns the clock times that decide whether a value has expired for a reader. `now` is the
-    /// current time of the node's clock.
-    fn clock_readings(
+    /// Returns the current and the highest past clock readings, each of which can expire a value.
+    fn clocks_for_expiry(
         &self,
-        index: u8,
-        space: ReplicaKind,
+        host_index: u8,
+        replica_kind: ReplicaKind,
         replica: &Replica,
         now: UnixMillis,
     ) -> ClockReadings {
-        // A value expires when the clock of its node has passed the deadline. It does not come back
-        // if a fault sets the clock back, so the latest time of this clock counts too.
-        let latest_on_node = match space {
-            // The volatile replica knows the latest time by which it has expired values.
-            ReplicaKind::Volatile => now.max(replica.map().now()),
-            // The durable replica updates that time only after a sync.
-            ReplicaKind::Durable => self.hosts[usize::from(index)].latest_wall,
+        // An expired value does not come back when a fault sets the clock back.
+        let expired_until = replica.map().now();
+        let latest_on_node = match replica_kind {
+            ReplicaKind::Volatile => now.max(expired_until),
+            // A durable replica advances `expired_until` only after a sync, so use the host's clock.
+            ReplicaKind::Durable => self.hosts[host_index].latest_wall_time,
         };
 
-        // A node with a faster clock may have removed the value from all replicas even before.
-        ClockReadings { now, latest_on_node, latest_on_any_node: self.latest_wall }
+        // A node with a faster clock may already have removed the value from all replicas.
+        ClockReadings { now, latest_on_node, latest_on_any_node: self.latest_wall_time }
+    }
+}
+
+fn visible_value(entry: &Entry) -> VisibleValue {
+    VisibleValue {
+        value: entry.value().expect("a read never returns a tombstone"),
+        stamp: entry.stamp(),
+        deadline: entry.deadline(),
     }
 }

@@ -1,6 +1,10 @@
-//! Operations of CRDT clients, and the versions that each client has seen.
+//! Requests of CRDT clients, and the writes that each client has seen.
 //!
 //! Both simulators use this module: `cargo sim`, and `cargo madsim` with the production node.
+//!
+//! Clients use few keys, so that their writes often compete. Each value is unique, so that a check
+//! can tell which write a read has returned. Nodes push small values to each other. They only
+//! announce a large value, and other nodes then request it.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +16,38 @@ use plimsoll::kv::QualifiedKey;
 use plimsoll::limits::{GOSSIP_PUSHED_BYTES_MAX, LINK_BYTES_MAX, VALUE_BYTES_MAX};
 use plimsoll::value::{Encoded, Value};
 
+use super::rounds::has_shifting_partitions;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
-/// An operation of a client.
+/// Room for the operation number with which each written value begins, in bytes.
+const OPERATION_NUMBER_BYTES_MAX: usize = 32;
+/// Largest number of bytes by which a large test value exceeds [`GOSSIP_PUSHED_BYTES_MAX`].
+const LARGE_VALUE_EXCESS_BYTES_MAX: u64 = 20_000;
+/// Number of large values among a thousand written values.
+const LARGE_PER_THOUSAND: u64 = 15;
+/// Number of large values among a thousand, in runs whose partitions change every few seconds.
+///
+/// These runs test how replicas request missing data, and large values cause such requests.
+const LARGE_PER_THOUSAND_WITH_SHIFTING_PARTITIONS: u64 = 150;
+
+/// Identifies a read or a write of a simulated client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Operation {
+    /// Number of the operation among those of all clients.
+    pub number: u64,
+    pub client_index: u8,
+    /// Whether the operation uses the volatile or the durable replica.
+    pub replica_kind: ReplicaKind,
+}
+
+/// Change that a client makes to one key.
+pub(super) enum Change {
+    Put { value: Encoded, ttl: Option<Ttl> },
+    Delete,
+}
+
+/// Request of a client to a CRDT replica.
 #[derive(Clone, Debug)]
 pub(crate) enum ReplicaRequest {
     Put { key: QualifiedKey, value: Encoded, ttl: Option<Ttl> },
@@ -25,85 +57,88 @@ pub(crate) enum ReplicaRequest {
 }
 
 impl ReplicaRequest {
-    /// Returns the operation as text, for example `put volatile/k3`. `space` is the kind of replica
-    /// that it uses.
-    pub fn text(&self, space: ReplicaKind) -> String {
+    /// Returns the request as text, for example `put volatile/k3`.
+    pub fn text(&self, replica_kind: ReplicaKind) -> String {
         match self {
             Self::Put { key, .. } => format!("put {key:?}"),
             Self::Delete { key } => format!("delete {key:?}"),
             Self::Get { key } => format!("get {key:?}"),
-            Self::List => format!("list all keys of the {} replica", space.as_str()),
+            Self::List => format!("list all keys of the {} replica", replica_kind.as_str()),
         }
     }
 
-    /// Returns a random operation on a key. `number` is the unique number of the operation.
-    pub fn random(plan: &Plan, key: QualifiedKey, number: u64, rng: &mut Rng) -> Self {
-        // A simulated client reads or writes a key. The plan contains the settings of the run, such
-        // as the percentage of reads.
-        if is_drawn(plan.read_percent, rng) {
-            let is_list = is_drawn(plan.list_percent, rng);
+    /// Returns a random request for a key, with the mix of reads and writes that the plan sets.
+    pub fn random(plan: &Plan, key: QualifiedKey, operation_number: u64, rng: &mut Rng) -> Self {
+        let is_read = percent_chance(plan.read_percent, rng);
+        if is_read {
+            let is_list = percent_chance(plan.list_percent, rng);
             return if is_list { Self::List } else { Self::Get { key } };
         }
-        if is_drawn(plan.delete_percent, rng) {
+        let is_delete = percent_chance(plan.delete_percent, rng);
+        if is_delete {
             return Self::Delete { key };
         }
-        let mut ttl = None;
-        if is_drawn(plan.ttl_percent, rng) {
-            let ttl_ms = rng.between(1, plan.ttl_ms_max);
-            ttl = Ttl::from_ms(ttl_ms).expect("within the limits");
-        }
-
-        // Nodes push small values to each other. They announce a large value only by a digest, and
-        // other nodes then request it. Runs with shifting partitions need more of these messages.
-        // One value in a thousand has nearly the greatest size.
-        let has_shifting_partitions = plan.shift_ms > 0;
-        let large_per_thousand = if has_shifting_partitions { 150 } else { 15 };
-        let padding_bytes = match rng.below(1_000) {
-            0 => VALUE_BYTES_MAX - NUMBER_BYTES_MAX,
-            n if n <= large_per_thousand => {
-                let excess_bytes = rng.below(LARGE_EXCESS_BYTES_MAX);
-                GOSSIP_PUSHED_BYTES_MAX + usize::try_from(excess_bytes).expect("small")
-            }
-            _ => 0,
-        };
-        // A larger value would not fit into the queue of messages for a member.
-        let padding_bytes = padding_bytes.min(LINK_BYTES_MAX / 2);
-        Self::Put { key, value: value(number, padding_bytes), ttl }
+        let ttl = random_ttl(plan, rng);
+        let padding_bytes = random_padding_bytes(plan, rng);
+        Self::Put { key, value: value(operation_number, padding_bytes), ttl }
     }
 }
 
-/// Space for the unique number at the beginning of a value, in bytes.
-const NUMBER_BYTES_MAX: usize = 32;
-/// Most large values of the simulated clients are up to this many bytes too large for a *push*, in
-/// which a node sends new values to others without a request.
-const LARGE_EXCESS_BYTES_MAX: u64 = 20_000;
+fn random_ttl(plan: &Plan, rng: &mut Rng) -> Option<Ttl> {
+    let has_ttl = percent_chance(plan.ttl_percent, rng);
+    if !has_ttl {
+        return None;
+    }
+    let ttl_ms = rng.between(1, plan.ttl_ms_max);
+    Ttl::from_ms(ttl_ms).expect("the plan allows only valid TTLs")
+}
 
-/// Returns true with a probability of `percent` in a hundred.
-const fn is_drawn(percent: u64, rng: &mut Rng) -> bool {
+/// Draws the number of bytes by which a written value is enlarged. Most values get no padding.
+fn random_padding_bytes(plan: &Plan, rng: &mut Rng) -> usize {
+    let large_per_thousand = if has_shifting_partitions(plan) {
+        LARGE_PER_THOUSAND_WITH_SHIFTING_PARTITIONS
+    } else {
+        LARGE_PER_THOUSAND
+    };
+    let padding_bytes = match rng.below(1_000) {
+        // One value in a thousand has nearly the greatest allowed size.
+        0 => VALUE_BYTES_MAX - OPERATION_NUMBER_BYTES_MAX,
+        // Some values are so large that nodes send them only on request.
+        roll if roll <= large_per_thousand => {
+            let excess_bytes = rng.below(LARGE_VALUE_EXCESS_BYTES_MAX);
+            GOSSIP_PUSHED_BYTES_MAX + usize::try_from(excess_bytes).expect("fits in usize")
+        }
+        _ => 0,
+    };
+    // The value must fit into the send queue of a link.
+    padding_bytes.min(LINK_BYTES_MAX / 2)
+}
+
+/// Returns true in `percent` percent of all calls, at random.
+const fn percent_chance(percent: u64, rng: &mut Rng) -> bool {
     rng.below(100) < percent
 }
 
-/// Newest writes that a client has seen at the replica that it currently uses.
+/// Timestamps of the newest writes that a client has seen at its current replica.
 ///
-/// A client that stays at one replica must never read an older write than it has seen there.
-/// `Source` identifies the replica.
+/// A client that stays at one replica must never read an older write than before. `Source`
+/// identifies the replica.
 #[derive(Debug)]
 pub(crate) struct SeenStamps<Source> {
-    /// Replica that the client currently uses; None before its first operation.
+    /// Replica that the client currently uses; None before the client's first operation.
     source: Option<Source>,
-    /// Timestamp of the newest write of each key that the client has seen at this replica.
+    /// Timestamp of the newest seen write, by key.
     stamps: BTreeMap<QualifiedKey, Stamp>,
 }
 
 impl<Source: PartialEq> SeenStamps<Source> {
-    /// Returns the timestamp of the newest write of each key that the client has seen at this
-    /// replica.
+    /// Switches to the replica `source`, and returns the newest timestamp seen there for each key.
     ///
-    /// If the client has used another replica until now, its stamps are forgotten.
+    /// A switch to a different replica clears all timestamps.
     pub fn for_source(&mut self, source: Source) -> &mut BTreeMap<QualifiedKey, Stamp> {
-        let source = Some(source);
-        if self.source != source {
-            *self = Self { source, stamps: BTreeMap::new() };
+        if self.source.as_ref() != Some(&source) {
+            self.source = Some(source);
+            self.stamps.clear();
         }
         &mut self.stamps
     }
@@ -115,39 +150,40 @@ impl<Source> Default for SeenStamps<Source> {
     }
 }
 
-/// Records that a client has seen the write of a key with this stamp.
+/// Records that a client has seen a write with this timestamp, unless it has seen a newer write.
 pub(crate) fn record_seen_stamp(
     seen: &mut BTreeMap<QualifiedKey, Stamp>,
     key: &QualifiedKey,
     stamp: Stamp,
 ) {
-    let greatest = seen.entry(key.clone()).or_insert(stamp);
-    *greatest = stamp.max(*greatest);
+    let newest = seen.entry(key.clone()).or_insert(stamp);
+    *newest = stamp.max(*newest);
 }
 
-/// Returns the keys that clients use in the volatile and in the durable replicas.
-///
-/// Clients use `plan.keys` keys at a time. They change to the next ones after each
-/// `plan.key_life_ms`, unless that is 0.
+/// Returns all keys that clients use in a run: one list for the volatile replicas, and one for the
+/// durable replicas.
 pub(crate) fn keys(plan: &Plan) -> [Vec<QualifiedKey>; 2] {
-    // The simulated clients use few keys, so that their writes often compete.
-    let changes = plan.duration_ms.checked_div(plan.key_life_ms).unwrap_or(0);
-    let count = plan.keys * (changes + 1);
-    ["volatile", "durable"].map(|name| {
-        let keyspace = Keyspace::new(name).expect("a good name");
-        let key = |n| Key::new(&format!("k{n}")).expect("a good key");
-        (0..count).map(|n| QualifiedKey::new(&keyspace, &key(n))).collect()
-    })
+    // The clients move on to a new group of keys after each `key_life_ms`, unless that is 0.
+    let Plan { keys: keys_per_group, key_life_ms, duration_ms, .. } = *plan;
+    let group_count = duration_ms.checked_div(key_life_ms).unwrap_or(0) + 1;
+    let key_count = keys_per_group * group_count;
+    [numbered_keys("volatile", key_count), numbered_keys("durable", key_count)]
 }
 
-/// Returns a value that no other operation writes.
-///
-/// `number` is the unique number of the operation. `padding` is the number of additional bytes.
-pub(crate) fn value(number: u64, padding: usize) -> Encoded {
-    let value = if padding == 0 {
-        Value::from(number.cast_signed())
+/// Returns the keys `k0`, `k1` and so on in a keyspace.
+fn numbered_keys(keyspace_name: &str, count: u64) -> Vec<QualifiedKey> {
+    let keyspace = Keyspace::new(keyspace_name).expect("the keyspace name is valid");
+    let key = |number| Key::new(&format!("k{number}")).expect("the key is valid");
+    (0..count).map(|number| QualifiedKey::new(&keyspace, &key(number))).collect()
+}
+
+/// Returns a unique value for a write: the number of the operation, followed by padding.
+pub(crate) fn value(operation_number: u64, padding_bytes: usize) -> Encoded {
+    let value = if padding_bytes == 0 {
+        Value::from(operation_number.cast_signed())
     } else {
-        Value::from(format!("{number}{}", ".".repeat(padding)).as_str())
+        let padding = ".".repeat(padding_bytes);
+        Value::from(format!("{operation_number}{padding}").as_str())
     };
-    Encoded::new(&value).expect("within the limits")
+    Encoded::new(&value).expect("the value is within the size limit")
 }

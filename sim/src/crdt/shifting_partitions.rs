@@ -5,222 +5,225 @@
 //! old value from the second; a member that knows of the restart ends before it can report it.
 //! Random faults at random times rarely produce such an order.
 //!
-//! These runs therefore consist of *rounds*, each long enough for replicas to drop tombstones.
-//! Partitions, restarts and membership changes happen at the beginning of a round. A round has many
-//! *slots*; at most one fault begins in each.
+//! These runs therefore consist of [rounds](super::rounds). In a round with partitions, each member
+//! can reach only one other member, its *partner*. Partitions, restarts and membership changes
+//! happen at the beginning of a round. In all other slots, only *background faults* begin, which
+//! leave the partitions and the set of running nodes unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::CrdtWorld;
-use super::inject::enlarge_clock_step;
 use super::members::MEMBERS_MIN;
-use super::scripted_faults::{SCRIPT_MEMBERS, ScriptedFaults};
+use super::node_set::NodeSet;
+use super::random_faults::{RESTART_KINDS, draw_ordinary_fault, vary_clock_jump};
+use super::rounds::{ROUNDS_PER_CYCLE, RoundTime};
+use super::scripted_faults::{SCRIPT_MEMBERS, Script};
+use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
-use crate::scenario::Plan;
-use crate::world::{SLOT_US, draw_slot, link, links_between};
+use crate::world::link;
 
-/// Position of a time slot in a run whose partitions change every few seconds.
-///
-/// The time between two changes is a *round*. It consists of many short slots, and at most one
-/// fault begins in each.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SlotPosition {
-    /// Number of times that the partitions have changed since the start of the run.
-    pub round: usize,
-    /// Number of time slots since the partitions last changed.
-    pub slot: u64,
-    /// Number of time slots between two changes of the partitions.
-    pub slots_per_round: u64,
-}
+/// Faults that may begin at any time, because they neither cut links nor stop nodes.
+const BACKGROUND_KINDS: [FaultKind; 5] = [
+    FaultKind::Pause,
+    FaultKind::SlowLink,
+    FaultKind::SlowDisk,
+    FaultKind::DiskFull,
+    FaultKind::ClockDrift,
+];
+/// Chance per million that a node restarts, for each round of a cycle.
+const RESTART_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 0, 900_000, 500_000];
+/// Chance per million that the messages of a node arrive late, for each round of a cycle.
+const LATE_MESSAGES_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 600_000, 200_000, 200_000];
+/// Downtimes of a restarting node in milliseconds. 50 is listed twice, to be picked twice as often.
+const DOWNTIMES_MS: [u64; 4] = [20, 50, 50, 300];
+/// Shortest time for which the messages of a node are held back, in milliseconds.
+const LATE_MESSAGES_MS_MIN: u64 = 300;
+/// Chance per million that a member is added or removed in a round.
+const MEMBERSHIP_CHANGE_PER_MILLION: u32 = 250_000;
+/// Chance per million that a membership change removes a member instead of adding one.
+const REMOVAL_PER_MILLION: u32 = 500_000;
+/// Salt that makes the choice of a fault script independent of the other random choices of a run.
+const SCRIPT_SALT: u64 = 0x57a6e << 32;
 
-impl SlotPosition {
-    /// Returns the round in which a time slot lies, and its position in that round. `slot_number`
-    /// counts all slots since the start of the run.
-    fn new(plan: &Plan, slot_number: u32) -> Self {
-        let slots_per_round = plan.shift_ms * 1_000 / SLOT_US;
-        let slot_number = u64::from(slot_number);
-        Self {
-            round: usize::try_from(slot_number / slots_per_round).expect("few rounds"),
-            slot: slot_number % slots_per_round,
-            slots_per_round,
-        }
-    }
+// At most one fault begins in a slot, so each kind of fault has its own slot within a round.
+const PARTITION_SLOT: u64 = 0;
+const RESTART_SLOT: u64 = 1;
+const LATE_MESSAGES_SLOT: u64 = 2;
+const MEMBERSHIP_CHANGE_SLOT: u64 = 3;
 
-    /// Returns the number of rounds since all members were last connected, from 0 to 3.
-    ///
-    /// Every fourth round connects all members. In the other ones, partitions separate them.
-    const fn rounds_since_connected(self) -> usize {
-        self.round % ROUNDS_PER_CYCLE
-    }
-}
+impl CrdtWorld {
+    /// Chooses the fault that begins now in a run whose partitions change every few seconds.
+    pub(super) fn choose_fault_with_shifting_partitions(
+        &mut self,
+        slot_id: Subject,
+    ) -> Option<Fault> {
+        let time = RoundTime::new(&self.run.plan, self.run.slots);
 
-/// Everything that decides which faults occur in a run whose partitions change every few seconds.
-pub(super) struct PartitionFaults<'a> {
-    pub plan: &'a Plan,
-    pub rates: &'a Rates,
-    pub scripted_faults: &'a ScriptedFaults,
-    /// Indexes of the nodes on the newest list of members.
-    pub listed_nodes: &'a BTreeSet<u8>,
-    /// Number of simulated nodes, including those that are not members.
-    pub host_count: u64,
-}
-
-impl PartitionFaults<'_> {
-    /// Draws the fault that begins in a time slot, or None. `slot_number` counts from the start of
-    /// the run.
-    pub fn draw(&self, slot_number: u32, rng: &mut Rng) -> Option<Fault> {
-        // In this simulation, the network changes every few seconds, so that other members can
-        // reach each other. Restarts and changes of the members follow soon after such a change.
-        let position = SlotPosition::new(self.plan, slot_number);
-        let connection_fault = self.draw_connection_fault(position, rng);
-        if connection_fault.is_some() {
-            return connection_fault;
+        // When the partitions begin, decide whether the next rounds follow a predefined script.
+        let do_partitions_begin = time.partitioned_round() == Some(0) && time.slot == 0;
+        if do_partitions_begin {
+            let run_seed = self.run.plan.natural;
+            let mut rng = Rng::of(run_seed, SCRIPT_SALT ^ time.round as u64);
+            self.script = Script::draw(&self.member_hosts, &mut rng);
         }
 
-        // At all other times, a fault can begin that does not interfere with these changes.
-        self.draw_independent_fault(rng)
+        let chooser = FaultChooser {
+            time,
+            round_ms: self.run.plan.shift_ms,
+            rates: &self.run.rates,
+            script: self.script.as_ref(),
+            member_hosts: &self.member_hosts,
+            host_count: self.hosts.count(),
+        };
+        self.run.choices.choose_fault(slot_id, |rng| chooser.draw(rng))
+    }
+}
+
+/// Draws the fault for one time slot, from the state of the cluster at that time.
+struct FaultChooser<'a> {
+    time: RoundTime,
+    /// Time between two changes of the network partitions, in milliseconds.
+    round_ms: u64,
+    rates: &'a Rates,
+    script: Option<&'a Script>,
+    member_hosts: &'a BTreeSet<u8>,
+    /// Number of simulated hosts, including those without a member.
+    host_count: u8,
+}
+
+impl FaultChooser<'_> {
+    fn draw(&self, rng: &mut Rng) -> Option<Fault> {
+        self.draw_main_fault(rng).or_else(|| self.draw_background_fault(rng))
     }
 
-    /// Draws a fault that belongs to a change of the network, or None.
-    fn draw_connection_fault(&self, position: SlotPosition, rng: &mut Rng) -> Option<Fault> {
-        // The network of the simulated cluster changes every few seconds. The time between two
-        // changes is a *round*. All members are connected in every fourth round, and partitions
-        // separate them in the three others.
-        let rounds_since_connected = position.rounds_since_connected();
-        let is_connected_round = rounds_since_connected == 0;
-
-        // The rounds with partitions can follow a *script*, a prepared sequence of faults with one
-        // phase for each round.
-        if !is_connected_round && self.scripted_faults.is_active() {
-            let phase = rounds_since_connected - 1;
-            return self.scripted_faults.fault_at(phase, position, rng);
+    /// Draws a partition, a restart, late messages or a membership change, or None.
+    fn draw_main_fault(&self, rng: &mut Rng) -> Option<Fault> {
+        let is_partitioned = self.time.partitioned_round().is_some();
+        if is_partitioned && let Some(script) = self.script {
+            return script.fault_at(self.time, rng);
         }
 
-        // A script needs three members. If there are fewer, one is added in the round before.
-        let needs_member = is_connected_round && self.listed_nodes.len() < SCRIPT_MEMBERS;
-        if needs_member && position.slot == MEMBER_CHANGE_SLOT {
+        // While all members are connected, grow a cluster that is too small for a fault script.
+        let needs_member = !is_partitioned && self.member_hosts.len() < SCRIPT_MEMBERS;
+        if needs_member && self.time.slot == MEMBERSHIP_CHANGE_SLOT {
             return self.draw_addition(rng);
         }
-        self.draw_round_fault(position, rng)
-    }
 
-    /// Draws a random fault that changes neither the connections nor the set of running nodes, or
-    /// returns None.
-    fn draw_independent_fault(&self, rng: &mut Rng) -> Option<Fault> {
-        // Some simulated faults prefer the leader of a Raft cluster, but CRDT nodes have none. The
-        // factor 1 keeps the usual rates of the faults.
-        let (rate_factor, leader) = (1, None);
-        let fault = draw_slot(self.rates, rate_factor, self.host_count, leader, rng)?;
-        if fault.kind == FaultKind::ClockStep {
-            return Some(enlarge_clock_step(fault, rng));
-        }
-        let is_independent = INDEPENDENT_FAULTS.contains(&fault.kind);
-        is_independent.then_some(fault)
-    }
-
-    /// Draws the fault that begins in a time slot: a partition, a restart, late messages, or a
-    /// change of the members. Returns None in most slots.
-    fn draw_round_fault(&self, position: SlotPosition, rng: &mut Rng) -> Option<Fault> {
-        // The simulated run consists of rounds of a few seconds. In every fourth round, all members
-        // are connected. In the others, each member can reach only one other member, its partner,
-        // and the partners change from round to round. A round is divided into many short slots.
-        // Each of the first slots is for one kind of fault.
-        let SlotPosition { round, slot, .. } = position;
-        let rounds_since_connected = position.rounds_since_connected();
-        let members: Vec<_> = self.listed_nodes.iter().copied().collect();
-        let node = rng.pick(&members);
-        match slot {
-            // The partition lasts until the end of the round.
-            PARTITION_SLOT if rounds_since_connected > 0 => {
-                let links = links_to_cut(&members, round);
-                Some(Fault::new(FaultKind::Partition).on(links).lasting(self.plan.shift_ms))
+        let members: Vec<_> = self.member_hosts.iter().copied().collect();
+        let random_member = rng.pick(&members);
+        match self.time.slot {
+            PARTITION_SLOT if is_partitioned => {
+                let cut_links = links_to_cut(&members, self.time.round);
+                Some(Fault::new(FaultKind::Partition).on(cut_links).lasting(self.round_ms))
             }
-            RESTART_SLOT if rng.chance(RESTARTS_PER_MILLION[rounds_since_connected]) => {
-                let connected_anew = members_with_new_partners(&members, round);
-                draw_restart(&connected_anew, node, rng)
-            }
-            // The messages of a member arrive only after their receivers have restarted.
-            HOLD_SLOT if rng.chance(HOLDS_PER_MILLION[rounds_since_connected]) => {
-                let for_ms = rng.between(HOLD_MS_MIN, self.plan.shift_ms);
-                Some(Fault::new(FaultKind::Straggle).at(node).lasting(for_ms))
-            }
-            // A member is removed, or another node is added.
-            MEMBER_CHANGE_SLOT if rng.chance(CHANGES_PER_MILLION) => {
-                if members.len() > MEMBERS_MIN && rng.chance(REMOVALS_PER_MILLION) {
-                    return Some(Fault::new(FaultKind::Remove).at(node));
-                }
-                self.draw_addition(rng)
-            }
+            RESTART_SLOT => self.draw_restart(&members, random_member, rng),
+            LATE_MESSAGES_SLOT => self.draw_late_messages(random_member, rng),
+            MEMBERSHIP_CHANGE_SLOT => self.draw_membership_change(random_member, rng),
             _ => None,
         }
     }
 
-    /// Returns a fault that adds a random node as a member, or None if all nodes are members.
-    fn draw_addition(&self, rng: &mut Rng) -> Option<Fault> {
-        let nodes = 0..u8::try_from(self.host_count).expect("few nodes");
-        let unused: Vec<_> = nodes.filter(|node| !self.listed_nodes.contains(node)).collect();
-        if unused.is_empty() {
+    /// Draws a pause, a slow link, a disk fault or a clock fault, or None.
+    fn draw_background_fault(&self, rng: &mut Rng) -> Option<Fault> {
+        let fault = draw_ordinary_fault(self.rates, self.host_count, rng)?;
+        match fault.kind {
+            FaultKind::ClockStep => Some(vary_clock_jump(fault, rng)),
+            kind if BACKGROUND_KINDS.contains(&kind) => Some(fault),
+            _ => None,
+        }
+    }
+
+    /// Draws the restart of a member that can now reach a different member than before, or None.
+    fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
+        let should_restart = rng.chance(RESTART_PER_MILLION[self.time.round_in_cycle()]);
+        if !should_restart {
             return None;
         }
-        Some(Fault::new(FaultKind::Add).at(rng.pick(&unused)))
+        let kind = rng.pick(&RESTART_KINDS);
+        let down_ms = rng.pick(&DOWNTIMES_MS);
+
+        // Restart a member that has a new partner, from which the member may learn old data.
+        // The parity of `random_member` is a coin toss between the first two candidates.
+        let candidates = members_with_new_partners(members, self.time.round);
+        let coin_toss = usize::from(random_member % 2);
+        let restarting = candidates.get(coin_toss).or(candidates.first())?;
+
+        let crash_seed = rng.next();
+        Some(Fault { node: *restarting, set: crash_seed, for_ms: down_ms, ..Fault::new(kind) })
+    }
+
+    /// Draws a fault that delays the messages of a sender until their receivers restart, or None.
+    fn draw_late_messages(&self, sender: u8, rng: &mut Rng) -> Option<Fault> {
+        let should_delay = rng.chance(LATE_MESSAGES_PER_MILLION[self.time.round_in_cycle()]);
+        if !should_delay {
+            return None;
+        }
+        let duration_ms = rng.between(LATE_MESSAGES_MS_MIN, self.round_ms);
+        Some(Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms))
+    }
+
+    /// Draws the removal of this member or the addition of a new member, or None.
+    fn draw_membership_change(&self, member: u8, rng: &mut Rng) -> Option<Fault> {
+        let should_change = rng.chance(MEMBERSHIP_CHANGE_PER_MILLION);
+        if !should_change {
+            return None;
+        }
+        let should_remove =
+            self.member_hosts.len() > MEMBERS_MIN && rng.chance(REMOVAL_PER_MILLION);
+        if should_remove {
+            return Some(Fault::new(FaultKind::Remove).at(member));
+        }
+        self.draw_addition(rng)
+    }
+
+    /// Draws the addition of a member on a random spare host, or None if all hosts have members.
+    fn draw_addition(&self, rng: &mut Rng) -> Option<Fault> {
+        let is_spare = |host_index: &u8| !self.member_hosts.contains(host_index);
+        let spare_hosts: Vec<_> = (0..self.host_count).filter(is_spare).collect();
+        if spare_hosts.is_empty() {
+            return None;
+        }
+        Some(Fault::new(FaultKind::Add).at(rng.pick(&spare_hosts)))
     }
 }
 
-/// Returns a fault that restarts the first or the second of these members, or None if the list is
-/// empty.
-///
-/// `random_number` decides between the two.
-fn draw_restart(members: &[u8], random_number: u8, rng: &mut Rng) -> Option<Fault> {
-    // The network of the simulated cluster has changed, and each of these members can now reach
-    // another one than before. After a restart, it may learn old data from its new partner.
-    let kind = rng.pick(&RESTART_FAULTS);
-    let down_ms = rng.pick(&RESTARTS_MS);
-    let choice = usize::from(random_number % 2);
-    let restarting = members.get(choice).or(members.first())?;
-
-    // The seed decides which unsynced data survives the restart.
-    let crash_seed = rng.next();
-    Some(Fault::new(kind).at(*restarting).on(crash_seed).lasting(down_ms))
-}
-
-/// Returns the members that could reach one other member in the previous round, and can reach a
-/// different one in this round. They can pass on what they have received.
+/// Returns the members that are paired with another member both in this round and in the last one.
 fn members_with_new_partners(members: &[u8], round: usize) -> Vec<u8> {
-    // In each round of a few seconds, a member can reach only one other member, its partner. If the
-    // number of members is odd, one of them has none.
-    let (previous, current) = (partners(members, round - 1), partners(members, round));
-    let had_both = |member: &u8| previous.contains_key(member) && current.contains_key(member);
-    members.iter().copied().filter(had_both).collect()
+    // If the number of members is odd, one member has no partner in each round.
+    let previous = partners(members, round - 1);
+    let current = partners(members, round);
+    let has_partner_in_both =
+        |member: &u8| previous.contains_key(member) && current.contains_key(member);
+    members.iter().copied().filter(has_partner_in_both).collect()
 }
 
-/// Returns the links that a partition cuts, so that each member can reach only one other member.
-/// These pairs change with each round of a few seconds.
+/// Returns the links to cut, so that the network falls apart into pairs of members.
+///
+/// Each value of `round` gives different pairs. The result has one bit for each link.
 fn links_to_cut(members: &[u8], round: usize) -> u64 {
-    let mut kept_links = 0;
+    let mut links_within_pairs = 0;
     for (member, partner) in partners(members, round) {
-        kept_links |= link(member, partner);
+        links_within_pairs |= link(member, partner);
     }
-    let all = members.iter().fold(0, |nodes, member| nodes | 1 << member);
-    links_between(all, all) & !kept_links
+    let all_members: NodeSet = members.iter().copied().collect();
+    all_members.links_to(all_members) & !links_within_pairs
 }
 
-/// Returns the partner of each member: the only other member that it can reach in this round. If
-/// the number of members is odd, one has none.
+/// Pairs the members like one round of a round-robin tournament. Returns each member's partner.
 fn partners(members: &[u8], round: usize) -> BTreeMap<u8, u8> {
-    // The simulated network lets each member reach only one other member, its partner. The partners
-    // change every few seconds, like in a round-robin tournament: the first member keeps its seat,
-    // and all others move on by one seat in each round. Members in opposite seats are partners. If
-    // the number of members is odd, one seat is empty.
-    let seats = members.len().next_multiple_of(2);
+    // The first member keeps its seat, and the others move on by one seat in each round. With an odd
+    // number of members, one seat is empty.
+    let seat_count = members.len().next_multiple_of(2);
     let member_at = |seat: usize| {
-        let position = if seat == 0 { 0 } else { (seat - 1 + round) % (seats - 1) + 1 };
+        let position = if seat == 0 { 0 } else { (seat - 1 + round) % (seat_count - 1) + 1 };
         members.get(position).copied()
     };
 
+    // Members in opposite seats are partners.
     let mut partners = BTreeMap::new();
-    for seat in 0..seats / 2 {
-        let opposite_seat = seats - 1 - seat;
+    for seat in 0..seat_count / 2 {
+        let opposite_seat = seat_count - 1 - seat;
         if let (Some(one), Some(other)) = (member_at(seat), member_at(opposite_seat)) {
             partners.insert(one, other);
             partners.insert(other, one);
@@ -229,91 +232,32 @@ fn partners(members: &[u8], round: usize) -> BTreeMap<u8, u8> {
     partners
 }
 
-impl CrdtWorld {
-    /// Chooses the faults of the next seconds, either a prepared sequence (*script*) or random
-    /// ones.
-    ///
-    /// Does so only when all members have been connected for a while. Otherwise nothing happens.
-    pub(super) fn draw_script_if_due(&mut self) {
-        // A run consists of rounds of a few seconds, and each round of many short time slots. All
-        // members are connected in every fourth round. The first slot after it is the right time.
-        let position = SlotPosition::new(&self.run.plan, self.run.slots);
-        if position.rounds_since_connected() == 1 && position.slot == 0 {
-            let mut rng = Rng::of(self.run.plan.natural, SCRIPT_CHOICE ^ position.round as u64);
-            self.scripted_faults.draw_script(&self.listed_nodes, &mut rng);
-        }
-    }
-}
-
-/// Possible faults that restart a node when the partition changes.
-pub(super) const RESTART_FAULTS: [FaultKind; 4] =
-    [FaultKind::Crash, FaultKind::Crash, FaultKind::LostDisk, FaultKind::SetBack];
-/// Faults that may begin in any slot, because they change neither the connections nor the set of
-/// running nodes.
-const INDEPENDENT_FAULTS: [FaultKind; 5] = [
-    FaultKind::Pause,
-    FaultKind::SlowLink,
-    FaultKind::SlowDisk,
-    FaultKind::DiskFull,
-    FaultKind::ClockDrift,
-];
-/// Number of rounds after which everything begins again. A round lasts a few seconds:
-///
-/// - In the first round, all members are connected and become equal.
-/// - In the second round, each member can reach only one other member, so that the pairs receive
-///   different writes.
-/// - In the third round, the pairs change. In most cases, a node restarts.
-/// - In the fourth round, the pairs change again. In half of the cases, a node restarts.
-const ROUNDS_PER_CYCLE: usize = 4;
-/// Probability that a node restarts, per million. The partitions change in a cycle of four rounds,
-/// each a few seconds long, and each round has its own probability.
-const RESTARTS_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 0, 900_000, 500_000];
-/// Probability that the messages of a node arrive late, per million. The partitions change in a
-/// cycle of four rounds, each a few seconds long, and each round has its own probability.
-const HOLDS_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 600_000, 200_000, 200_000];
-/// Possible times for which a node is down during a restart, in milliseconds.
-const RESTARTS_MS: [u64; 4] = [20, 50, 50, 300];
-/// Shortest time for which the messages of a node are held back, in milliseconds.
-const HOLD_MS_MIN: u64 = 300;
-/// Probability that a member is added or removed after a change of the partitions, per million.
-const CHANGES_PER_MILLION: u32 = 250_000;
-/// Probability that a membership change removes a member instead of adding one, per million.
-const REMOVALS_PER_MILLION: u32 = 500_000;
-/// Time after which a new partition begins, in slots of 100 ms since the previous one ended.
-const PARTITION_SLOT: u64 = 0;
-/// Time after which a node can restart, in slots of 100 ms since the partitions changed.
-const RESTART_SLOT: u64 = 1;
-/// Time after which a fault can begin to hold back the messages of a node, in slots of 100 ms since
-/// the partitions changed.
-const HOLD_SLOT: u64 = 2;
-/// Time after which a member can be added or removed, in slots of 100 ms since the partitions
-/// changed.
-const MEMBER_CHANGE_SLOT: u64 = 3;
-/// Number that is mixed into the seed of the run to choose a prepared sequence of faults. Other
-/// random choices use other numbers, so that they do not influence each other.
-const SCRIPT_CHOICE: u64 = 0x57a6e << 32;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Returns the other members to which a member can send messages in this round.
+    fn reachable_members(member: u8, members: &[u8], round: usize) -> Vec<u8> {
+        let cut_links = links_to_cut(members, round);
+        let is_reachable = |other: &u8| *other != member && cut_links & link(member, *other) == 0;
+        members.iter().copied().filter(is_reachable).collect()
+    }
+
     #[test]
     fn every_pair_of_members_is_connected_in_turn() {
-        // The simulated network changes in *rounds* of a few seconds. In each round, only pairs of
-        // members are connected. Four members need three rounds until each has met all others.
-        // Three members need three rounds too, because one of them is alone in each round.
-        for members in [vec![0_u8, 1, 2], vec![0, 2, 3, 5], vec![1, 4], vec![0, 1, 2, 3, 4]] {
-            let all = members.iter().fold(0, |nodes, member| nodes | 1_u64 << member);
-            let rounds = members.len().next_multiple_of(2) - 1;
+        for members in [vec![0, 1, 2], vec![0, 2, 3, 5], vec![1, 4], vec![0, 1, 2, 3, 4]] {
+            // With an odd number of members, each member also spends one round alone.
+            let other_member_count = members.len() - 1;
+            let round_count = other_member_count + members.len() % 2;
+
             for member in &members {
-                let links_to_others = links_between(1 << member, all & !(1 << member));
-                let mut used_links = 0;
-                for round in 0..rounds {
-                    let connected_links = links_to_others & !links_to_cut(&members, round);
-                    assert!(connected_links.count_ones() <= 1, "at most one partner in a round");
-                    used_links |= connected_links;
+                let mut met_members = BTreeSet::new();
+                for round in 0..round_count {
+                    let reachable = reachable_members(*member, &members, round);
+                    assert!(reachable.len() <= 1, "at most one partner in a round");
+                    met_members.extend(reachable);
                 }
-                assert_eq!(used_links, links_to_others, "each other member in some round");
+                assert_eq!(met_members.len(), other_member_count, "each other member once");
             }
         }
     }

@@ -1,0 +1,72 @@
+//! Metadata that a simulated node saves on its disk, and reads when it restarts.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use plimsoll::clock::UnixMillis;
+use plimsoll::codec::{DecodeError, Reader, Writer};
+use plimsoll::crdt::{MemberId, MemberList};
+use plimsoll::storage::{Disk, Storage, StorageError};
+
+/// Everything that a node must remember across a restart, apart from its keys and values.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ReplicaMetadata {
+    /// Upper limit for the timestamps of the node's writes.
+    ///
+    /// A restarted node uses only timestamps above this limit, so that no timestamp is used twice.
+    pub reserved_until: UnixMillis,
+    /// True if a disk operation has failed, so that the disk may lack some writes.
+    pub has_disk_failed: bool,
+    /// Newest member list that the node has saved.
+    pub member_list: MemberList,
+}
+
+impl ReplicaMetadata {
+    /// Saves the metadata in the slot in which a Raft node would save its identity.
+    pub fn save<D: Disk>(&self, storage: &mut Storage<D>) -> Result<(), StorageError> {
+        storage.save_identity(&self.encode())
+    }
+
+    fn encode(&self) -> Bytes {
+        let mut writer = Writer::new();
+        writer.unsigned(self.reserved_until.0);
+        writer.byte(u8::from(self.has_disk_failed));
+        writer.unsigned(self.member_list.epoch);
+        writer.count(self.member_list.members.len());
+        for MemberId(id) in &self.member_list.members {
+            writer.fixed(*id);
+        }
+        writer.finish()
+    }
+
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        let reserved_until = UnixMillis(reader.unsigned("the end of the reserved time")?);
+        let has_disk_failed = reader.byte("the disk failure flag")? == 1;
+
+        let epoch = reader.unsigned("the epoch of the member list")?;
+        let mut member_list = MemberList { epoch, members: BTreeSet::new() };
+        let bytes_per_member = size_of::<u64>();
+        let member_count = reader.count(bytes_per_member, "the number of members")?;
+        for _ in 0..member_count {
+            member_list.members.insert(MemberId(reader.fixed("a member")?));
+        }
+        reader.finish("the end of the metadata")?;
+        Ok(Self { reserved_until, has_disk_failed, member_list })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn simulated_replica_metadata_round_trips() {
+        let metadata = ReplicaMetadata {
+            reserved_until: UnixMillis(77),
+            has_disk_failed: true,
+            member_list: MemberList { epoch: 4, members: [MemberId(3), MemberId(258)].into() },
+        };
+        assert_eq!(ReplicaMetadata::decode(metadata.encode()), Ok(metadata));
+    }
+}

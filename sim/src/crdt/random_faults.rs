@@ -1,0 +1,98 @@
+//! Draws random faults for a cluster of CRDT nodes.
+//!
+//! The faults are those of [`crate::world`], but some are more severe: CRDT replicas work without a
+//! majority of the nodes, so they must tolerate especially long partitions, pauses and delays.
+
+use crate::faults::{Fault, FaultKind, Rates};
+use crate::rng::Rng;
+use crate::world::{draw_message, draw_slot};
+
+/// Faults that restart a node. A plain crash is listed twice, so that it is picked twice as often.
+pub(super) const RESTART_KINDS: [FaultKind; 4] =
+    [FaultKind::Crash, FaultKind::Crash, FaultKind::LostDisk, FaultKind::SetBack];
+/// Flag in the seed of a lost disk: the node returns with a new member id.
+pub(super) const NEW_MEMBER_FLAG: u64 = 0b01;
+/// Flag in the seed of a lost disk: the simulator takes a backup just before the loss.
+pub(super) const KEEP_BACKUP_FLAG: u64 = 0b10;
+
+/// Multiplier that leaves the fault rates of a run unchanged.
+const NORMAL_RATE_FACTOR: u32 = 1;
+/// Faults that interrupt the communication of nodes: partitions, clogged links and pauses.
+const OUTAGE_KINDS: [FaultKind; 5] =
+    [FaultKind::Partition, FaultKind::OneWay, FaultKind::Bridge, FaultKind::Clog, FaultKind::Pause];
+/// Chance per million that a partition or a pause lasts longer than usual.
+const LONG_OUTAGE_PER_MILLION: u32 = 300_000;
+/// Smallest factor by which a partition or a pause lasts longer than usual.
+const LONG_OUTAGE_FACTOR_MIN: u64 = 3;
+/// Greatest factor by which a partition or a pause lasts longer than usual.
+const LONG_OUTAGE_FACTOR_MAX: u64 = 10;
+/// Multipliers for the size of a clock jump. One in three jumps is enlarged, to up to half a day.
+const CLOCK_JUMP_FACTORS: [i64; 3] = [1, 1, 12];
+/// Chance per million that a clock that has jumped is corrected later.
+const CLOCK_CORRECTION_PER_MILLION: u32 = 800_000;
+/// Shortest time until a clock that has jumped is corrected, in milliseconds.
+const CLOCK_CORRECTION_MS_MIN: u64 = 200;
+/// Longest time until a clock that has jumped is corrected, in milliseconds.
+const CLOCK_CORRECTION_MS_MAX: u64 = 8_000;
+/// Chance per million that a delayed or duplicated message arrives especially late.
+const LONG_DELAY_PER_MILLION: u32 = 100_000;
+/// Multipliers that turn the usual delay of a late message into a very long delay.
+const LONG_DELAY_FACTORS: [i64; 3] = [20, 60, 600];
+/// Chance per million that the sender of a delayed message crashes right after sending.
+const SENDER_CRASH_PER_MILLION: u32 = 20_000;
+/// Downtimes from which one is picked for a sender that crashes right after sending, in milliseconds.
+const SENDER_DOWNTIMES_MS: [u64; 3] = [10, 20, 50];
+
+/// Draws the fault that begins in a time slot, or None. Some faults are made more severe.
+pub(super) fn draw_slot_fault(rates: &Rates, host_count: u8, rng: &mut Rng) -> Option<Fault> {
+    let mut fault = draw_ordinary_fault(rates, host_count, rng)?;
+    if fault.kind == FaultKind::ClockStep {
+        return Some(vary_clock_jump(fault, rng));
+    }
+    let is_long_outage = OUTAGE_KINDS.contains(&fault.kind) && rng.chance(LONG_OUTAGE_PER_MILLION);
+    if is_long_outage {
+        fault.for_ms *= rng.between(LONG_OUTAGE_FACTOR_MIN, LONG_OUTAGE_FACTOR_MAX);
+    }
+    Some(fault)
+}
+
+/// Draws a fault with the same rates and sizes as for a Raft cluster, or None.
+pub(super) fn draw_ordinary_fault(rates: &Rates, host_count: u8, rng: &mut Rng) -> Option<Fault> {
+    let no_leader = None;
+    draw_slot(rates, NORMAL_RATE_FACTOR, u64::from(host_count), no_leader, rng)
+}
+
+/// Enlarges a clock jump at random, and in most cases adds a correction after a few seconds.
+pub(super) fn vary_clock_jump(jump: Fault, rng: &mut Rng) -> Fault {
+    let Fault { amount: mut jump_ms, for_ms: mut corrected_after_ms, .. } = jump;
+    jump_ms *= rng.pick(&CLOCK_JUMP_FACTORS);
+    if rng.chance(CLOCK_CORRECTION_PER_MILLION) {
+        corrected_after_ms = rng.between(CLOCK_CORRECTION_MS_MIN, CLOCK_CORRECTION_MS_MAX);
+    }
+    Fault { amount: jump_ms, for_ms: corrected_after_ms, ..jump }
+}
+
+/// Draws a fault that drops, duplicates or delays one message, or None.
+///
+/// In rare cases, the fault also asks for a crash of the sender, so that the message arrives after
+/// the sender has restarted.
+pub(super) fn draw_message_fault(rates: &Rates, delay_max_us: u64, rng: &mut Rng) -> Option<Fault> {
+    let mut fault = draw_message(rates, NORMAL_RATE_FACTOR, rng)?;
+
+    // Delay some messages until the receiver has long forgotten their context.
+    let is_very_late = fault.kind != FaultKind::Drop && rng.chance(LONG_DELAY_PER_MILLION);
+    let delay_factor = rng.pick(&LONG_DELAY_FACTORS);
+    if is_very_late {
+        let delay_us = fault.amount * delay_factor;
+        fault.amount = delay_us.min(delay_max_us.cast_signed());
+    }
+
+    // Sometimes crash the sender while its delayed message is still in transit.
+    let is_delayed = fault.kind == FaultKind::Reorder;
+    if is_delayed && rng.chance(SENDER_CRASH_PER_MILLION) {
+        let crash_seed = rng.next();
+        let sender_down_ms = rng.pick(&SENDER_DOWNTIMES_MS);
+        return Some(Fault { set: crash_seed, for_ms: sender_down_ms, ..fault });
+    }
+    Some(fault)
+}

@@ -1,0 +1,61 @@
+//! Time structure of runs with shifting partitions.
+//!
+//! A *round* is the time between two changes of the network partitions. It lasts a few seconds, long
+//! enough for replicas to drop tombstones, and consists of *slots* of 100 ms. At most one fault
+//! begins in each slot. Four rounds form a *cycle*:
+//!
+//! 0. All members are connected, and their replicas converge.
+//! 1. Each member can reach only one other member, so that the pairs receive different writes.
+//! 2. The pairs change. In most cases, a node restarts.
+//! 3. The pairs change again. In half of the cases, a node restarts.
+
+use crate::scenario::Plan;
+use crate::world::SLOT_US;
+
+/// Length of the repeating network pattern: one round without partitions, then three with them.
+pub(super) const ROUNDS_PER_CYCLE: usize = 4;
+
+/// Returns true if the network partitions of a run change every few seconds.
+pub(super) const fn has_shifting_partitions(plan: &Plan) -> bool {
+    plan.shift_ms > 0
+}
+
+/// Point in time of a run that is divided into rounds, each with its own network partitions.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoundTime {
+    /// Number of the round since the start of the run, from 0.
+    pub round: usize,
+    /// Number of the 100 ms slot within the round, from 0.
+    pub slot: u64,
+    pub slots_per_round: u64,
+}
+
+impl RoundTime {
+    /// Splits the number of slots since the start of the run into a round and a slot in that round.
+    pub fn new(plan: &Plan, elapsed_slots: u32) -> Self {
+        let round_ms = plan.shift_ms;
+        let slots_per_round = round_ms * 1_000 / SLOT_US;
+        let elapsed_slots = u64::from(elapsed_slots);
+        Self {
+            round: usize::try_from(elapsed_slots / slots_per_round).expect("fits in usize"),
+            slot: elapsed_slots % slots_per_round,
+            slots_per_round,
+        }
+    }
+
+    /// Returns the number of rounds since all members were last connected, from 0 to 3.
+    pub const fn round_in_cycle(self) -> usize {
+        self.round % ROUNDS_PER_CYCLE
+    }
+
+    /// Returns how many rounds with partitions directly precede this one, or None if all members are
+    /// connected in this round.
+    pub const fn partitioned_round(self) -> Option<usize> {
+        self.round_in_cycle().checked_sub(1)
+    }
+
+    /// Returns the duration of a round in milliseconds.
+    pub const fn round_ms(self) -> u64 {
+        self.slots_per_round * (SLOT_US / 1_000)
+    }
+}

@@ -1,0 +1,156 @@
+//! Writes of CRDT clients.
+//!
+//! The simulator records each accepted write, to check later that the replicas contain it. A write
+//! to the volatile replica is acknowledged at once. A write to the durable replica is acknowledged
+//! once its record is synced, because only then can a crash no longer undo it.
+
+use plimsoll::crdt::{ReplicaRejection, Stamp, WriteId, WriteResult};
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::kv::QualifiedKey;
+
+use super::CrdtWorld;
+use super::requests::{Change, Operation, record_seen_stamp};
+use crate::invariants::{Violation, check_deadline};
+use crate::trace::EventKind;
+
+/// Decision of a replica about the write of a client.
+pub(super) enum WriteDecision {
+    Accepted,
+    Rejected(ReplicaRejection),
+}
+
+/// Write that a node has accepted, but not yet acknowledged to the client.
+#[derive(Clone, Debug)]
+pub(super) struct AcceptedWrite {
+    operation: Operation,
+    key: QualifiedKey,
+    stamp: Stamp,
+    id: WriteId,
+    /// Number of the log record that must be synced first, or None for a write that stays in memory.
+    record_number: Option<u64>,
+    /// Time on the node's monotonic clock at which the write times out, in milliseconds.
+    timeout_at_ms: u64,
+}
+
+impl CrdtWorld {
+    /// Puts or deletes a key on a running node, on behalf of a client.
+    pub(super) fn write(
+        &mut self,
+        host_index: u8,
+        operation: Operation,
+        key: &QualifiedKey,
+        change: Change,
+    ) -> Result<WriteDecision, Violation> {
+        let replica_kind = operation.replica_kind;
+        let now = self.read_clock(host_index);
+        let node = self.hosts[host_index].node.as_mut().expect("the node is up");
+        let result = match &change {
+            Change::Put { value, ttl } => node.put(replica_kind, key, value.clone(), *ttl, now),
+            Change::Delete => node.delete(replica_kind, key, now),
+        };
+        let written = match result {
+            Ok(written) => written,
+            Err(rejection) => {
+                self.handle_rejection(host_index, operation, rejection)?;
+                return Ok(WriteDecision::Rejected(rejection));
+            }
+        };
+        self.record_write(host_index, replica_kind, key, &change, &written)?;
+
+        let WriteResult { stamp, dot: id, record: record_number, .. } = written;
+        let timeout_at_ms = now.monotonic_ms + self.run.plan.patience_ms;
+        let write =
+            AcceptedWrite { operation, key: key.clone(), stamp, id, record_number, timeout_at_ms };
+        self.acknowledge_when_durable(host_index, write)?;
+
+        // The expiry time of a value is predictable only if the node trusts its own clock.
+        if let Change::Put { ttl, .. } = change
+            && self.trusts_own_clock(host_index)
+        {
+            check_deadline(key, written.deadline, ttl, now.wall)?;
+        }
+        Ok(WriteDecision::Accepted)
+    }
+
+    /// Adds an accepted write to the trace, and to the log with which the replicas are compared.
+    fn record_write(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+        key: &QualifiedKey,
+        change: &Change,
+        written: &WriteResult,
+    ) -> Result<(), Violation> {
+        let WriteResult { stamp, dot: write_id, .. } = written;
+        let wall_ms = stamp.time.wall.0;
+        let is_durable = replica_kind == ReplicaKind::Durable;
+        let trace_event = EventKind::Put { is_durable, wall: wall_ms, counter: write_id.counter };
+        self.run.record_and_hash(Some(host_index), trace_event, wall_ms ^ write_id.counter);
+
+        let value = match change {
+            Change::Put { value, .. } => Some(value.clone()),
+            Change::Delete => None,
+        };
+        self.write_logs[replica_kind].record_write(host_index, key, value, written, self.run.time())
+    }
+
+    /// Acknowledges a write at once if it stays in memory, and otherwise after the next disk sync.
+    fn acknowledge_when_durable(
+        &mut self,
+        host_index: u8,
+        write: AcceptedWrite,
+    ) -> Result<(), Violation> {
+        let needs_disk_sync = write.record_number.is_some();
+        if needs_disk_sync {
+            self.hosts[host_index].pending_writes.insert(write.operation.number, write);
+            return self.process_outputs(host_index);
+        }
+        self.process_outputs(host_index)?;
+        self.acknowledge(host_index, &write)
+    }
+
+    /// Acknowledges the pending writes that a disk sync has made durable.
+    pub(super) fn acknowledge_durable_writes(
+        &mut self,
+        host_index: u8,
+        last_synced_record: u64,
+    ) -> Result<(), Violation> {
+        let is_synced = |write: &AcceptedWrite| {
+            write.record_number.is_some_and(|number| number <= last_synced_record)
+        };
+        let pending_writes = &mut self.hosts[host_index].pending_writes;
+        let synced: Vec<_> = pending_writes.extract_if(.., |_, write| is_synced(write)).collect();
+        for (_, write) in synced {
+            self.acknowledge(host_index, &write)?;
+        }
+        Ok(())
+    }
+
+    /// Reports the success of a write to its client.
+    fn acknowledge(&mut self, host_index: u8, write: &AcceptedWrite) -> Result<(), Violation> {
+        let operation = write.operation;
+        let response = EventKind::Answer { request: operation.number, how: "done" };
+        self.run.record_and_hash(Some(host_index), response, operation.number);
+        self.clients.finish(operation.number);
+        self.write_logs[operation.replica_kind].acknowledge(host_index, write.id)?;
+
+        // Later reads of this client must not return an older write.
+        let seen_stamps = self.clients.seen_stamps(operation, host_index, write.id.author);
+        record_seen_stamp(seen_stamps, &write.key, write.stamp);
+        Ok(())
+    }
+
+    /// Times out the writes that have waited too long for the disk. Their outcome is unknown.
+    pub(super) fn time_out_pending_writes(&mut self, host_index: u8) {
+        // Once all faults are healed, no write times out: each must become durable.
+        if self.run.is_healed {
+            return;
+        }
+        let host = &mut self.hosts[host_index];
+        let now_ms = host.now(self.run.now_us).monotonic_ms;
+        let overdue = host.pending_writes.extract_if(.., |_, write| write.timeout_at_ms <= now_ms);
+        for (operation_number, _) in overdue {
+            self.clients.finish_with_unknown_outcome(operation_number);
+        }
+    }
+}
