@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use plimsoll::crdt::StartOptions;
 
 use crate::choices::{Choices, Subject};
+use crate::convergence::repair::{Repair, ReplicaPair};
 use crate::convergence::swarm::Swarm;
 use crate::coverage::Mark;
 use crate::faults::Fault;
@@ -54,6 +55,20 @@ impl Mark {
     /// Former name of [`Mark::DurableReplicaStopped`].
     #[deprecated(note = "renamed to `DurableReplicaStopped`")]
     pub const ReplicaLetGo: Self = Self::DurableReplicaStopped;
+}
+
+impl ReplicaPair {
+    /// Former name of [`ReplicaPair::measure_repair_of_missed_writes`].
+    #[deprecated(note = "renamed to `measure_repair_of_missed_writes`")]
+    pub fn by_coverage(&mut self, differing: usize) -> Repair {
+        self.measure_repair_of_missed_writes(differing)
+    }
+
+    /// Former name of [`ReplicaPair::measure_repair_after_restore`].
+    #[deprecated(note = "renamed to `measure_repair_after_restore`")]
+    pub fn by_trie(&mut self, differing: usize) -> Repair {
+        self.measure_repair_after_restore(differing)
+    }
 }
 
 impl Swarm {

@@ -79,7 +79,7 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
 #[test]
 fn unreachable_member_does_not_delay_exchange_between_others() {
     for seed in 20..30 {
-        let longest_ms = spread::longest_delay_beside_stopped_member(20, seed);
+        let longest_ms = spread::longest_delay_while_member_is_down(20, seed);
         assert!(longest_ms <= 6_000, "seed {seed}: {longest_ms} ms");
     }
 }
@@ -190,11 +190,11 @@ fn tombstones_are_removed_only_after_every_member_has_them() {
 #[test]
 fn repair_cost_depends_on_the_differences() {
     let mut twins = ReplicaPair::new(20_000);
-    let few = twins.by_coverage(10);
+    let few = twins.measure_repair_of_missed_writes(10);
     assert!(few.bytes - few.payload < 2_000, "{few:?}");
-    let many = twins.by_coverage(1_000);
+    let many = twins.measure_repair_of_missed_writes(1_000);
     assert!(many.bytes - many.payload < 50_000, "{many:?}");
-    let walked = twins.by_trie(100);
+    let walked = twins.measure_repair_after_restore(100);
     assert!(walked.bytes < 60_000, "{walked:?}");
 }
 

@@ -14,7 +14,7 @@ fn what_catches() -> Option<String> {
         return Some(format!("writes that are everywhere after {p99_ms} ms only"));
     }
     let lossy = mutants::caught(|| _ = spread::measure(16, 30, 50, 3));
-    let beside = || mutants::caught(|| _ = spread::longest_delay_beside_stopped_member(5, 3));
+    let beside = || mutants::caught(|| _ = spread::longest_delay_while_member_is_down(5, 3));
     lossy.and_then(|()| beside()).err().map(|panic| panic.message)
 }
 

@@ -6,24 +6,24 @@ use std::time::Instant;
 
 use clap::Parser;
 
+use super::plot;
 use super::repair::{Repair, ReplicaPair};
-use super::{plot, spread};
+use super::spread::{self, Spread};
 
-/// Measures how soon CRDT writes reach all nodes, and how many bytes that takes. Runs the shipped gossip code
-/// in virtual time.
+/// Measures how soon CRDT writes reach all nodes of a simulated cluster, and how many bytes that takes.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "cargo sim convergence")]
 struct Args {
     /// Cluster sizes to measure
     #[arg(long, value_delimiter = ',', default_values_t = [3, 16, 128])]
     nodes: Vec<u64>,
-    /// Shares of lost messages to measure, in percent
+    /// Message loss rates to simulate, in percent
     #[arg(long, value_delimiter = ',', default_values_t = [0, 5])]
     loss: Vec<u32>,
     /// Number of writes in each measurement
     #[arg(long, default_value_t = 100)]
     writes: usize,
-    /// Number of keys in the replicas of the repair test; 0 skips the test
+    /// Number of keys with which to measure the repair of an outdated replica; 0 skips that measurement
     #[arg(long, default_value_t = 100_000)]
     keys: usize,
     /// Seed that determines the run
@@ -34,13 +34,11 @@ struct Args {
     svg: Option<PathBuf>,
 }
 
-/// Runs the command line. The first argument is the name of the program.
+/// Runs `cargo sim convergence` and prints its results. `args` begins with the program name.
 #[must_use]
 pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
-    // CRDT nodes send each write to one another until all of them have it. Measure how soon a write reaches
-    // them, in simulated clusters of several sizes.
     let args = Args::parse_from(args);
-    let measurements = measure_spreads(&args);
+    let measurements = measure_propagation(&args);
     if let Some(path) = &args.svg
         && let Err(error) = std::fs::write(path, plot::svg(&measurements))
     {
@@ -48,63 +46,66 @@ pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
         return ExitCode::from(2);
     }
 
-    // A node that was unreachable lacks some writes. Measure how many bytes it takes to send them later.
     if args.keys > 0 {
         measure_repairs(args.keys);
     }
     ExitCode::SUCCESS
 }
 
-/// Measures and prints the spread of writes for each cluster size and each share of lost messages.
-fn measure_spreads(args: &Args) -> Vec<spread::Spread> {
-    // Each write spreads from one simulated node to all others. The columns `half` and `all` show how long
-    // it takes until a write has reached half of the nodes, and all of them. The other columns show how many
-    // bytes each node sends for a write, and without any writes.
+/// Measures and prints how soon writes reach all nodes, for each cluster size and loss rate.
+fn measure_propagation(args: &Args) -> Vec<Spread> {
+    // The columns show the time until a write is on half or all of the nodes, then the traffic.
     println!("a write on half of the nodes, and on all of them; bytes that each node sent");
     println!(" nodes  lost      half   all p50   all p99  B/write   idle B/s  SWIM B/s");
-    let mut spreads = Vec::new();
-    for nodes in &args.nodes {
-        for loss in &args.loss {
+    let mut measurements = Vec::new();
+    for node_count in &args.nodes {
+        for loss_percent in &args.loss {
             let start = Instant::now();
-            let spread = spread::measure(*nodes, *loss, args.writes, args.seed);
-            let (half_ms, bytes) = (spread.half_ms(), spread.bytes_per_write);
-            let [p50_ms, p99_ms] = [50, 99].map(|percent| spread.percentile_ms(percent));
-            let (idle, swim) = spread.idle_bytes;
-            println!(
-                "{nodes:>6} {loss:>4}% {half_ms:>6} ms {p50_ms:>6} ms {p99_ms:>6} ms {bytes:>8.0} \
-                 {idle:>10.0} {swim:>9.0}"
-            );
+            let measurement = spread::measure(*node_count, *loss_percent, args.writes, args.seed);
+            print_propagation(&measurement);
             eprintln!("{:.1} s", start.elapsed().as_secs_f64());
-            spreads.push(spread);
+            measurements.push(measurement);
         }
     }
-    spreads
+    measurements
+}
+
+fn print_propagation(measurement: &Spread) {
+    let Spread { nodes, loss_percent, bytes_per_write, .. } = measurement;
+    let half_of_nodes_ms = measurement.half_ms();
+    let p50_ms = measurement.percentile_ms(50);
+    let p99_ms = measurement.percentile_ms(99);
+    let (idle_replica_bytes, idle_failure_detector_bytes) = measurement.idle_bytes;
+    println!(
+        "{nodes:>6} {loss_percent:>4}% {half_of_nodes_ms:>6} ms {p50_ms:>6} ms {p99_ms:>6} ms \
+         {bytes_per_write:>8.0} {idle_replica_bytes:>10.0} {idle_failure_detector_bytes:>9.0}"
+    );
 }
 
 /// Measures and prints the traffic that makes two replicas equal again.
-fn measure_repairs(keys: usize) {
-    // Two simulated replicas contain almost the same keys, and exchange data until they are equal again. The
-    // column `bytes` shows everything that both sent. `payload` is the size of the missing keys and values,
-    // and `beyond` all the rest.
-    println!("two replicas of {keys} keys of which some differ, and what both sent to be the same");
+fn measure_repairs(key_count: usize) {
+    // The column `beyond` shows the overhead: all bytes except the missing keys and values.
+    println!(
+        "two replicas of {key_count} keys of which some differ, and what both sent to be the same"
+    );
     println!("   how        differing       bytes     payload      beyond  messages");
-    let mut pair = ReplicaPair::new(keys);
+    let mut pair = ReplicaPair::new(key_count);
 
-    // The usual case: one replica lacks new writes. It knows which writes it has (its coverage), and
-    // requests the others.
-    for differing in [10, 1_000, keys / 10] {
-        print_repair("by coverage", pair.by_coverage(differing));
+    // The usual case: one replica has missed some writes, and requests them by their ids.
+    for missed_count in [10, 1_000, key_count / 10] {
+        print_repair("by coverage", pair.measure_repair_of_missed_writes(missed_count));
     }
 
-    // The rare case: one replica was restored from an old snapshot, with keys that were deleted long ago.
-    // Both compare the hashes of their keys, which form a tree (trie), to find these keys.
-    for differing in [10, 1_000] {
-        print_repair("by trie", pair.by_trie(differing));
+    // The rare case: a restored replica has keys that were deleted, and finds them by their hashes.
+    for deleted_count in [10, 1_000] {
+        print_repair("by trie", pair.measure_repair_after_restore(deleted_count));
     }
 }
 
-fn print_repair(how: &str, repair: Repair) {
+fn print_repair(method: &str, repair: Repair) {
     let Repair { differing, bytes, payload, messages, .. } = repair;
     let overhead = bytes - payload;
-    println!("   {how:<12} {differing:>7} {bytes:>11} {payload:>11} {overhead:>11} {messages:>9}");
+    println!(
+        "   {method:<12} {differing:>7} {bytes:>11} {payload:>11} {overhead:>11} {messages:>9}"
+    );
 }

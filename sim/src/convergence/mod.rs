@@ -1,7 +1,7 @@
 //! Measures the speed and the traffic of gossip between CRDT replicas.
 //!
 //! `cargo sim convergence` measures how soon a write reaches all nodes, how many bytes that takes, and how
-//! many bytes the repair of an incomplete replica takes. It runs the shipped `gossip::Node` in a
+//! many bytes the repair of an incomplete replica takes. It runs the real `gossip::Node` in a
 //! [`Swarm`](swarm::Swarm): many nodes in one thread, in virtual time, on a network that only delays and
 //! loses messages. `cargo sim --scenario crdt` tests gossip under other faults.
 //!

@@ -1,15 +1,33 @@
 //! Draws a diagram of how writes spread: the share of nodes that have received a write, over the time since
 //! the write.
 
-use std::fmt::Write;
-
 use super::spread::Spread;
+
+// Size of the image, and positions in the image, in pixels.
+const WIDTH: f64 = 820.0;
+const HEIGHT: f64 = 400.0;
+const LEFT: f64 = 50.0;
+const RIGHT: f64 = 640.0;
+const TOP: f64 = 34.0;
+const BOTTOM: f64 = 360.0;
+const LEGEND_TOP: f64 = TOP + 14.0;
+const LEGEND_ROW_HEIGHT: f64 = 18.0;
+const LEGEND_LINE_LEFT: f64 = RIGHT + 12.0;
+const LEGEND_LINE_RIGHT: f64 = RIGHT + 42.0;
+const LEGEND_LABEL_LEFT: f64 = RIGHT + 48.0;
+const TEXT_BASELINE_OFFSET: f64 = 4.0;
+
+/// End of the logarithmic time axis: the axis runs from 1 ms to 10^3.5 ms, about three seconds.
+const LOG10_MS_MAX: f64 = 3.5;
+/// Number of intervals into which the time axis is divided to draw a curve.
+const SAMPLE_INTERVALS: u32 = 300;
+/// Number of curves that share a color. By default, each cluster size is measured with two loss rates.
+const CURVES_PER_CLUSTER_SIZE: usize = 2;
+const COLORS: [&str; 4] = ["#1b6ca8", "#c0392b", "#1e8449", "#7d3c98"];
 
 /// Returns an SVG diagram that shows how soon a write reaches the nodes of a cluster: the share of the nodes
 /// that have received it, over the time since the write.
 pub fn svg(spreads: &[Spread]) -> String {
-    // Each measurement has a curve: the share of the nodes of a simulated cluster that have received a
-    // write, over the time since the write.
     let mut lines = vec![
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \
@@ -23,7 +41,7 @@ pub fn svg(spreads: &[Spread]) -> String {
     ];
     lines.extend(grid());
     for (index, spread) in spreads.iter().enumerate() {
-        lines.extend(curve(index, spread));
+        lines.extend(curve_with_legend(index, spread));
     }
     lines.push("</svg>\n".to_owned());
     lines.join("\n")
@@ -31,11 +49,9 @@ pub fn svg(spreads: &[Spread]) -> String {
 
 /// Returns the grid lines and the labels of both axes of the diagram, as SVG elements.
 fn grid() -> Vec<String> {
-    // The diagram shows which share of the nodes has received a write, over the time since the write. Its
-    // time axis is logarithmic.
     let mut lines = Vec::new();
     for ms in [1, 3, 10, 30, 100, 300, 1_000, 3_000] {
-        let x = x_of(ms);
+        let x = x_for_time(ms);
         lines.push(format!(
             "<line x1=\"{x:.1}\" y1=\"{TOP}\" x2=\"{x:.1}\" y2=\"{BOTTOM}\" stroke=\"#ddd\"/>"
         ));
@@ -45,11 +61,12 @@ fn grid() -> Vec<String> {
         ));
     }
     for percent in [0, 25, 50, 75, 100] {
-        let y = y_of(f64::from(percent) / 100.0);
+        let y = y_for_share(f64::from(percent) / 100.0);
         lines.push(format!(
             "<line x1=\"{LEFT}\" y1=\"{y:.1}\" x2=\"{RIGHT}\" y2=\"{y:.1}\" stroke=\"#ddd\"/>"
         ));
-        let (label_x, label_y) = (LEFT - 6.0, y + 4.0);
+        let label_x = LEFT - 6.0;
+        let label_y = y + TEXT_BASELINE_OFFSET;
         lines.push(format!(
             "<text x=\"{label_x}\" y=\"{label_y:.1}\" text-anchor=\"end\">{percent}%</text>"
         ));
@@ -57,71 +74,55 @@ fn grid() -> Vec<String> {
     lines
 }
 
-/// Returns the curve of one measurement, and its entry in the legend.
-fn curve(index: usize, spread: &Spread) -> [String; 3] {
-    // By default, two successive measurements have the same cluster size and thus the same color. A dashed
-    // curve belongs to a network that loses messages.
-    let color = COLORS[index / 2 % COLORS.len()];
+/// Returns the SVG elements for one measurement: its curve, and its line and label in the legend.
+fn curve_with_legend(index: usize, spread: &Spread) -> [String; 3] {
+    // Each cluster size has a color. The curve for a network that loses messages is dashed.
+    let color = COLORS[index / CURVES_PER_CLUSTER_SIZE % COLORS.len()];
     let dashes = if spread.loss_percent > 0 { " stroke-dasharray=\"5 3\"" } else { "" };
-    let points = points(spread);
-    let curve = format!(
-        "<polyline points=\"{points}\" fill=\"none\" stroke=\"{color}\" \
-         stroke-width=\"2\"{dashes}/>"
-    );
+    let stroke = format!("stroke=\"{color}\" stroke-width=\"2\"{dashes}");
+    let points = curve_points(spread);
+    let curve = format!("<polyline points=\"{points}\" fill=\"none\" {stroke}/>");
 
-    // The legend stands to the right of the diagram, with one line for each curve.
-    let y = TOP + 14.0 + LEGEND_LINE_HEIGHT * index as f64;
-    let (start_x, end_x, text_x) = (RIGHT + 12.0, RIGHT + 42.0, RIGHT + 48.0);
+    // The legend stands to the right of the diagram, with one row for each curve.
+    let y = LEGEND_TOP + LEGEND_ROW_HEIGHT * index as f64;
     let legend_line = format!(
-        "<line x1=\"{start_x}\" y1=\"{y}\" x2=\"{end_x}\" y2=\"{y}\" stroke=\"{color}\" \
-         stroke-width=\"2\"{dashes}/>"
+        "<line x1=\"{LEGEND_LINE_LEFT}\" y1=\"{y}\" x2=\"{LEGEND_LINE_RIGHT}\" y2=\"{y}\" {stroke}/>"
     );
-    let (nodes, loss, text_y) = (spread.nodes, spread.loss_percent, y + 4.0);
-    let legend_text =
-        format!("<text x=\"{text_x}\" y=\"{text_y}\">{nodes} nodes, {loss}% lost</text>");
-    [curve, legend_line, legend_text]
+    let label = format!("{} nodes, {}% lost", spread.nodes, spread.loss_percent);
+    let label_y = y + TEXT_BASELINE_OFFSET;
+    let legend_label = format!("<text x=\"{LEGEND_LABEL_LEFT}\" y=\"{label_y}\">{label}</text>");
+    [curve, legend_line, legend_label]
 }
 
 /// Returns the points of a curve in the form of SVG: `x,y x,y …`.
-fn points(spread: &Spread) -> String {
-    // The SVG image contains a curve as a list of points: `50.0,360.0 98.1,352.4`. This curve shows how a
-    // write spreads in a simulated cluster: the share of the nodes that have received it, over the time
-    // since the write.
-    let mut points = String::new();
-    let mut last_ms = None;
-    for step in 0..=STEPS {
-        // The time axis is logarithmic, so several steps at its start fall on the same millisecond. One
-        // point is enough for them.
-        let ms = 10f64.powf(f64::from(step) / f64::from(STEPS) * DECADES).round() as u64;
-        if last_ms != Some(ms) {
-            last_ms = Some(ms);
-            let (x, y) = (x_of(ms), y_of(spread.share_after(ms)));
-            write!(points, "{x:.1},{y:.1} ").expect("a string takes everything");
-        }
+fn curve_points(spread: &Spread) -> String {
+    let mut points = Vec::new();
+    for ms in sample_times_ms() {
+        let x = x_for_time(ms);
+        let y = y_for_share(spread.share_after(ms));
+        points.push(format!("{x:.1},{y:.1}"));
     }
-    points.trim_end().to_owned()
+    points.join(" ")
 }
 
-/// Returns the position of a time on the horizontal axis.
-fn x_of(ms: u64) -> f64 {
-    LEFT + (RIGHT - LEFT) * (ms as f64).log10() / DECADES
+/// Returns times in milliseconds that are evenly spaced on the logarithmic time axis.
+fn sample_times_ms() -> Vec<u64> {
+    let mut times_ms = Vec::new();
+    for sample in 0..=SAMPLE_INTERVALS {
+        let log10_ms = f64::from(sample) / f64::from(SAMPLE_INTERVALS) * LOG10_MS_MAX;
+        times_ms.push(10f64.powf(log10_ms).round() as u64);
+    }
+    // At the start of the axis, several samples round to the same millisecond.
+    times_ms.dedup();
+    times_ms
 }
 
-/// Returns the position of a share, from 0 to 1, on the vertical axis.
-fn y_of(share: f64) -> f64 {
+/// Returns the x coordinate of a time. The time axis is logarithmic.
+fn x_for_time(ms: u64) -> f64 {
+    LEFT + (RIGHT - LEFT) * (ms as f64).log10() / LOG10_MS_MAX
+}
+
+/// Returns the y coordinate of a share of the nodes. A share of 1 is at the top of the diagram.
+fn y_for_share(share: f64) -> f64 {
     BOTTOM - (BOTTOM - TOP) * share
 }
-
-const WIDTH: f64 = 820.0;
-const HEIGHT: f64 = 400.0;
-const LEFT: f64 = 50.0;
-const RIGHT: f64 = 640.0;
-const TOP: f64 = 34.0;
-const BOTTOM: f64 = 360.0;
-/// Length of the time axis in powers of ten, starting at 1 ms.
-const DECADES: f64 = 3.5;
-/// Number of steps along the time axis. A curve has at most one point for each, about one per two pixels.
-const STEPS: u32 = 300;
-/// Distance between two lines of the legend, in pixels.
-const LEGEND_LINE_HEIGHT: f64 = 18.0;
-const COLORS: [&str; 4] = ["#1b6ca8", "#c0392b", "#1e8449", "#7d3c98"];

@@ -10,22 +10,37 @@ use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::crdt::{Incarnation, MemberId, MemberList, Options, Replica, Stamp, StartOptions};
 use plimsoll::entry::Key;
-use plimsoll::gossip::{Lag, Node, Peer, ReplicaKind};
+use plimsoll::gossip::{Lag, Node, Peer, ReplicaKind, Transmit};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::value::{Encoded, Value};
 
 use crate::rng::Rng;
 
+/// Time without events after which [`Swarm::run_until`] checks its condition again, in milliseconds.
+const IDLE_CHECK_MS: u64 = 50;
+/// Shortest delay of a message, in milliseconds.
+const DELAY_MS_MIN: u64 = 1;
+/// Longest delay of a message, in milliseconds.
+const DELAY_MS_MAX: u64 = 3;
+/// Wall clock time at the start of a simulation, in November 2023.
+const WALL_START_MS: u64 = 1_700_000_000_000;
+/// First byte of a message of the failure detector (SWIM).
+const FAILURE_DETECTOR_MESSAGE_TYPE: u8 = 0;
+/// Receiver id of a message whose sender knows only the address of the receiver.
+const UNKNOWN_MEMBER: MemberId = MemberId(0);
+
 /// Gossip nodes with the ids 1, 2 and so on, and the messages in transit between them.
 pub struct Swarm {
     nodes: BTreeMap<u64, Node>,
     /// Newest list of members.
-    list: MemberList,
+    member_list: MemberList,
     /// Future events, ordered by time in milliseconds and then by creation.
     events: BTreeMap<(u64, u64), Event>,
-    /// Time in milliseconds of each node's next tick. Ticks at other times are outdated.
-    next_ticks: BTreeMap<u64, u64>,
+    /// Time of each node's next tick in milliseconds, by node id.
+    ///
+    /// A rescheduled tick stays in `events`, and is ignored because its time differs from this one.
+    next_tick_ms: BTreeMap<u64, u64>,
     /// Number of events created so far.
     event_count: u64,
     now_ms: u64,
@@ -64,9 +79,9 @@ impl Swarm {
     #[must_use]
     pub fn new(nodes: u64, seed: u64) -> Self {
         let mut swarm = Self::empty(seed);
-        swarm.list.members = (1..=nodes).map(MemberId).collect();
+        swarm.member_list.members = (1..=nodes).map(MemberId).collect();
         for id in 1..=nodes {
-            swarm.start(id, 1, None);
+            swarm.start_for_first_time(id);
         }
         swarm
     }
@@ -79,8 +94,8 @@ impl Swarm {
     pub fn from_single_nodes(nodes: u64, seed: u64) -> Self {
         let mut swarm = Self::empty(seed);
         for id in 1..=nodes {
-            swarm.list.members = [MemberId(id)].into();
-            swarm.start(id, 1, None);
+            swarm.member_list.members = [MemberId(id)].into();
+            swarm.start_for_first_time(id);
         }
         swarm.set_members(1..=nodes);
         swarm
@@ -89,19 +104,19 @@ impl Swarm {
     /// Gives all nodes a new list of members.
     pub fn set_members(&mut self, members: impl IntoIterator<Item = u64>) {
         let members = members.into_iter().map(MemberId).collect();
-        self.list = MemberList { epoch: self.list.epoch + 1, members };
+        self.member_list = MemberList { epoch: self.member_list.epoch + 1, members };
         let now = self.now();
         for node in self.nodes.values_mut() {
-            node.set_list(&self.list, now);
+            node.set_list(&self.member_list, now);
         }
     }
 
     fn empty(seed: u64) -> Self {
         Self {
             nodes: BTreeMap::new(),
-            list: MemberList { epoch: 1, members: BTreeSet::new() },
+            member_list: MemberList { epoch: 1, members: BTreeSet::new() },
             events: BTreeMap::new(),
-            next_ticks: BTreeMap::new(),
+            next_tick_ms: BTreeMap::new(),
             event_count: 0,
             now_ms: 1,
             rng: Rng::new(seed),
@@ -111,21 +126,26 @@ impl Swarm {
         }
     }
 
-    /// Starts a node with the replica of a stopped node, or with a new one if `replica` is None.
+    fn start_for_first_time(&mut self, id: u64) {
+        let start_number = 1;
+        let saved_replica = None;
+        self.start(id, start_number, saved_replica);
+    }
+
+    /// Starts a node with the given saved replica, or else with an empty replica.
     ///
-    /// `number` is the incarnation of the replica. It grows each time the node has lost data.
-    pub fn start(&mut self, id: u64, number: u64, replica: Option<Replica>) {
-        // Each simulated node has a replica of all data, and exchanges writes with the others by gossip.
+    /// `start_number` must grow each time that the node starts without all of its data.
+    pub fn start(&mut self, id: u64, start_number: u64, saved_replica: Option<Replica>) {
         let now = self.now();
-        let peer = Peer::new(MemberId(id), number, &address(id), Bytes::new());
+        let peer = Peer::new(MemberId(id), start_number, &address(id), Bytes::new());
         let mut node = Node::new(peer, self.rng.next());
         // Every node finds the others through the first one.
         node.set_seeds([address(1).as_str().into()]);
-        let replica = replica.unwrap_or_else(|| {
-            Replica::begin(self.start_parameters(id, number), None, Incarnation(0))
+        let replica = saved_replica.unwrap_or_else(|| {
+            Replica::begin(self.start_parameters(id, start_number), None, Incarnation(0))
         });
         node.start(ReplicaKind::Volatile, replica, now);
-        node.set_list(&self.list, now);
+        node.set_list(&self.member_list, now);
         self.nodes.insert(id, node);
 
         // Nodes begin at different times within a second, so that their rounds of gossip do not coincide.
@@ -133,14 +153,13 @@ impl Swarm {
         self.schedule_tick(id, at_ms);
     }
 
-    /// Returns the parameters for the start of a node's replica.
+    /// Returns the options with which a node's in-memory replica starts for the `start_number`th time.
     #[must_use]
-    pub fn start_parameters(&self, id: u64, number: u64) -> StartOptions {
-        // The simulated nodes have no disks, so no timestamps are reserved there, and nothing is durable.
+    pub fn start_parameters(&self, id: u64, start_number: u64) -> StartOptions {
         StartOptions {
             member: MemberId(id),
-            number,
-            members: self.list.clone(),
+            number: start_number,
+            members: self.member_list.clone(),
             reserved: UnixMillis(0),
             is_durable: false,
             options: Options::default(),
@@ -159,10 +178,10 @@ impl Swarm {
     pub fn put(&mut self, id: u64, key: &QualifiedKey, value: &Encoded) -> Stamp {
         let now = self.now();
         let node = self.nodes.get_mut(&id).expect("the node runs");
-        reserve(node, now);
+        reserve_timestamps(node, now);
         let written = node.put(ReplicaKind::Volatile, key, value.clone(), None, now);
         let stamp = written.expect("the replica accepts writes").stamp;
-        self.send(id);
+        self.send_outgoing(id);
         stamp
     }
 
@@ -173,17 +192,15 @@ impl Swarm {
     pub fn delete(&mut self, id: u64, key: &QualifiedKey) -> Stamp {
         let now = self.now();
         let node = self.nodes.get_mut(&id).expect("the node runs");
-        reserve(node, now);
+        reserve_timestamps(node, now);
         let written = node.delete(ReplicaKind::Volatile, key, now);
         let stamp = written.expect("the replica accepts deletes").stamp;
-        self.send(id);
+        self.send_outgoing(id);
         stamp
     }
 
-    /// Processes the next event. Returns false if there is none until `until_ms`.
+    /// Processes the next event. Returns false if no event is due by `until_ms`.
     pub fn step(&mut self, until_ms: u64) -> bool {
-        // Time is simulated: it jumps to the next event, which is the arrival of a message or the tick of a
-        // node's timer.
         let Some(first) = self.events.first_entry() else { return false };
         let (at_ms, _) = *first.key();
         if at_ms > until_ms {
@@ -196,11 +213,11 @@ impl Swarm {
             Event::Deliver { to, bytes } => {
                 let now = self.now();
                 if let Some(node) = self.nodes.get_mut(&to) {
-                    node.handle(bytes, now).expect("nodes send messages only");
-                    self.send(to);
+                    node.handle(bytes, now).expect("nodes send only valid messages");
+                    self.send_outgoing(to);
                 }
             }
-            Event::Tick(id) if self.next_ticks.get(&id) == Some(&at_ms) => self.tick(id),
+            Event::Tick(id) if self.next_tick_ms.get(&id) == Some(&at_ms) => self.tick(id),
             // The node has scheduled another tick since.
             Event::Tick(_) => {}
         }
@@ -215,7 +232,6 @@ impl Swarm {
 
     /// Processes events until the condition holds, for at most `ms` milliseconds. Returns true if it holds.
     pub fn run_until(&mut self, ms: u64, mut holds: impl FnMut(&Self) -> bool) -> bool {
-        // Time is simulated, and jumps from one event to the next.
         let until_ms = self.now_ms + ms;
         while !holds(self) {
             // If no event happens for a while, check the condition again: it may depend on the time.
@@ -246,8 +262,9 @@ impl Swarm {
         self.nodes[&id].replica(ReplicaKind::Volatile).expect("each node has a replica")
     }
 
-    /// Returns how far a node's replica and that of another member differ, or None if that member has not
-    /// reported its writes yet.
+    /// Returns the replication lag between the node `id` and the node `member`, as `id` sees it.
+    ///
+    /// Returns None if `member` has not reported its writes yet.
     #[must_use]
     pub fn lag(&self, id: u64, member: u64) -> Option<Lag> {
         let mut lags = self.nodes[&id].lags(ReplicaKind::Volatile, self.now());
@@ -259,12 +276,13 @@ impl Swarm {
         self.nodes.keys().copied()
     }
 
-    /// Returns true if all nodes have joined and cover the same writes.
+    /// Returns true if all nodes have joined the cluster and have received the same writes.
     #[must_use]
     pub fn has_converged(&self) -> bool {
         let mut replicas = self.ids().map(|id| self.replica(id));
         let Some(first) = replicas.next() else { return true };
-        let is_equal = |other: &Replica| other.has_joined() && other.coverage() == first.coverage();
+        let write_ids = first.coverage();
+        let is_equal = |other: &Replica| other.has_joined() && other.coverage() == write_ids;
         first.has_joined() && replicas.all(is_equal)
     }
 
@@ -277,47 +295,40 @@ impl Swarm {
     /// Returns the time that all clocks show.
     #[must_use]
     pub const fn now(&self) -> Now {
-        Now { monotonic_ms: self.now_ms, wall: UnixMillis(EPOCH_MS + self.now_ms) }
+        Now { monotonic_ms: self.now_ms, wall: UnixMillis(WALL_START_MS + self.now_ms) }
     }
 
-    /// Lets a node do its regular work, and schedules its next tick.
+    /// Runs the due timers of a node, and schedules its next tick. Ignores a stopped node.
     fn tick(&mut self, id: u64) {
-        // The timer of a simulated node has ended. The node may have stopped in the meantime.
         let now = self.now();
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        reserve(node, now);
+        reserve_timestamps(node, now);
         if node.due_ms() <= self.now_ms {
             node.tick(now);
         }
         let due_ms = node.due_ms().max(self.now_ms + 1);
         self.schedule_tick(id, due_ms);
-        self.send(id);
+        self.send_outgoing(id);
     }
 
     fn schedule_tick(&mut self, id: u64, at_ms: u64) {
-        self.next_ticks.insert(id, at_ms);
+        self.next_tick_ms.insert(id, at_ms);
         self.schedule(at_ms, Event::Tick(id));
     }
 
     /// Moves a node's outgoing messages to the network.
-    fn send(&mut self, from: u64) {
-        // A node only creates messages. The simulated network delivers them.
+    fn send_outgoing(&mut self, from: u64) {
         let node = self.nodes.get_mut(&from).expect("the node runs");
         let mut messages = Vec::new();
         while let Some(transmit) = node.poll_transmit() {
-            // A node that looks for others knows only their addresses, not their ids.
-            let to = match transmit.to {
-                MemberId(0) => transmit.address.as_deref().and_then(id_at),
-                MemberId(id) => Some(id),
-            };
-            if let Some(to) = to {
+            if let Some(to) = receiver_id(&transmit) {
                 messages.push((to, transmit.bytes));
             }
         }
 
-        // The input that led to these messages may also have made the next tick due earlier.
+        // Move the next tick forward if the node now needs an earlier one.
         let due_ms = node.due_ms();
-        if due_ms > self.now_ms && due_ms < self.next_ticks[&from] {
+        if due_ms > self.now_ms && due_ms < self.next_tick_ms[&from] {
             self.schedule_tick(from, due_ms);
         }
         for (to, bytes) in messages {
@@ -327,20 +338,18 @@ impl Swarm {
 
     /// Counts a message, and schedules its arrival unless the network loses it.
     fn transmit(&mut self, from: u64, to: u64, bytes: Bytes) {
-        // The first byte is the type of the message; SWIM messages have the type 0.
         let length = bytes.len() as u64;
-        if bytes[0] == 0 {
+        if bytes[0] == FAILURE_DETECTOR_MESSAGE_TYPE {
             self.sent.swim_bytes += length;
         } else {
             self.sent.replica_bytes += length;
             self.sent.replica_messages += 1;
         }
 
-        // The simulated network delays each message by a random time. It loses some messages, and all those
-        // between two groups of nodes that are cut off from each other.
-        let can_reach = self.cut_off.contains(&from) == self.cut_off.contains(&to);
-        if can_reach && !self.rng.chance(self.lost_per_million) {
-            let at_ms = self.now_ms + self.rng.between(DELAY_MS.0, DELAY_MS.1);
+        let crosses_partition = self.cut_off.contains(&from) != self.cut_off.contains(&to);
+        let is_lost = crosses_partition || self.rng.chance(self.lost_per_million);
+        if !is_lost {
+            let at_ms = self.now_ms + self.rng.between(DELAY_MS_MIN, DELAY_MS_MAX);
             self.schedule(at_ms, Event::Deliver { to, bytes });
         }
     }
@@ -351,14 +360,14 @@ impl Swarm {
     }
 }
 
-/// Returns a key for use in a swarm.
+/// Returns the key with this name in the keyspace `app`.
 ///
 /// # Panics
 /// Panics if the name is not a valid key.
 #[must_use]
 pub fn key(name: &str) -> QualifiedKey {
-    let keyspace = Keyspace::new("app").expect("a good name");
-    QualifiedKey::new(&keyspace, &Key::new(name).expect("a good key"))
+    let keyspace = Keyspace::new("app").expect("the keyspace name is valid");
+    QualifiedKey::new(&keyspace, &Key::new(name).expect("the key is valid"))
 }
 
 /// Returns a value of this many bytes.
@@ -367,14 +376,14 @@ pub fn key(name: &str) -> QualifiedKey {
 /// Panics if the value is too large.
 #[must_use]
 pub fn value(bytes: usize, filled_with: u8) -> Encoded {
-    Encoded::new(&Value::from(vec![filled_with; bytes])).expect("it is small enough")
+    Encoded::new(&Value::from(vec![filled_with; bytes]))
+        .expect("the value is within the size limit")
 }
 
-/// Allows a node to use the next timestamps for its writes.
+/// Raises the limit for the timestamps of a node's writes, if the node asks for a higher limit.
 ///
-/// To use no timestamp twice, a real node first saves an upper limit on its disk, and continues above it
-/// after a restart. Here, the limit counts as saved at once.
-fn reserve(node: &mut Node, now: Now) {
+/// A real node first saves the limit on disk, so that a restart never reuses a timestamp.
+fn reserve_timestamps(node: &mut Node, now: Now) {
     if let Some(until) = node.wanted_reservation(now) {
         node.reserve(until);
     }
@@ -384,14 +393,16 @@ fn address(id: u64) -> String {
     format!("host:{id}")
 }
 
+/// Returns the id of the node that receives a message, or None if the address is invalid.
+fn receiver_id(transmit: &Transmit) -> Option<u64> {
+    match transmit.to {
+        // A node that is still discovering the cluster knows only addresses.
+        UNKNOWN_MEMBER => id_at(transmit.address.as_deref()?),
+        MemberId(id) => Some(id),
+    }
+}
+
 /// Returns the id of the node at an address, or None if the address is invalid.
 fn id_at(address: &str) -> Option<u64> {
     address.strip_prefix("host:")?.parse().ok()
 }
-
-/// Time without events after which [`Swarm::run_until`] checks its condition again, in milliseconds.
-const IDLE_CHECK_MS: u64 = 50;
-/// Shortest and longest delay of a message, in milliseconds.
-const DELAY_MS: (u64, u64) = (1, 3);
-/// Wall clock at the start, in November 2023.
-const EPOCH_MS: u64 = 1_700_000_000_000;
