@@ -8,6 +8,7 @@ use plimsoll::crdt::StartOptions;
 
 use crate::choices::{Choices, Schedule, Subject};
 use crate::client::table::Cell;
+use crate::convergence::repair::{Repair, ReplicaPair};
 use crate::convergence::swarm::Swarm;
 use crate::coverage::{Coverage, Situation};
 use crate::faults::{Fault, FaultKind, Rates};
@@ -249,6 +250,20 @@ impl Situation {
     #[deprecated(note = "renamed to `is_crdt`")]
     pub const fn is_of_crdt(self) -> bool {
         self.is_crdt()
+    }
+}
+
+impl ReplicaPair {
+    /// Former name of [`ReplicaPair::measure_repair_of_missed_writes`].
+    #[deprecated(note = "renamed to `measure_repair_of_missed_writes`")]
+    pub fn by_coverage(&mut self, differing: usize) -> Repair {
+        self.measure_repair_of_missed_writes(differing)
+    }
+
+    /// Former name of [`ReplicaPair::measure_repair_after_restore`].
+    #[deprecated(note = "renamed to `measure_repair_after_restore`")]
+    pub fn by_trie(&mut self, differing: usize) -> Repair {
+        self.measure_repair_after_restore(differing)
     }
 }
 
