@@ -155,7 +155,7 @@ impl Recorder {
             client,
             node: client % 3,
             keyspace: self.keyspace.clone(),
-            command: request.is_command().then(|| Box::new(command)),
+            command: request.is_write().then(|| Box::new(command)),
             request,
             called_at,
             returned_at: None,

@@ -199,15 +199,18 @@ impl<'a> Json<'a> {
         table: &'a Table,
     ) -> Result<S::Ok, S::Error> {
         // A table with only the keys 1..n becomes an array.
-        let has_only_array_keys = table.other().len() == 0;
+        let has_only_array_keys = table.non_array_pairs().len() == 0;
         if has_only_array_keys && !table.is_empty() {
             return serializer.collect_seq(table.array().iter().map(|value| self.child(value)));
         }
 
         // A table with only text keys becomes a plain object.
         let plain_name = |key| to_plain_name(key, self.column);
-        if table.array().is_empty() && table.other().all(|(key, _)| plain_name(key).is_some()) {
-            let members = table.other().filter_map(|(key, value)| Some((plain_name(key)?, value)));
+        if table.array().is_empty()
+            && table.non_array_pairs().all(|(key, _)| plain_name(key).is_some())
+        {
+            let members =
+                table.non_array_pairs().filter_map(|(key, value)| Some((plain_name(key)?, value)));
             return serializer.collect_map(members.map(|(name, value)| (name, self.child(value))));
         }
 
@@ -217,7 +220,7 @@ impl<'a> Json<'a> {
         for (position, value) in table.array().iter().enumerate() {
             object.serialize_entry(&format!("i:{}", position + 1), &self.child(value))?;
         }
-        for (key, value) in table.other() {
+        for (key, value) in table.non_array_pairs() {
             object.serialize_entry(&to_typed_name(key, self.column), &self.child(value))?;
         }
         object.end()

@@ -259,7 +259,7 @@ impl Store for SqlStore {
     /// Stops the removal of expired rows. The database stays open for its other stores.
     async fn close(&self) {
         if let Some(table) = self.table.get() {
-            table.stop_sweeping();
+            table.stop_cleanup();
         }
     }
 }

@@ -119,7 +119,10 @@ fn log_without_its_snapshot_is_rejected() {
     let mut disk = storage.into_disk();
     disk.remove("snapshot-0000000000000003").unwrap();
     let error = Storage::open(disk, OPTIONS).unwrap_err();
-    assert!(error.to_string().contains("entries are missing between the snapshot and the log"), "{error}");
+    assert!(
+        error.to_string().contains("entries are missing between the snapshot and the log"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -21,8 +21,8 @@ pub fn is_linearizable(history: &History) -> bool {
         .calls
         .iter()
         .filter(|call| match call.outcome {
-            CallResult::Unknown => call.request.is_command(),
-            _ => call.is_observation(),
+            CallResult::Unknown => call.request.is_write(),
+            _ => call.depends_on_state(),
         })
         .collect();
     assert!(calls.len() <= 10, "only for tiny histories");
@@ -99,7 +99,7 @@ impl State {
             (Request::List(query), CallResult::Ok(ReturnValue::Page(page))) => {
                 self.list(call, query, page)
             }
-            (request, outcome) if request.is_command() => {
+            (request, outcome) if request.is_write() => {
                 let operations = operations(request);
                 match outcome {
                     CallResult::Failed(refusal) => self.refuse(call, &operations, refusal),

@@ -78,7 +78,7 @@ fn see_something_else(
     let mut seen: Vec<CallResult> = vec![CallResult::failed(not_found())];
     seen.extend(history.calls.iter().filter_map(|call| entry_seen(call, key)));
     seen.retain(|outcome| *outcome != history.calls[position].outcome);
-    if seen.is_empty() || !history.calls[position].is_observation() {
+    if seen.is_empty() || !history.calls[position].depends_on_state() {
         return None;
     }
     history.calls[position].outcome = seen[dice.below(seen.len())].clone();
@@ -136,7 +136,7 @@ fn lose_an_item(history: &mut History, position: usize, dice: &mut Dice) -> Opti
 
 fn forget_a_write(history: &mut History, position: usize) -> Option<&'static str> {
     let call = &history.calls[position];
-    if !call.request.is_command() || !matches!(call.outcome, CallResult::Ok(_)) {
+    if !call.request.is_write() || !matches!(call.outcome, CallResult::Ok(_)) {
         return None;
     }
     history.calls.remove(position);

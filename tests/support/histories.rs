@@ -190,7 +190,7 @@ impl Generator {
     fn call(&mut self, client: usize) {
         let request = self.request(client);
         let Client { seq, .. } = &mut self.clients[client];
-        *seq += u64::from(request.is_command());
+        *seq += u64::from(request.is_write());
         let id = CommandId { session: (self.spec.epoch(), client as u64), seq: *seq };
         let position = self.history.calls.len();
         self.history.calls.push(Call {
@@ -198,7 +198,7 @@ impl Generator {
             client: client as u32,
             node: self.dice.below(3) as u32,
             keyspace: keyspace(usize::from(self.dice.percent(10))),
-            command: request.is_command().then(|| Box::new(id)),
+            command: request.is_write().then(|| Box::new(id)),
             request,
             called_at: self.clock,
             returned_at: None,
@@ -294,7 +294,7 @@ impl Generator {
         self.clients[client].running = None;
         let given_up = &mut self.history.calls[call];
         given_up.returned_at = self.dice.percent(50).then_some(self.clock);
-        if given_up.request.is_command() {
+        if given_up.request.is_write() {
             self.adrift.push(call);
         }
     }
@@ -317,14 +317,14 @@ impl Generator {
     /// Executes a call at the current time.
     fn happen(&mut self, position: usize) {
         let call = self.history.calls[position].clone();
-        let now = if call.request.is_command() {
+        let now = if call.request.is_write() {
             self.index += 1;
             UnixMillis(self.log_clock)
         } else {
             self.spec.time()
         };
         let before = self.spec.revision();
-        self.spec.pass(now);
+        self.spec.advance_time(now);
         let outcome = ask(&mut self.spec, &call, now);
         self.tell_watches(before);
         let label = LogPosition { index: self.index, log_time: now, epoch: self.spec.epoch() };
@@ -350,14 +350,14 @@ impl Generator {
         if self.dice.percent(self.shape.advances) {
             self.index += 1;
             let before = self.spec.revision();
-            self.spec.advance(UnixMillis(self.log_clock));
+            self.spec.remove_expired(UnixMillis(self.log_clock));
             self.tell_watches(before);
             self.note(MaintenanceKind::Advance);
         }
         if self.shape.restores && self.dice.below(400) == 0 {
             self.index += 1;
             self.spec.restore(self.spec.epoch() + 1 + self.dice.below(9) as u64);
-            self.spec.pass(UnixMillis(self.log_clock));
+            self.spec.advance_time(UnixMillis(self.log_clock));
             // A watch ends with its epoch.
             self.watches.clear();
             self.note(MaintenanceKind::Restore);

@@ -70,11 +70,11 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
 ///
 /// Returns None after the last entry, or if the step would exceed the maximum clock skew.
 fn next_clock_time(state: &State, replica: usize) -> Option<UnixMillis> {
-    let now = state.replicas[replica].map().now();
+    let now = state.replicas[replica].map().expiry_clock();
     let next_time = CLOCK_TIMES.into_iter().find(|time| *time > now)?;
 
     // No clock may run ahead of the slowest clock by more than the maximum skew.
-    let slowest_time = state.replicas.iter().map(|replica| replica.map().now()).min()?;
+    let slowest_time = state.replicas.iter().map(|replica| replica.map().expiry_clock()).min()?;
     (next_time <= slowest_time.after(CLOCK_SKEW_MAX_MS)).then_some(next_time)
 }
 
@@ -104,11 +104,11 @@ pub fn after(state: &State, operations: Operations, event: Event) -> State {
         }
         EventKind::RestartFromSnapshot => {
             let snapshot = state.snapshot.as_ref().expect("a snapshot was taken");
-            map = state.restore(operations, snapshot, map.now());
+            map = state.restore(operations, snapshot, map.expiry_clock());
             received = snapshot.received;
         }
         EventKind::RestartEmpty => {
-            map = operations.new_map(map.now());
+            map = operations.new_map(map.expiry_clock());
             received = Writes::default();
         }
     }

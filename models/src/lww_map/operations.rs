@@ -157,7 +157,7 @@ impl Operations {
     /// Removes a key without leaving a tombstone. Only deliberate bugs do this.
     fn remove_key(self, map: &mut LwwMap, key: &QualifiedKey) {
         // The map has no such method, so rebuild the map from all other entries.
-        let mut rebuilt = self.new_map(map.now());
+        let mut rebuilt = self.new_map(map.expiry_clock());
         for entry in map.iter().filter(|entry| entry.key_str() != key.as_str()) {
             rebuilt.merge(entry);
         }
@@ -173,7 +173,7 @@ impl Operations {
 #[must_use]
 pub fn has_value(entry: &Entry) -> bool {
     // Nothing has expired at the start of time, so every value that is still in memory counts as shown.
-    entry.is_shown(START_OF_TIME)
+    entry.is_visible(START_OF_TIME)
 }
 
 /// Returns true if the map stores an entry with the same stamp and value as `incoming`, ignoring deadlines.

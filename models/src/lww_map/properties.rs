@@ -117,7 +117,7 @@ fn for_all_replicas_and_keys(
 
 /// Returns true unless the replica serves a deleted, overwritten or expired value for the key.
 fn no_stale_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
-    let now = replica.map().now();
+    let now = replica.map().expiry_clock();
     let Some(visible_entry) = replica.map().get(&KEYS[key], now) else { return true };
 
     // The visible entry must be the newest received write, and must not have expired.
@@ -129,7 +129,8 @@ fn no_stale_value_is_visible(state: &State, replica: &Replica, key: usize) -> bo
 /// Returns true if the replica serves a value whenever its newest write to the key is an unexpired put.
 fn newest_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
     let newest = state.history.newest(key, replica.received_writes());
-    let must_be_visible = newest.is_some_and(|write| write.is_visible(replica.map().now()));
+    let must_be_visible =
+        newest.is_some_and(|write| write.is_visible(replica.map().expiry_clock()));
     !must_be_visible || has_visible_value(replica, key)
 }
 
@@ -165,7 +166,7 @@ fn merge_laws_hold(operations: Operations, state: &State) -> bool {
     let merge = |left: &LwwMap, right: &LwwMap| {
         let mut merged = left.clone();
         operations.merge_map(&mut merged, right);
-        operations.advance(&mut merged, right.now());
+        operations.advance(&mut merged, right.expiry_clock());
         merged
     };
     let is_equal = |left: &LwwMap, right: &LwwMap| operations.is_equal(left, right);
@@ -199,7 +200,7 @@ fn replica_and_snapshot_maps(operations: Operations, state: &State) -> Vec<(LwwM
     }
     if let Some(snapshot) = &state.snapshot {
         // A snapshot has no clock of its own, so restore it at the time of an arbitrary replica.
-        let now = state.replicas[0].map().now();
+        let now = state.replicas[0].map().expiry_clock();
         let restored_map = state.restore(operations, snapshot, now);
         maps.push((restored_map, snapshot.received));
     }
@@ -211,7 +212,7 @@ fn snapshots_round_trip(operations: Operations, state: &State) -> bool {
     state.replicas.iter().all(|replica| {
         let received = replica.received_writes();
         let snapshot = Snapshot { entries: operations.save(replica.map()), received };
-        let restored_map = state.restore(operations, &snapshot, replica.map().now());
+        let restored_map = state.restore(operations, &snapshot, replica.map().expiry_clock());
         Replica::new(restored_map, received) == **replica
     })
 }
@@ -266,12 +267,12 @@ fn is_snapshot_outdated(state: &State) -> bool {
 
 fn has_merged_equal_stamps(state: &State) -> bool {
     // The map counts a fault when it merges two different writes with the same stamp.
-    state.replicas.iter().any(|replica| replica.map().faults() > 0)
+    state.replicas.iter().any(|replica| replica.map().conflict_count() > 0)
 }
 
 /// Returns true if clients of a replica can read a value of the key.
 fn has_visible_value(replica: &Replica, key: usize) -> bool {
-    replica.map().get(&KEYS[key], replica.map().now()).is_some()
+    replica.map().get(&KEYS[key], replica.map().expiry_clock()).is_some()
 }
 
 /// Returns true if a condition holds for any pair of replicas and any key. A replica also pairs with itself.

@@ -119,7 +119,7 @@ impl Fingerprint {
             permanent_values_hash: map.permanent_values_hash(),
             tombstone_count: map.tombstones_len(),
             values_in_memory,
-            now: map.now(),
+            now: map.expiry_clock(),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::recording::Purpose;
 use super::table::{Ending, Method, Variant, count_operation};
 use super::{Clients, OpenOperation, PendingRequest, RequestContent};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Context;
@@ -224,7 +224,7 @@ impl Clients {
     fn time_out_overdue_requests(&mut self, context: &mut Context<'_>) {
         let now_us = context.now_us;
         for request in self.find_pending(|request| request.give_up_us <= now_us) {
-            context.coverage.mark(Mark::ClientGaveUp);
+            context.coverage.count_situation(Situation::ClientGaveUp);
             self.fail_request(request, ErrorKind::Timeout, context);
         }
     }
@@ -307,7 +307,7 @@ impl Clients {
         // Count the retries that test the deduplication of writes.
         let was_sent_before = operation.stamp.is_some();
         if was_sent_before {
-            context.coverage.mark(Mark::SentAgain);
+            context.coverage.count_situation(Situation::SentAgain);
         }
         self.send_operation(operation, node, context);
     }

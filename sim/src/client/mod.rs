@@ -40,7 +40,7 @@ use plimsoll::raft::{
     self, AppliedCommand, ClientSession, Failure, RequestId, Response, StateChange,
 };
 
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::{LINEARIZABLE, Violation};
 use crate::scenario::Plan;
 use crate::world::{Context, Summary, Workload};
@@ -236,7 +236,7 @@ impl Clients {
 
         // Count retries that the state machine answered without executing them again.
         if execution == Execution::Repeat {
-            context.coverage.mark(Mark::RepeatAnswered);
+            context.coverage.count_situation(Situation::RepeatAnswered);
         }
     }
 }
@@ -337,7 +337,7 @@ impl Workload for Clients {
         if is_new {
             self.record_command(applied, epoch, context);
             if is_write_that_expires_entries(applied) {
-                context.coverage.mark(Mark::ExpiredInWrite);
+                context.coverage.count_situation(Situation::ExpiredInWrite);
             }
         }
 
@@ -353,7 +353,7 @@ impl Workload for Clients {
         self.recording.now = context.time();
         self.disconnect_watches(node);
         for request in self.find_pending(|request| request.node == node) {
-            context.coverage.mark(Mark::ConnectionBroken);
+            context.coverage.count_situation(Situation::ConnectionBroken);
             self.fail_request(request, ErrorKind::Unavailable, context);
         }
     }

@@ -283,7 +283,7 @@ impl Recording {
         let operation = shorten(&self.abbreviate_versions(&operation));
         let log_index = match log_position {
             None => String::new(),
-            Some(position) if request.is_command() => format!(", log index {}", position.index),
+            Some(position) if request.is_write() => format!(", log index {}", position.index),
             Some(position) => format!(", saw the log up to {}", position.index),
         };
 

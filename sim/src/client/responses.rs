@@ -7,7 +7,7 @@ use plimsoll::raft::{self, Failure};
 
 use super::table::{Ending, Method, Variant, count_operation};
 use super::{Clients, OpenOperation};
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::world::Context;
 
 impl Clients {
@@ -45,10 +45,10 @@ impl Clients {
         let result = answers::read(machine, keyspace, request);
 
         // The linearizability check needs the log position that the read saw.
-        let log_position = answers::label(machine, log_index);
+        let log_position = answers::read_position(machine, log_index);
         self.recording.set_log_position(read.call_index, log_position);
         if !context.nodes.leads(node) {
-            context.coverage.mark(Mark::FollowerRead);
+            context.coverage.count_situation(Situation::FollowerRead);
         }
         self.finish_operation(read, result, context);
     }
@@ -62,15 +62,18 @@ impl Clients {
     ) {
         // Convert the result for the history. None means that the client's session has expired.
         let request = &self.recording.call(write.call_index).request;
-        let Some(call_result) = answers::written(request, command_result) else {
+        let Some(call_result) = answers::from_reply(request, command_result) else {
             return self.handle_expired_session(write, context);
         };
 
         // If this was a retry, count whether an earlier attempt or the retry executed the write.
         if write.has_unknown_outcome {
-            let mark =
-                if write.was_applied_before { Mark::ResolvedApplied } else { Mark::ResolvedNow };
-            context.coverage.mark(mark);
+            let mark = if write.was_applied_before {
+                Situation::ResolvedApplied
+            } else {
+                Situation::ResolvedNow
+            };
+            context.coverage.count_situation(mark);
         }
         self.finish_operation(&write, call_result, context);
     }
@@ -80,13 +83,13 @@ impl Clients {
     /// If the write was sent only once, the client sends it again in a new session. Otherwise its
     /// outcome stays unknown.
     fn handle_expired_session(&mut self, mut write: OpenOperation, context: &mut Context<'_>) {
-        context.coverage.mark(Mark::SessionExpired);
+        context.coverage.count_situation(Situation::SessionExpired);
 
         // Drop the expired session, unless the client has already replaced it.
         let session = &mut self.clients[usize::from(write.client)].session;
         let expired_session = write.stamp.map(|stamp| stamp.session);
         if session.id() == expired_session {
-            session.expired();
+            session.mark_expired();
         }
 
         // An earlier attempt may have executed the write before the session expired.
@@ -140,7 +143,7 @@ impl Clients {
         count_operation(context.coverage, Method::OpenSession, Variant::Plain, Ending::Done);
 
         let client = &mut self.clients[usize::from(client_index)];
-        client.session.opened(*session_id);
+        client.session.mark_opened(*session_id);
         client.is_opening_session = false;
         for write in std::mem::take(&mut client.waiting_writes) {
             self.send_operation(write, node, context);

@@ -116,7 +116,7 @@ pub(super) fn count_operation(
     variant: Variant,
     ending: Ending,
 ) {
-    coverage.cell(Cell { method, variant, ending });
+    coverage.count_operation(Cell { method, variant, ending });
 }
 
 impl Ending {

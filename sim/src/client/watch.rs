@@ -14,7 +14,7 @@ use plimsoll::raft::{Request, RequestId, Response};
 
 use super::recording::Recording;
 use super::table::{Ending, Method, Variant, count_operation};
-use crate::coverage::{Coverage, Mark};
+use crate::coverage::{Coverage, Situation};
 use crate::world::Context;
 
 /// Subscription of a client to the changes of all keys with a prefix.
@@ -101,14 +101,14 @@ impl Watch {
         // If the watch was connected before, deliver the changes that it has missed since then.
         let Some(last_delivered) = self.last_delivered else { return };
         if let Some(missed_changes) = changes_after(&machine, last_delivered) {
-            context.coverage.mark(Mark::WatchResumed);
+            context.coverage.count_situation(Situation::WatchResumed);
             for change in missed_changes {
                 self.deliver(&change, machine.epoch(), recording);
             }
         } else {
             // The node has discarded the missed changes, so resuming fails. Continue as a new
             // watch.
-            context.coverage.mark(Mark::WatchCompacted);
+            context.coverage.count_situation(Situation::WatchCompacted);
             self.count_attempt(Ending::Failed(ErrorKind::Invalid), context.coverage);
             self.last_delivered = None;
             self.id = *next_watch_id;

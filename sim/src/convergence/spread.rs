@@ -73,7 +73,7 @@ pub fn measure(nodes: u64, loss_percent: u32, writes: usize, seed: u64) -> Sprea
     let idle = measure_idle_traffic(&mut swarm, nodes);
 
     // Random nodes write one key after the other. Measure when each write arrives at the other nodes.
-    let mut rng = Rng::of(seed, nodes);
+    let mut rng = Rng::for_purpose(seed, nodes);
     let mut until_all_ms = Vec::new();
     let mut arrivals_ms = Vec::new();
     let start_ms = swarm.now_ms();

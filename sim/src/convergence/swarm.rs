@@ -281,8 +281,8 @@ impl Swarm {
     pub fn has_converged(&self) -> bool {
         let mut replicas = self.ids().map(|id| self.replica(id));
         let Some(first) = replicas.next() else { return true };
-        let write_ids = first.coverage();
-        let is_equal = |other: &Replica| other.has_joined() && other.coverage() == write_ids;
+        let write_ids = first.received_writes();
+        let is_equal = |other: &Replica| other.has_joined() && other.received_writes() == write_ids;
         first.has_joined() && replicas.all(is_equal)
     }
 

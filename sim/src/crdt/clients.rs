@@ -18,7 +18,7 @@ use super::events::Event;
 use super::requests::{self, Change, Operation, ReplicaRequest, SeenStamps};
 use super::{CrdtWorld, PerReplica, REPLICA_KINDS, replica_kind_index};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::{CLOCKS_REFUSE, OPERATION_ENDS, Violation};
 use crate::names::NodeName;
 use crate::rng::Rng;
@@ -245,7 +245,7 @@ impl CrdtWorld {
                 Seconds(pending.sent_us)
             )));
         }
-        self.run.coverage.mark(Mark::ClientGaveUp);
+        self.run.coverage.count_situation(Situation::ClientGaveUp);
         Ok(())
     }
 
@@ -292,7 +292,7 @@ impl CrdtWorld {
     fn handle_failed_connection(&mut self, operation: Operation) {
         self.clients.finish(operation.number);
         let client_seed = self.client_rng(operation.client_index, RECONNECT_STREAM).next();
-        let mut rng = Rng::of(client_seed, operation.number);
+        let mut rng = Rng::for_purpose(client_seed, operation.number);
         self.connect_to_random_member(operation.client_index, &mut rng);
     }
 
@@ -309,12 +309,12 @@ impl CrdtWorld {
         self.clients.finish(operation.number);
 
         let situation = match rejection {
-            ReplicaRejection::Removed => Mark::RefusedRemoved,
-            ReplicaRejection::NotJoined => Mark::RefusedNotJoined,
-            ReplicaRejection::Tombstones => Mark::RefusedByTombstones,
+            ReplicaRejection::Removed => Situation::RefusedRemoved,
+            ReplicaRejection::NotJoined => Situation::RefusedNotJoined,
+            ReplicaRejection::Tombstones => Situation::RefusedByTombstones,
             ReplicaRejection::Clock(reason) => {
                 self.check_clock_rejection(host_index, operation.replica_kind, reason)?;
-                Mark::RefusedByClock
+                Situation::RefusedByClock
             }
             // This reason is always false: the simulator never runs a member twice at once.
             ReplicaRejection::Superseded(newer_incarnation) => {
@@ -325,7 +325,7 @@ impl CrdtWorld {
                 )));
             }
         };
-        self.run.coverage.mark(situation);
+        self.run.coverage.count_situation(situation);
         Ok(())
     }
 }

@@ -175,7 +175,7 @@ impl CrdtWorld {
         // A replica that knows no other clock leaves the reservation to the node's second replica,
         // which reserves nothing while the node's clock seems wrong.
         let knows_no_other_clock =
-            node.replica(replica_kind).is_some_and(|replica| !replica.hears_clocks(now));
+            node.replica(replica_kind).is_some_and(|replica| !replica.can_check_clock(now));
         let is_unable_to_reserve = knows_no_other_clock && !self.trusts_own_clock(host_index);
 
         is_waiting_for_disk || is_about_to_reserve || is_unable_to_reserve
@@ -188,7 +188,7 @@ impl CrdtWorld {
     pub(super) fn check_expiry_time(&mut self, host_index: u8) -> Result<(), Violation> {
         let host = &self.hosts[host_index];
         let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
-        let expired_until = replica.map().now();
+        let expired_until = replica.map().expiry_clock();
 
         // The node may be ahead of the fastest other clock by the tolerated skew, plus some drift.
         let reports = &host.observed.clock_reports.volatile;

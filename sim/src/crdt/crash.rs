@@ -8,7 +8,7 @@ use plimsoll::storage::Storage;
 
 use super::CrdtWorld;
 use super::host::DiskQueue;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::trace::{Crash, EventKind};
 use crate::world::end_process;
 
@@ -48,7 +48,7 @@ impl CrdtWorld {
 
         // Clients that wait for the disk get no response.
         for operation_number in std::mem::take(&mut host.pending_writes).into_keys() {
-            self.run.coverage.mark(Mark::WriteLost);
+            self.run.coverage.count_situation(Situation::WriteLost);
             self.clients.finish_with_unknown_outcome(operation_number);
         }
 

@@ -18,12 +18,13 @@ use super::host::{DiskQueue, UnsyncedRecords};
 use super::metadata::ReplicaMetadata;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::Violation;
 use crate::trace::EventKind;
 use crate::world::{
-    DOWN_MIN_MS, HashedEvent, SNAPSHOT_FAULT_FACTOR, SNAPSHOT_OPERATIONS, set_fault, write_delay_us,
+    DOWN_MIN_MS, HashedEvent, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR,
+    arm_disk_fault, write_delay_us,
 };
 
 /// Multiplier for the fault rates of an ordinary disk write. Snapshots have a greater multiplier.
@@ -68,7 +69,7 @@ impl CrdtWorld {
         let disk = &mut self.hosts[host_index].disk;
         let Some(storage) = &mut disk.storage else { return Ok(()) };
         if let Some(fault) = fault {
-            set_fault(storage.disk_mut(), fault);
+            arm_disk_fault(storage.disk_mut(), fault);
         }
         match disk.queue.metadata.take() {
             Some(metadata) => self.save_metadata(host_index, metadata, fault),
@@ -94,7 +95,7 @@ impl CrdtWorld {
 
         // Test that the node ignores messages that were sent before the member list changed.
         if has_member_list_changed {
-            self.run.coverage.mark(Mark::ListTaken);
+            self.run.coverage.count_situation(Situation::ListTaken);
             let seed = self.rng_for_member_list(metadata.member_list.epoch).next();
             self.deliver_held_messages(host_index, seed ^ u64::from(host_index));
         }
@@ -177,14 +178,15 @@ impl CrdtWorld {
             return;
         }
         disk.queue.has_scheduled_snapshot = true;
-        let duration_us = SNAPSHOT_OPERATIONS * self.run.plan.disk_us_max + disk.extra_delay_us;
+        let duration_us =
+            SNAPSHOT_DURATION_FACTOR * self.run.plan.disk_us_max + disk.extra_delay_us;
         self.schedule_for_process(host_index, duration_us, ProcessEvent::SaveSnapshot);
     }
 
     /// Saves a snapshot of the durable replica, and compacts the log.
     pub(super) fn save_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
         let operation_id = self.run.next_disk_operation(host_index);
-        let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_FACTOR);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, RARE_OPERATION_FAULT_FACTOR);
 
         // The storage and the durable replica are gone if the disk has failed earlier.
         let host = &mut self.hosts[host_index];
@@ -193,7 +195,7 @@ impl CrdtWorld {
         let Some(replica) = node.replica(ReplicaKind::Durable) else { return Ok(()) };
 
         if let Some(fault) = fault {
-            set_fault(storage.disk_mut(), fault);
+            arm_disk_fault(storage.disk_mut(), fault);
         }
         let (meta, bytes) = encode_snapshot(replica, host.disk.log_index_offset);
         let result = storage.save_snapshot(meta, &bytes).and_then(|()| storage.compact(meta.index));
@@ -207,7 +209,7 @@ impl CrdtWorld {
         if should_keep_backup {
             host.disk.backup = Some(bytes);
         }
-        self.run.coverage.mark(Mark::SnapshotTaken);
+        self.run.coverage.count_situation(Situation::SnapshotTaken);
         let saved = EventKind::Snapshot { index: meta.index };
         self.run.record_and_hash(Some(host_index), saved, meta.index);
         Ok(())
@@ -227,7 +229,7 @@ impl CrdtWorld {
         // A node that still has power notes the failure for its next start.
         let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
         if !is_power_failure {
-            self.run.coverage.mark(Mark::StorageStopped);
+            self.run.coverage.count_situation(Situation::StorageStopped);
             self.close_failed_storage(host_index);
         }
 
@@ -266,7 +268,7 @@ impl CrdtWorld {
 
     /// Stops the durable replica of a node whose disk has failed. The volatile replica continues.
     fn stop_durable_replica(&mut self, host_index: u8) {
-        self.run.coverage.mark(Mark::DurableReplicaStopped);
+        self.run.coverage.count_situation(Situation::DurableReplicaStopped);
         let host = &mut self.hosts[host_index];
         let node = host.node.as_mut().expect("the node is up");
         node.stop(ReplicaKind::Durable);

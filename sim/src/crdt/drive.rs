@@ -63,7 +63,7 @@ impl CrdtWorld {
 
         // The node measures the wait with its own clock, which may run fast or slow.
         let wait_ms = node.due_ms().saturating_sub(host.now(now_us).monotonic_ms).max(1);
-        let due_us = host.clock.after(now_us, wait_ms * 1_000);
+        let due_us = host.clock.timer_expiry_us(now_us, wait_ms * 1_000);
 
         // Keep a pending tick that comes early enough.
         if let Some(pending_us) = host.next_tick.due_us

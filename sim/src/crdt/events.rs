@@ -148,7 +148,7 @@ impl CrdtWorld {
             ProcessEvent::Crash { crash_seed, down_ms } => {
                 // No faults occur once the cluster is healed.
                 if !self.run.is_healed {
-                    self.run.coverage.fault(FaultKind::Crash);
+                    self.run.coverage.count_fault(FaultKind::Crash);
                     self.crash_and_restart(host_index, crash_seed, down_ms * 1_000);
                 }
                 Ok(())

@@ -88,7 +88,7 @@ impl CrdtWorld {
         for host_index in self.hosts.indexes() {
             let clock = &mut self.hosts[host_index].clock;
             let drift_ppm = 0;
-            clock.drift(self.run.now_us, drift_ppm);
+            clock.set_drift(self.run.now_us, drift_ppm);
             let UnixMillis(current_ms) = clock.now(self.run.now_us).wall;
             clock.step(target_ms.cast_signed() - current_ms.cast_signed());
         }

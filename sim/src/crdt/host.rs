@@ -185,7 +185,7 @@ impl Host {
             disk: HostDisk { files: Some(MemDisk::new()), ..HostDisk::default() },
             pending_writes: BTreeMap::new(),
             first_member_list: None,
-            clock: HostClock::right(),
+            clock: HostClock::accurate(),
             latest_wall_time: UnixMillis(0),
             clock_peak_during_writes: PerReplica::default(),
             observed: ObservedNode::default(),

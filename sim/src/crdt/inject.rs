@@ -45,7 +45,7 @@ impl CrdtWorld {
             self.run.choices.skip(slot_id);
             return;
         }
-        self.run.coverage.fault(fault.kind);
+        self.run.coverage.count_fault(fault.kind);
         let fault_hash = fault.set ^ fault.for_ms;
         self.run.record_and_hash(None, EventKind::Fault(fault), fault_hash);
     }
@@ -91,7 +91,7 @@ impl CrdtWorld {
             }
             FaultKind::ClockStep => self.step_clock(fault),
             FaultKind::ClockDrift => {
-                host.clock.drift(self.run.now_us, fault.amount);
+                host.clock.set_drift(self.run.now_us, fault.amount);
                 self.has_changed_clocks = true;
             }
             FaultKind::Add if self.can_add_member(host_index) => self.add_member(host_index),
@@ -152,7 +152,7 @@ impl CrdtWorld {
     fn crash_all(&mut self, fault: Fault) {
         let Fault { set: seed, for_ms: down_ms, .. } = fault;
         for host_index in self.hosts.indexes() {
-            let mut rng = Rng::of(seed, u64::from(host_index));
+            let mut rng = Rng::for_purpose(seed, u64::from(host_index));
             let crash_seed = rng.next();
             let down_us = down_ms * 1_000 + rng.below(RESTART_JITTER_US);
             self.crash_and_restart(host_index, crash_seed, down_us);

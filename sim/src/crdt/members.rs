@@ -15,7 +15,7 @@ use super::node_set::NodeSet;
 use super::packet::host_of_member;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::rng::Rng;
 use crate::trace::EventKind;
 
@@ -134,7 +134,7 @@ impl CrdtWorld {
 
         // The removed node keeps running for a while, and may not know of its removal.
         let seed = self.rng_for_member_list(self.member_list.epoch).next();
-        let stop_delay_us = Rng::of(seed, STOP_DELAY_SALT).pick(&STOP_DELAYS_US);
+        let stop_delay_us = Rng::for_purpose(seed, STOP_DELAY_SALT).pick(&STOP_DELAYS_US);
         self.schedule(stop_delay_us, Event::StopRemovedMember { host_index });
     }
 
@@ -150,7 +150,7 @@ impl CrdtWorld {
     fn change_members(&mut self, members: BTreeSet<MemberId>, delays: ListDelays) {
         let is_partitioned = self.network.has_cuts();
         if is_partitioned {
-            self.run.coverage.mark(Mark::ChangeInPartition);
+            self.run.coverage.count_situation(Situation::ChangeInPartition);
         }
         self.set_members(members, delays);
     }

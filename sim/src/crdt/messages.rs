@@ -30,7 +30,8 @@ impl CrdtWorld {
         let Some(packet) = self.create_packet(from, transmit) else { return };
         let message = packet.message;
         let to = packet.receiver();
-        let message_id = Subject::Message { from, to, n: self.network.count(from, to) };
+        let message_id =
+            Subject::Message { from, to, n: self.network.next_message_number(from, to) };
         let is_link_cut = self.network.is_cut(from, to);
         self.observe_exchange_request(&packet);
         self.trace_sent_message(message, is_link_cut);
@@ -41,7 +42,7 @@ impl CrdtWorld {
             return;
         }
         // A clogged link keeps the message until the fault ends.
-        let Some(packet) = self.network.hold(from, to, packet) else { return };
+        let Some(packet) = self.network.pass_unless_clogged(from, to, packet) else { return };
 
         // A lost message has no arrival, and a duplicated message has two.
         let fault = self.inject_message_fault(message_id, message);
@@ -65,7 +66,7 @@ impl CrdtWorld {
     fn trace_sent_message(&mut self, message: CrdtMessage, is_lost: bool) {
         let (sender, _) = message.link;
         let sent = if is_lost { EventKind::SayLost(message) } else { EventKind::Say(message) };
-        self.run.record_and_hash(Some(sender), sent, mix(message.number()));
+        self.run.record_and_hash(Some(sender), sent, mix(message.fingerprint()));
     }
 
     /// Decides at random whether a message is lost, duplicated or delayed, and returns that fault.
@@ -82,7 +83,7 @@ impl CrdtWorld {
             .draw_fault(message_id, |rates, rng| draw_message_fault(rates, delay_max_us, rng))?;
 
         let (sender, _) = message.link;
-        self.run.coverage.fault(fault.kind);
+        self.run.coverage.count_fault(fault.kind);
         let trace_event = EventKind::Disturbed(message, fault);
         self.run.record_and_hash(Some(sender), trace_event, fault.kind as u64);
 
@@ -111,7 +112,7 @@ impl CrdtWorld {
 
         self.record_clock_report(&packet);
         let received = EventKind::Hear(packet.message);
-        self.run.record_and_hash(Some(receiver), received, mix(packet.message.number()));
+        self.run.record_and_hash(Some(receiver), received, mix(packet.message.fingerprint()));
         self.count_member_list_mismatch(&packet);
         self.pass_to_receiver_and_check(&packet)
     }
@@ -161,7 +162,7 @@ impl CrdtWorld {
         if replica.has_joined() {
             return None;
         }
-        let write_ids = replica.coverage();
+        let write_ids = replica.received_writes();
         Some(write_ids.clone())
     }
 

@@ -13,7 +13,7 @@ use plimsoll::kv::QualifiedKey;
 
 use super::CrdtWorld;
 use super::requests::{Operation, record_seen_stamp};
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::{ClockReadings, READS_WHAT_WAS_WRITTEN, Violation};
 use crate::names::NodeName;
 use crate::trace::EventKind;
@@ -98,7 +98,7 @@ impl CrdtWorld {
         let has_expired =
             write_log.check_newest((host_index, replica), key, result.as_ref(), clocks)?;
         if has_expired {
-            self.run.coverage.mark(Mark::ExpiredRead);
+            self.run.coverage.count_situation(Situation::ExpiredRead);
         }
 
         // The result must match a recorded write, and must not go back in time for this client.
@@ -114,7 +114,7 @@ impl CrdtWorld {
         now: UnixMillis,
     ) -> ClockReadings {
         // An expired value does not come back when a fault sets the clock back.
-        let expired_until = replica.map().now();
+        let expired_until = replica.map().expiry_clock();
         let latest_on_node = match replica_kind {
             ReplicaKind::Volatile => now.max(expired_until),
             // A durable replica advances `expired_until` only after a sync, so use the host's clock.

@@ -64,7 +64,7 @@ impl CrdtWorld {
         let do_partitions_begin = time.partitioned_round() == Some(0) && time.slot == 0;
         if do_partitions_begin {
             let run_seed = self.run.plan.natural;
-            let mut rng = Rng::of(run_seed, SCRIPT_SALT ^ time.round as u64);
+            let mut rng = Rng::for_purpose(run_seed, SCRIPT_SALT ^ time.round as u64);
             self.script = Script::draw(&self.member_hosts, &mut rng);
         }
 

@@ -9,7 +9,7 @@ use plimsoll::gossip::ReplicaKind;
 use super::CrdtWorld;
 use super::node_set::NodeSet;
 use super::packet::{ASK, Packet, host_of_member};
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::ReplicaChanges;
 
 /// Version number of the member list with which a cluster begins.
@@ -33,7 +33,7 @@ impl CrdtWorld {
         let is_from_replica = sender_incarnation > 0;
         let receiver_epoch = self.hosts[packet.receiver()].disk.metadata.member_list.epoch;
         if is_from_replica && sender_epoch != receiver_epoch {
-            self.run.coverage.mark(Mark::OtherList);
+            self.run.coverage.count_situation(Situation::OtherList);
         }
     }
 
@@ -47,7 +47,7 @@ impl CrdtWorld {
         progress.exchange_number = exchange_number;
 
         if packet.requests_trie_nodes {
-            self.run.coverage.mark(Mark::KeyHashesCompared);
+            self.run.coverage.count_situation(Situation::KeyHashesCompared);
         }
     }
 
@@ -61,21 +61,21 @@ impl CrdtWorld {
         // A replica joins with the data of one complete replica, or else with that of all members.
         let has_just_joined = after.has_joined && !before.has_joined;
         if has_just_joined && answer.is_answer_from_complete_replica {
-            coverage.mark(Mark::JoinedThroughOne);
+            coverage.count_situation(Situation::JoinedThroughOne);
         } else if has_just_joined {
-            coverage.mark(Mark::JoinedWithEveryone);
+            coverage.count_situation(Situation::JoinedWithEveryone);
         }
         if after.dropped_tombstones > before.dropped_tombstones {
-            coverage.mark(Mark::DroppedInExchange);
+            coverage.count_situation(Situation::DroppedInExchange);
         }
 
         let had_exchange = before.exchange_number > 0;
         let has_begun_new_exchange = after.exchange_number > before.exchange_number;
         if before.has_joined && had_exchange && has_begun_new_exchange {
-            coverage.mark(Mark::ExchangeBegunAnew);
+            coverage.count_situation(Situation::ExchangeBegunAnew);
         }
         if answer.has_large_entry {
-            coverage.mark(Mark::LargeValueFetched);
+            coverage.count_situation(Situation::LargeValueFetched);
         }
     }
 
@@ -93,7 +93,7 @@ impl CrdtWorld {
         let host = &mut self.hosts[host_index];
         let progress = &mut host.observed.progress[replica_kind];
         if rejected_future_writes > progress.rejected_future_writes {
-            self.run.coverage.mark(Mark::FutureRefused);
+            self.run.coverage.count_situation(Situation::FutureRefused);
         }
         progress.has_joined = status.has_joined;
         progress.dropped_tombstones = dropped_tombstones;
@@ -103,13 +103,13 @@ impl CrdtWorld {
         if !has_collected_tombstone {
             return;
         }
-        self.run.coverage.mark(Mark::Collected);
+        self.run.coverage.count_situation(Situation::Collected);
         let has_restarted = host.start_count > 1;
         if has_restarted {
-            self.run.coverage.mark(Mark::CollectedAfterRestart);
+            self.run.coverage.count_situation(Situation::CollectedAfterRestart);
         }
         if status.epoch > FIRST_MEMBER_LIST_EPOCH {
-            self.run.coverage.mark(Mark::CollectedInNewList);
+            self.run.coverage.count_situation(Situation::CollectedInNewList);
         }
     }
 
@@ -126,7 +126,7 @@ impl CrdtWorld {
         let recovered_peers = host.observed.failed_peers.without(failed_peers);
         host.observed.failed_peers = failed_peers;
         if !recovered_peers.is_empty() {
-            self.run.coverage.mark(Mark::SeenAgain);
+            self.run.coverage.count_situation(Situation::SeenAgain);
         }
     }
 }

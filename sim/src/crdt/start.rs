@@ -19,14 +19,16 @@ use super::metadata::ReplicaMetadata;
 use super::packet::address;
 use super::{CrdtWorld, PerReplica};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::{Violation, disk_does_not_open, does_not_open};
 use crate::names::NodeName;
 use crate::trace::EventKind;
-use crate::world::{HashedEvent, SNAPSHOT_FAULT_FACTOR, interrupted_opening, set_fault};
+use crate::world::{
+    HashedEvent, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open,
+};
 
 /// Multiplier for the disk fault rates during a start. Starts are as rare as snapshots.
-const START_FAULT_FACTOR: u32 = SNAPSHOT_FAULT_FACTOR;
+const START_FAULT_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
 /// Time until a failed start is repeated, in microseconds.
 const START_RETRY_US: u64 = 500_000;
 /// Shortest time until a started node receives the newest member list, in microseconds.
@@ -80,7 +82,7 @@ impl CrdtWorld {
         let start_id = self.current_start_id(host_index);
         let fault = self.run.draw_disk_fault(host_index, start_id, START_FAULT_FACTOR);
         if let Some(fault) = fault {
-            set_fault(&mut files, fault);
+            arm_disk_fault(&mut files, fault);
         }
 
         // A failed open does not return the files, so keep a copy.
@@ -116,7 +118,7 @@ impl CrdtWorld {
 
         // Replay the failed attempt on the copy, so that the next start finds its partial writes.
         let options = self.run.plan.storage_options();
-        let files_after = interrupted_opening(files_before, options, crash_seed);
+        let files_after = disk_after_failed_open(files_before, options, crash_seed);
         self.retry_start(host_index, files_after);
         Ok(())
     }
@@ -126,7 +128,7 @@ impl CrdtWorld {
         let host = &mut self.hosts[host_index];
         host.disk.files = Some(files);
         if host.disk.is_full {
-            self.run.coverage.mark(Mark::StartRefusedFull);
+            self.run.coverage.count_situation(Situation::StartRefusedFull);
         }
 
         // The retry replaces any other scheduled start.
@@ -208,7 +210,7 @@ impl CrdtWorld {
         };
         let mut state =
             self.decode_snapshot(&snapshot).map_err(|error| damaged_disk(host_index, &error))?;
-        let last_record_number = state.record();
+        let last_record_number = state.last_record_number();
         let index_offset = snapshot_meta.index - last_record_number;
 
         let mut last_index = snapshot_meta.index;
@@ -294,13 +296,15 @@ impl CrdtWorld {
     /// Records where a started replica got its data, for the coverage report and for the checks.
     fn record_data_source(&mut self, host_index: u8, source: DataSource) {
         match source {
-            DataSource::IntactDisk => self.run.coverage.mark(Mark::ReplicaResumed),
+            DataSource::IntactDisk => self.run.coverage.count_situation(Situation::ReplicaResumed),
             DataSource::Backup => {
-                self.run.coverage.mark(Mark::StartedFromOldSnapshot);
+                self.run.coverage.count_situation(Situation::StartedFromOldSnapshot);
                 // The backup lacks newer writes, which the replica may have acknowledged.
                 self.record_data_loss(host_index, ReplicaKind::Durable);
             }
-            DataSource::FailedDisk => self.run.coverage.mark(Mark::StartedFromFailedDisk),
+            DataSource::FailedDisk => {
+                self.run.coverage.count_situation(Situation::StartedFromFailedDisk)
+            }
             DataSource::EmptyDisk => {}
         }
     }

@@ -9,7 +9,7 @@
 //! `docs/design/crdt.md` explains the rules of the replicas. Terms:
 //!
 //! - The writes that a replica has *received* include its own, and those that newer writes have
-//!   replaced. [`Replica::coverage`] returns them. Reports say that it *knows* or *covers* them.
+//!   replaced. [`Replica::received_writes`] returns them. Reports say that it *knows* or *covers* them.
 //! - A replica has *joined* once it has fetched the data of the other members and serves clients.
 //! - A *member* is on the newest member list. Each new list begins an *epoch*. A removed node may
 //!   still use an old list and receives no writes, so most checks exempt it.
@@ -308,7 +308,7 @@ impl WriteLog {
         observed.has_joined = has_joined;
 
         // Check the writes that the replica has received since the last check.
-        let newly_received = self.record_received_writes(node, replica.coverage())?;
+        let newly_received = self.record_received_writes(node, replica.received_writes())?;
         if is_new_author {
             // A new author starts with writes that may have arrived at any earlier time.
             self.check_no_future_write(node, &newly_received, conditions.latest_on_node)?;

@@ -354,7 +354,7 @@ impl SharedState {
 
         // Each start of a node has its own random numbers, derived from the seed of the run.
         host.start_count += 1;
-        let mut rng = Rng::of(workload_seed ^ u64::from(host_index), host.start_count);
+        let mut rng = Rng::for_purpose(workload_seed ^ u64::from(host_index), host.start_count);
         let random_numbers = draw_node_numbers(&mut rng);
         let observer = host.observer(self.clone(), plan, rng.next());
         let options = host.node_options(plan, *membership_rules, member_addresses, observer);

@@ -59,7 +59,8 @@ impl NodeObserver for HostObserver {
 
     fn disk_wait(&self) -> Duration {
         let batch = self.batch_count.fetch_add(1, Ordering::Relaxed);
-        let write_us = Rng::of(self.seed, batch).between(self.write_us_min, self.write_us_max);
+        let write_us =
+            Rng::for_purpose(self.seed, batch).between(self.write_us_min, self.write_us_max);
         Duration::from_micros(write_us + self.disk_delay_us.load(Ordering::Relaxed))
     }
 }

@@ -114,7 +114,7 @@ impl RemoteClient {
     fn new(shared: SharedState, state: &RunState, index: u8, endpoint: Endpoint) -> Self {
         let position_recorder = Arc::<PositionRecorder>::default();
         let options = client_options(endpoint, state.host_count());
-        let client = Client::with_probe(options, position_recorder.clone());
+        let client = Client::with_observer(options, position_recorder.clone());
         Self {
             shared,
             index,
@@ -130,7 +130,7 @@ impl RemoteClient {
 
     /// Starts bursts of concurrent operations until all faults are repaired.
     async fn run(self: Arc<Self>) {
-        let mut rng = Rng::of(self.seed, BURST_SEED_SALT);
+        let mut rng = Rng::for_purpose(self.seed, BURST_SEED_SALT);
         let first_burst_ms = FIRST_BURST_MS + u64::from(self.index) * START_STAGGER_MS;
         sleep(Duration::from_millis(first_burst_ms)).await;
 
@@ -193,7 +193,7 @@ impl RemoteClient {
             Request::Get(key) | Request::Entry(key) => {
                 let key = QualifiedKey::new(keyspace, key);
                 let record = self.client.record(key, timeout).await?;
-                Ok(answers::found(record.as_ref()))
+                Ok(answers::from_record(record.as_ref()))
             }
             Request::Has(key) => {
                 let key = QualifiedKey::new(keyspace, key);
@@ -202,7 +202,7 @@ impl RemoteClient {
             }
             Request::List(query) => {
                 let page = self.client.page(keyspace, query, timeout).await?;
-                Ok(answers::listed(&page))
+                Ok(answers::from_page(&page))
             }
             Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
                 unreachable!("only reads are passed to send_read")
@@ -236,7 +236,7 @@ impl RemoteClient {
 
     /// Asks the cluster whether it has executed a write, and retries after temporary errors.
     async fn resolve(&self, mut operation: RemoteOperation, operation_id: &str) {
-        let mut rng = Rng::of(self.seed, u64::from(operation.call()));
+        let mut rng = Rng::for_purpose(self.seed, u64::from(operation.call_index()));
         let timeout = self.timeout_for(&operation);
         let description = format!("asking for the outcome of request {}", operation.number);
         loop {
@@ -295,7 +295,7 @@ impl RemoteClient {
         response: &CommandResult,
         position: Option<OperationPosition>,
     ) {
-        let Some(result) = answers::written(&operation.request, response) else {
+        let Some(result) = answers::from_reply(&operation.request, response) else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
         let Some(OperationPosition { label: log_position, stamp: Some(session_stamp) }) = position
@@ -380,7 +380,7 @@ impl RemoteClient {
     /// Returns the timeout of an operation: 25, 50, 75 or 100 % of the longest timeout.
     fn timeout_for(&self, operation: &RemoteOperation) -> Duration {
         // Vary the timeouts, so that some operations time out in the middle of a fault.
-        let position_in_history = u64::from(operation.call());
+        let position_in_history = u64::from(operation.call_index());
         let quarters = 1 + position_in_history % 4;
         let timeout_ms = self.timeout_max_ms * quarters / 4;
         Duration::from_millis(timeout_ms.max(TIMEOUT_MIN_MS))

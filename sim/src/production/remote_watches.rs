@@ -38,7 +38,7 @@ impl RemoteClient {
     /// Receives the changes of a watch until the run ends, and reopens the watch after errors.
     pub async fn run_watch(self: Arc<Self>, mut watch: RemoteWatch) {
         let original_id = watch.id;
-        let mut rng = Rng::of(self.seed, WATCH_SEED_SALT);
+        let mut rng = Rng::for_purpose(self.seed, WATCH_SEED_SALT);
         self.shared.lock().watch_versions.insert(original_id, None);
         let start_ms = FIRST_BURST_MS + u64::from(self.index) * WATCH_STAGGER_MS;
         sleep(Duration::from_millis(start_ms)).await;
@@ -94,7 +94,7 @@ impl RemoteClient {
         let stream = self.with_deadline_check(&description, WATCH_TIMEOUT, open).await?;
 
         // Remember where a new watch begins, so that the checks notice a missing first change.
-        let start_version = stream.seen();
+        let start_version = stream.resume_version();
         watch.last.get_or_insert(start_version);
 
         let timeouts_max = rng.between(1, RECEIVE_TIMEOUTS_MAX);
@@ -126,10 +126,10 @@ impl RemoteClient {
                 }
                 () = sleep(RECEIVE_TIMEOUT) => timeouts += 1,
             }
-            let last_version = stream.seen();
+            let last_version = stream.resume_version();
             self.shared.lock().watch_versions.insert(original_id, Some(last_version));
         }
-        Ok(stream.seen())
+        Ok(stream.resume_version())
     }
 
     fn log_watch_event(&self, watch_id: u64, text: std::fmt::Arguments<'_>) {

@@ -28,7 +28,7 @@ use super::event_log::EventKind;
 use super::hosts::Host;
 use super::state::RunState;
 use crate::crdt::requests::{SeenStamps, record_seen_stamp};
-use crate::crdt::{SPACES, space_index};
+use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::invariants::{Conditions, NO_ALARM, Promise, Violation, WriteLog, check_deadline};
 
 const REJECTED_HAS_NO_EFFECT: Promise = Promise {
@@ -153,7 +153,7 @@ impl ReplicaChecker {
     /// clock difference that the replicas accept, in milliseconds.
     pub fn new(host_count: usize, clock_bound_ms: u64) -> Self {
         Self {
-            write_logs: SPACES.map(|_| WriteLog::new(host_count, clock_bound_ms)),
+            write_logs: REPLICA_KINDS.map(|_| WriteLog::new(host_count, clock_bound_ms)),
             member_hosts: BTreeMap::new(),
             list_epoch: 0,
             current_hosts: BTreeSet::new(),
@@ -176,7 +176,7 @@ impl ReplicaChecker {
         replica_kind: ReplicaKind,
         replicas: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        self.write_logs[space_index(replica_kind)].check_end(replicas)
+        self.write_logs[replica_kind_index(replica_kind)].check_end(replicas)
     }
 
     /// Checks at the end of a run that no rejected write has taken effect.
@@ -184,7 +184,7 @@ impl ReplicaChecker {
         // Values are unique, so a recorded write with this value is the rejected write.
         for RejectedWrite { client, time, replica_kind, key, value } in &self.rejected_writes {
             if let Some(write) =
-                self.write_logs[space_index(*replica_kind)].describe_write(key, value)
+                self.write_logs[replica_kind_index(*replica_kind)].describe_write(key, value)
             {
                 return Err(REJECTED_HAS_NO_EFFECT.broken(format!(
                     "replica client {client} learned at {time} that this write had failed, but it happened: \
@@ -215,7 +215,7 @@ impl ReplicaChecker {
     }
 
     fn write_log(&mut self, replica_kind: ReplicaKind) -> &mut WriteLog {
-        &mut self.write_logs[space_index(replica_kind)]
+        &mut self.write_logs[replica_kind_index(replica_kind)]
     }
 
     /// Updates the checker's set of current members if `reporter` uses a newer member list.
@@ -335,7 +335,7 @@ impl RunState {
         };
 
         // Check the contents, and then the writes that the replica believes every member to have.
-        let write_log = &mut write_logs[space_index(replica_kind)];
+        let write_log = &mut write_logs[replica_kind_index(replica_kind)];
         let changes = match write_log.check_replica(host_index, replica, &conditions) {
             Ok(changes) => changes,
             Err(violation) => return self.record_violation(violation),
@@ -382,7 +382,7 @@ impl RunState {
     /// Records that a host has lost the data of a replica.
     pub fn lose_replica(&mut self, host_index: u8, replica_kind: ReplicaKind) {
         let ReplicaChecker { write_logs, current_hosts, counts, .. } = &mut self.replica_checker;
-        let write_log = &mut write_logs[space_index(replica_kind)];
+        let write_log = &mut write_logs[replica_kind_index(replica_kind)];
         counts.lost_writes += write_log.count_unreplicated(host_index) as u64;
         write_log.record_lost_state(host_index, current_hosts);
     }
@@ -407,7 +407,7 @@ impl RunState {
     ///
     /// A replica that loses its data gets a new id.
     pub fn replica_author(&self, host_index: u8, replica_kind: ReplicaKind) -> Option<Author> {
-        self.replica_checker.write_logs[space_index(replica_kind)].author_at(host_index)
+        self.replica_checker.write_logs[replica_kind_index(replica_kind)].author_at(host_index)
     }
 
     /// Checks the response to a successful put of `value`, or to a delete if there is no value.

@@ -22,7 +22,7 @@ use super::remote_clients::{FIRST_BURST_MS, TIMEOUT_MIN_MS, client_options, draw
 use super::replica_calls::{CallStatus, ReplicaCall, Route};
 use super::state::{SharedState, create_process, spawn_in};
 use crate::crdt::requests::{ReplicaRequest, keys, value};
-use crate::crdt::{SPACES, space_index};
+use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::rng::Rng;
 
 /// Number of replica clients that connect over the network.
@@ -57,7 +57,7 @@ impl SharedState {
     pub fn start_replica_clients(&self, proxy: &Proxy, seed: u64) {
         let start_client = |index: u8, process: ProcessId, route: Route| {
             let keys = keys(&self.lock().plan);
-            let rng = Rng::of(seed ^ SEED_SALT, u64::from(index));
+            let rng = Rng::for_purpose(seed ^ SEED_SALT, u64::from(index));
             let client = ReplicaClient { shared: self.clone(), index, route, keys, rng };
             spawn_in(process, client.run());
         };
@@ -84,7 +84,7 @@ impl SharedState {
     /// accepts the write.
     pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
         let call_number = self.lock().begin_replica_call();
-        let keys = keys(&self.lock().plan)[space_index(replica_kind)].clone();
+        let keys = keys(&self.lock().plan)[replica_kind_index(replica_kind)].clone();
         let value = value(call_number, FINAL_CHECK_PADDING_BYTES);
         let call = ReplicaCall {
             shared: self.clone(),
@@ -136,8 +136,8 @@ impl ReplicaClient {
     /// Generates a random put, delete, get or list, and adds it to the trace.
     fn generate_call(&mut self) -> ReplicaCall {
         // Choose the volatile or the durable replica, a key and an operation.
-        let replica_kind = self.rng.pick(&SPACES);
-        let keys = self.keys[space_index(replica_kind)].clone();
+        let replica_kind = self.rng.pick(&REPLICA_KINDS);
+        let keys = self.keys[replica_kind_index(replica_kind)].clone();
         let key_count = keys.len() as u64;
         let key_index = usize::try_from(self.rng.below(key_count)).expect("a run has few keys");
         let key = keys[key_index].clone();

@@ -124,7 +124,7 @@ impl Run {
         seed: u64,
         trace_filter: Option<Filter>,
     ) -> Self {
-        let mut rng = Rng::of(seed, FAULT_SEED_SALT);
+        let mut rng = Rng::for_purpose(seed, FAULT_SEED_SALT);
         let hosts = new_hosts(&plan, membership_rules.is_some(), &mut rng);
         let host_count = u8::try_from(hosts.len()).expect("a run has few hosts");
 

@@ -112,7 +112,7 @@ impl SharedState {
     ) -> Self {
         // Only the clients draw from `choices`, so its seed for faults is irrelevant.
         let Plan { natural: workload_seed, .. } = plan;
-        let choices = Choices::drawn(workload_seed, workload_seed);
+        let choices = Choices::random(workload_seed, workload_seed);
         let replica_checker = ReplicaChecker::new(hosts.len(), CRDT_CLOCK_BOUND_MS_DEFAULT);
         Self(Arc::new(Mutex::new(RunState {
             clients: Clients::new(&plan),

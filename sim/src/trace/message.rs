@@ -5,7 +5,7 @@ use std::fmt;
 use plimsoll::raft::{Body, Envelope, Hello, RaftId};
 
 use crate::names::NodeName;
-use crate::world::{Packet, host_of, number_of};
+use crate::world::{Packet, hello_fingerprint, host_of};
 
 /// Summary of a message between Raft nodes.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +59,7 @@ impl RaftMessage {
             (None, Some(_)) => "hello-of-pledged",
             (None, None) => "hello",
         };
-        let content_hash = number_of(hello);
+        let content_hash = hello_fingerprint(hello);
         Self { index_or_hash: content_hash, ..Self::header_only(hello.member.id, to, kind) }
     }
 

@@ -16,7 +16,7 @@ pub use message::{CrdtMessage, RaftMessage};
 
 use crate::names::NodeName;
 #[allow(deprecated)]
-pub use crate::old_names::{Said, Saying, What};
+pub use crate::old_names::{CrdtMessage, RaftMessage, What};
 
 /// Maximum number of events in a trace; the oldest are dropped first.
 ///

@@ -21,7 +21,7 @@ use super::disk_faults::{end_process, is_power_failure};
 use super::network::Packet;
 use super::{HostIndex, ProcessEvent, SHORTEST_DELAY_US, World};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::{FOUNDED_AFTER_HEALING, Violation, disk_does_not_open};
 use crate::names::NodeName;
 use crate::rng::mix;
@@ -74,7 +74,7 @@ impl World {
         self.checker.bootstraps.record_identity(&identity)?;
         let has_agreed = identity.pledge.is_some();
         if has_agreed {
-            self.run.coverage.mark(Mark::PledgedStart);
+            self.run.coverage.count_situation(Situation::PledgedStart);
         }
 
         let host = &mut self.hosts[index];
@@ -164,7 +164,7 @@ impl World {
             return self.handle_saved_bootstrap_state(index, state);
         }
         if !is_power_failure(fault) {
-            self.run.coverage.mark(Mark::StorageStopped);
+            self.run.coverage.count_situation(Situation::StorageStopped);
         }
         self.crash_after_disk_failure(index, fault)
     }
@@ -190,7 +190,7 @@ impl World {
             BootstrapState::InExistingCluster(identity) => {
                 let text = "joins the existing cluster";
                 self.run.record_text(Some(index), text, cluster_id(&identity));
-                self.run.coverage.mark(Mark::JoinsInstead);
+                self.run.coverage.count_situation(Situation::JoinsInstead);
                 self.restart_as_member(index)
             }
         }
@@ -231,7 +231,7 @@ impl World {
         if let Some(delay_us) = restart_delay_us {
             self.schedule_start(index, delay_us);
         }
-        self.run.coverage.mark(Mark::CrashInFounding);
+        self.run.coverage.count_situation(Situation::CrashInFounding);
         self.stability.mark_unstable_until(self.run.now_us);
         let text = if !is_power_lost {
             "is killed before it joins a cluster"
@@ -262,7 +262,7 @@ impl World {
                 pledge: None,
                 founds: false,
             };
-            self.run.coverage.mark(Mark::MemberTellsFounder);
+            self.run.coverage.count_situation(Situation::MemberTellsFounder);
             self.send(index, Packet::Hello { to: hello.member.id, hello: Box::new(response) });
         }
         Ok(())
@@ -298,7 +298,7 @@ impl World {
             let host = &self.hosts[index];
             let node_exists = |id| self.hosts.with_id(id).is_some();
             let is_stuck = host.should_bootstrap
-                && self.checker.bootstraps.is_pledge_void(host.id, node_exists);
+                && self.checker.bootstraps.is_bootstrap_stuck(host.id, node_exists);
             if is_stuck {
                 self.restart_with_empty_disk(index)?;
             }
@@ -318,7 +318,7 @@ impl World {
         }
 
         // Keep the node if another node has already agreed to start the cluster with it.
-        if self.checker.bootstraps.is_in_any_pledge(last_host.id) {
+        if self.checker.bootstraps.is_in_any_agreement(last_host.id) {
             return Ok(());
         }
         self.stop_and_wipe(last_host.index)
@@ -326,7 +326,7 @@ impl World {
 
     /// Restarts a bootstrapping node with an empty disk, so that the node forgets its agreement.
     fn restart_with_empty_disk(&mut self, index: HostIndex) -> Result<(), Violation> {
-        self.run.coverage.mark(Mark::FoundersSplit);
+        self.run.coverage.count_situation(Situation::FoundersSplit);
         self.stop_and_wipe(index)?;
         let host = &mut self.hosts[index];
         host.should_be_member = true;

@@ -50,7 +50,7 @@ impl BootstrapNode {
         }
 
         // The new cluster exists once all its members have agreed to start it.
-        let (identity, snapshot_meta, snapshot_bytes) = self.bootstrap.founded()?;
+        let (identity, snapshot_meta, snapshot_bytes) = self.bootstrap.initial_state()?;
         Some(BootstrapState::InNewCluster(identity, snapshot_meta, snapshot_bytes))
     }
 

@@ -5,7 +5,7 @@ use super::disk::STORAGE_FAILED;
 use super::random_faults::draw_joint_configuration_crash;
 use super::{Host, HostIndex, NORMAL_ENTRY_TYPE, ProcessEvent, World};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::{EQUAL_DIGESTS, NODE_LIVES, Violation};
 use crate::names::NodeName;
 use crate::report::command::{command_at, last_change};
@@ -89,7 +89,7 @@ impl World {
 
     /// Sometimes schedules a crash of a node that has just entered Raft's joint consensus.
     fn maybe_crash_in_joint_consensus(&mut self, index: HostIndex) {
-        self.run.coverage.mark(Mark::Joint);
+        self.run.coverage.count_situation(Situation::Joint);
         self.joint_configuration_count += 1;
         let configuration_id = Subject::Joint { n: self.joint_configuration_count };
         if let Some(crash) = self.run.draw_fault(configuration_id, draw_joint_configuration_crash) {
@@ -123,17 +123,17 @@ impl World {
             is_former_leader && self.run.now_us - host.leader_since_us < short_term_us
         };
         if self.hosts.iter().any(was_replaced_soon) {
-            self.run.coverage.mark(Mark::ShortLeader);
+            self.run.coverage.count_situation(Situation::ShortLeader);
         }
 
         let leaders_so_far = self.checker.raft.leaders_len();
         if leaders_so_far > 1 {
-            self.run.coverage.mark(Mark::SecondLeader);
+            self.run.coverage.count_situation(Situation::SecondLeader);
         }
 
         let clock_error_ms = self.hosts[new_leader].clock.error_ms(self.run.now_us);
         if clock_error_ms.unsigned_abs() > self.run.plan.clock_bound_ms {
-            self.run.coverage.mark(Mark::LeaderClockOff);
+            self.run.coverage.count_situation(Situation::LeaderClockOff);
         }
     }
 }

@@ -8,7 +8,7 @@ use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, Unsync
 
 use super::disk_faults::{crash_disk, crash_disk_and_report, end_process};
 use super::{Event, HostIndex, ProcessEvent, World};
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
 use crate::rng::Rng;
@@ -65,10 +65,10 @@ impl World {
         }
         let Some(node) = host.node.take() else { return Ok(()) };
         if self.checker.membership.is_joint() {
-            self.run.coverage.mark(Mark::CrashInJoint);
+            self.run.coverage.count_situation(Situation::CrashInJoint);
         }
         if host.disk_queue.snapshot_job.is_some() {
-            self.run.coverage.mark(Mark::CrashInSnapshot);
+            self.run.coverage.count_situation(Situation::CrashInSnapshot);
         }
 
         // All events and requests of the process end with it.
@@ -141,7 +141,7 @@ impl World {
         let crash = Crash {
             is_power_lost: disk.is_power_lost,
             written: written_state.last_index,
-            kept: DurableState::recovered(recovered).last_index,
+            kept: DurableState::from_recovered(recovered).last_index,
             in_memory: last_index_in_memory,
         };
         self.run.record(Some(index), EventKind::Crash(crash));
@@ -157,7 +157,7 @@ impl World {
         restart_delay_us: u64,
         first_crash_seed: u64,
     ) {
-        let mut rng = Rng::of(first_crash_seed, SECOND_CRASH_SALT);
+        let mut rng = Rng::for_purpose(first_crash_seed, SECOND_CRASH_SALT);
         let crash_seed = rng.next();
         let delay_us = restart_delay_us + rng.below(SECOND_CRASH_DELAY_MAX_US);
         if rng.chance(SECOND_CRASH_PER_MILLION) {
@@ -182,7 +182,7 @@ impl World {
             // The crash has prevented or undone the write, so no synced data may be missing.
             Ok(recovered) => {
                 host.durable.check_recovered(index, recovered, None)?;
-                host.durable = DurableState::recovered(recovered);
+                host.durable = DurableState::from_recovered(recovered);
             }
         }
         Ok(())
@@ -201,11 +201,15 @@ impl World {
 
         // Remember what is durable now, for the check after the next crash.
         if disk.is_power_lost {
-            let durable_now = DurableState::recovered(recovered);
+            let durable_now = DurableState::from_recovered(recovered);
             if let Some(batch) = unsynced_batch {
                 let has_survived = has_batch_survived(batch, host.durable, durable_now);
-                let mark = if has_survived { Mark::UnsyncedSurvived } else { Mark::UnsyncedLost };
-                self.run.coverage.mark(mark);
+                let mark = if has_survived {
+                    Situation::UnsyncedSurvived
+                } else {
+                    Situation::UnsyncedLost
+                };
+                self.run.coverage.count_situation(mark);
             }
             host.durable = durable_now;
         } else {
@@ -213,7 +217,7 @@ impl World {
             // overwrites are certain to survive a later power failure.
             host.durable = host.durable.without_entries_after(last_safe_index);
             if unsynced_batch.is_some() {
-                self.run.coverage.mark(Mark::UnsyncedLeft);
+                self.run.coverage.count_situation(Situation::UnsyncedLeft);
             }
         }
         host.received_entries = ReceivedEntries::default();

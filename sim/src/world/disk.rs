@@ -13,7 +13,7 @@ use plimsoll::storage::{Batch, StorageError};
 use super::disk_faults::{DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, is_power_failure};
 use super::host::UnsyncedBatch;
 use super::{Host, HostIndex, ProcessEvent, World};
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::Violation;
 use crate::trace::EventKind;
@@ -38,7 +38,7 @@ impl World {
     pub(super) fn enqueue_disk_write(&mut self, index: HostIndex, write: DiskWrite) {
         let host = &mut self.hosts[index];
         if host.would_overwrite_entries(&write.batch) {
-            self.run.coverage.mark(Mark::LogCut);
+            self.run.coverage.count_situation(Situation::LogCut);
         }
 
         // Record when the entries were proposed, for the expiry check. A node holds entries back
@@ -141,13 +141,13 @@ impl World {
             return self.handle_storage_error(index, &error, fault);
         }
         host.durable.record_snapshot(meta);
-        self.run.coverage.mark(Mark::SnapshotTaken);
+        self.run.coverage.count_situation(Situation::SnapshotTaken);
         let event = EventKind::Snapshot { index: meta.index };
         self.run.record_and_hash(Some(index), event, meta.index);
 
         // The node keeps the bytes only if it may have to send them to another member.
         let length = bytes.len() as u64;
-        let saved = SavedSnapshot { meta, length, bytes: job.is_wanted(length).then_some(bytes) };
+        let saved = SavedSnapshot { meta, length, bytes: job.needs_bytes(length).then_some(bytes) };
         let now = host.now(self.run.now_us);
         let node = host.node.as_mut().expect("only a running node saves a snapshot");
         if let Some(covered_index) = node.handle_snapshot_saved(saved, now)
@@ -169,7 +169,7 @@ impl World {
         if !is_power_failure(fault) {
             let node = self.hosts[index].node.as_mut().expect("only a running node writes");
             node.handle_storage_error(STORAGE_FAILED);
-            self.run.coverage.mark(Mark::StorageStopped);
+            self.run.coverage.count_situation(Situation::StorageStopped);
             self.process_outputs(index)?;
         }
         if matches!(error, StorageError::Full(_)) {

@@ -27,14 +27,15 @@ const DOWN_MAX_MS: u64 = 3_000;
 
 /// Decides at random whether a disk operation fails. Returns the fault, or None if it succeeds.
 pub(super) fn draw_disk_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng) -> Option<Fault> {
-    let sync_error_rate = rates.of(FaultKind::SyncError) * rate_factor.min(SYNC_ERROR_FACTOR_MAX);
+    let sync_error_rate =
+        rates.per_million(FaultKind::SyncError) * rate_factor.min(SYNC_ERROR_FACTOR_MAX);
     if rng.chance(sync_error_rate) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
         return Some(Fault::new(FaultKind::SyncError).lasting(down_ms).with_crash_seed(rng.next()));
     }
 
     // A write consists of several file operations, and the power may fail at any of them.
-    if rng.chance(rates.of(FaultKind::CrashInWrite) * rate_factor) {
+    if rng.chance(rates.per_million(FaultKind::CrashInWrite) * rate_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
         let operations_until_crash = rng.below(POWER_FAILURE_WINDOW_OPERATIONS).cast_signed();
         let fault = Fault { amount: operations_until_crash, ..Fault::new(FaultKind::CrashInWrite) };

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use plimsoll::raft::AppliedCommand;
 
 use super::{Host, HostIndex, World};
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::ExpiryConditions;
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.
@@ -91,7 +91,7 @@ impl World {
         let previous_lag_us = previous_term.map_or(0, |(_, lag_us)| *lag_us);
         lags_us.insert(term, self.checker.expiry.lag_us(previous_lag_us, self.run.now_us));
         self.clock_errors.elections_without_agreed_time += 1;
-        self.run.coverage.mark(Mark::ClockUnresolved);
+        self.run.coverage.count_situation(Situation::ClockUnresolved);
     }
 
     /// Returns the times and clock errors that are needed to check the key expiries of a command.

@@ -37,7 +37,7 @@ impl World {
         match self.inject(fault)? {
             Injection::Done => {
                 self.stability.mark_unstable_until(self.run.now_us + fault.duration_us());
-                self.run.coverage.fault(fault.kind);
+                self.run.coverage.count_fault(fault.kind);
                 let hash_input = fault.set ^ fault.for_ms;
                 self.run.record_and_hash(None, EventKind::Fault(fault), hash_input);
             }
@@ -145,7 +145,7 @@ impl World {
     /// Crashes all nodes at once. They restart at different times.
     fn crash_all(&mut self, fault: Fault) -> Result<(), Violation> {
         for index in self.hosts.indexes() {
-            let mut rng = Rng::of(fault.crash_seed(), u64::from(index));
+            let mut rng = Rng::for_purpose(fault.crash_seed(), u64::from(index));
             let crash_seed = rng.next();
             let down_us = fault.duration_us() + rng.below(RESTART_JITTER_US);
             self.crash_and_restart(index, crash_seed, down_us)?;
@@ -173,7 +173,7 @@ impl World {
     fn is_intact_and_current(&self, voter: RaftId) -> bool {
         let Some(host) = self.hosts.with_id(voter) else { return false };
         let Some(node) = host.node() else { return false };
-        let configuration_index = self.checker.membership.since();
+        let configuration_index = self.checker.membership.newest_index();
         !host.disk_faults.may_have_corrupted_data() && node.applied() >= configuration_index
     }
 

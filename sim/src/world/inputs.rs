@@ -13,7 +13,7 @@ use plimsoll::raft::{Body, Bootstrap, Envelope, Node, Now, RequestId};
 use super::host::{OpenRequest, Pause};
 use super::network::Packet;
 use super::{Event, HashedEvent, HostIndex, ProcessEvent, SentRequest, World, host_of};
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::invariants::{OPERATION_ENDS, Violation};
 use crate::names::NodeName;
 use crate::trace::{EventKind, RaftMessage, Seconds};
@@ -90,7 +90,7 @@ impl World {
         let led_term = host.last_check.led_term;
         let has_newer_leader = self.hosts.iter().any(|other| other.last_check.led_term > led_term);
         if pause.was_leader && has_newer_leader {
-            self.run.coverage.mark(Mark::PausedLeaderReturns);
+            self.run.coverage.count_situation(Situation::PausedLeaderReturns);
         }
         self.stability.mark_unstable_until(self.run.now_us);
         self.run.record_text(Some(index), "continues after a pause", HashedEvent::Resume as u64);
@@ -120,8 +120,12 @@ impl World {
             return Ok(());
         }
 
-        let summary = RaftMessage::of(&packet);
-        self.run.record_and_hash(Some(receiver), EventKind::Receive(summary), summary.number());
+        let summary = RaftMessage::from_packet(&packet);
+        self.run.record_and_hash(
+            Some(receiver),
+            EventKind::Receive(summary),
+            summary.fingerprint(),
+        );
         match packet {
             Packet::Hello { hello, .. } => self.handle_hello(receiver, *hello),
             Packet::Member(envelope) => self.handle_member_message(receiver, *envelope),
@@ -146,7 +150,7 @@ impl World {
 
         // Later checks of acknowledgements and elections depend on what the node has received.
         let host = &mut self.hosts[receiver];
-        host.received_entries.record(&envelope);
+        host.received_entries.record_append(&envelope);
         let node = host.node.as_ref().expect("only a running node receives messages");
         host.campaign_monitor.record_message(&envelope, node);
 
@@ -156,10 +160,10 @@ impl World {
     /// Notes the rare kinds of messages for the coverage report.
     fn mark_message_coverage(&mut self, envelope: &Envelope) {
         match &envelope.body {
-            Body::Forward { .. } => self.run.coverage.mark(Mark::Forwarded),
-            Body::Decline { .. } => self.run.coverage.mark(Mark::Declined),
+            Body::Forward { .. } => self.run.coverage.count_situation(Situation::Forwarded),
+            Body::Decline { .. } => self.run.coverage.count_situation(Situation::Declined),
             // A removed node learns of its removal.
-            Body::NotMember { .. } => self.run.coverage.mark(Mark::RemovedTold),
+            Body::NotMember { .. } => self.run.coverage.count_situation(Situation::RemovedTold),
             Body::Raft(_)
             | Body::ForwardChange { .. }
             | Body::Chunk { .. }

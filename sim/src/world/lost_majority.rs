@@ -17,7 +17,7 @@ use plimsoll::raft::{AppliedCommand, ClusterId, Identity, Recovery, force_new_cl
 use plimsoll::storage::{MemDisk, Storage, StorageError};
 
 use super::{Host, HostIndex, Injection, NORMAL_ENTRY_TYPE, World};
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::{DurableState, LastCheck, Violation, does_not_open, term_was_forgotten};
 use crate::rng::Rng;
@@ -58,7 +58,7 @@ impl World {
 
         self.pending_majority_loss = None;
         if self.lose_majority(survivor.index, fault.crash_seed())? == Injection::Done {
-            self.run.coverage.mark(Mark::RecoveredInNewerTerm);
+            self.run.coverage.count_situation(Situation::RecoveredInNewerTerm);
         }
         Ok(())
     }
@@ -89,7 +89,7 @@ impl World {
                 self.schedule_start(index, rng.between(1, RESTART_DELAY_MAX_US));
             }
         }
-        self.run.coverage.mark(Mark::Recovered);
+        self.run.coverage.count_situation(Situation::Recovered);
         Ok(Injection::Done)
     }
 
@@ -215,9 +215,9 @@ impl World {
         };
 
         // The new cluster has its own log and members, so these checks start again.
-        self.checker.raft.restart(first_log_index);
-        self.checker.machines.restart(first_log_index, log_time);
-        self.checker.membership.clear();
+        self.checker.raft.reset_after_recovery(first_log_index);
+        self.checker.machines.reset_after_recovery(first_log_index, log_time);
+        self.checker.membership.reset_after_recovery();
 
         let start = LogPosition { index: first_log_index, log_time, epoch };
         self.call_workload(|workload, context| {

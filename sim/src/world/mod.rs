@@ -267,7 +267,7 @@ impl World {
             ProcessEvent::Resume => self.resume(index),
             ProcessEvent::Crash(_) if self.run.is_healed => Ok(()),
             ProcessEvent::Crash(fault) => {
-                self.run.coverage.fault(fault.kind);
+                self.run.coverage.count_fault(fault.kind);
                 self.crash_and_restart(index, fault.crash_seed(), fault.duration_us())
             }
         }

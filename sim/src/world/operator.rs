@@ -12,7 +12,7 @@ use plimsoll::raft::{FailureReason, MemberChange, RaftId, Request, RequestId, Re
 
 use super::{Event, Host, HostIndex, Injection, SHORTEST_DELAY_US, SentRequest, World};
 use crate::choices::Subject;
-use crate::coverage::{Coverage, Mark};
+use crate::coverage::{Coverage, Situation};
 use crate::invariants::Violation;
 
 /// Interval at which the simulated operator looks at the cluster, in microseconds.
@@ -61,7 +61,7 @@ impl Operator {
         if let Err(failure) = &response.result
             && matches!(failure.reason, FailureReason::Refused(_))
         {
-            coverage.mark(Mark::ChangeRefused);
+            coverage.count_situation(Situation::ChangeRefused);
         }
     }
 }
@@ -126,7 +126,7 @@ impl World {
         // Raft allows one membership change at a time.
         let is_in_joint_consensus = !status.outgoing.is_empty();
         if is_in_joint_consensus {
-            self.run.coverage.mark(Mark::Joint);
+            self.run.coverage.count_situation(Situation::Joint);
             return;
         }
         let changes = self.next_changes(&status);
@@ -167,10 +167,10 @@ impl World {
     /// Requests a membership change at a random node, which forwards it to the leader if necessary.
     fn request_changes(&mut self, changes: Vec<MemberChange>) {
         if self.network.has_cuts() {
-            self.run.coverage.mark(Mark::ChangeInPartition);
+            self.run.coverage.count_situation(Situation::ChangeInPartition);
         }
         if changes.iter().any(|change| matches!(change, MemberChange::Promote(_))) {
-            self.run.coverage.mark(Mark::Promoted);
+            self.run.coverage.count_situation(Situation::Promoted);
         }
 
         // Send the request to a random running node.

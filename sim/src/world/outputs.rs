@@ -6,7 +6,7 @@ use super::network::Packet;
 use super::random_faults::draw_message_fault;
 use super::{Event, HostIndex, World, host_of};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::Violation;
 use crate::rng::mix;
@@ -18,7 +18,7 @@ const HELLO_FAULT_FACTOR: u32 = 8;
 impl World {
     /// Processes all outputs of a node, and checks the node's new state.
     pub(super) fn process_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
-        while let Some(write) = self.poll_node(index, Node::poll_persist) {
+        while let Some(write) = self.poll_node(index, Node::poll_disk_write) {
             self.enqueue_disk_write(index, write);
         }
         while let Some(envelope) = self.poll_node(index, Node::poll_transmit) {
@@ -30,7 +30,7 @@ impl World {
         }
 
         // Report the applied commands before the responses that depend on them.
-        while let Some(change) = self.poll_node(index, Node::poll_progress) {
+        while let Some(change) = self.poll_node(index, Node::poll_state_change) {
             self.handle_state_change(index, &change)?;
         }
         while let Some(response) = self.poll_node(index, Node::poll_response) {
@@ -62,7 +62,7 @@ impl World {
         let mut is_first_to_apply = false;
         match change {
             StateChange::Installed { index: log_index } => {
-                self.run.coverage.mark(Mark::SnapshotInstalled);
+                self.run.coverage.count_situation(Situation::SnapshotInstalled);
                 let event = EventKind::Install { index: *log_index };
                 self.run.record_and_hash(Some(index), event, *log_index);
             }
@@ -96,7 +96,7 @@ impl World {
         let has_expired_under_other_leader =
             self.checker.expiry.check_applied(applied, conditions)?;
         if has_expired_under_other_leader {
-            self.run.coverage.mark(Mark::ExpiredUnderOther);
+            self.run.coverage.count_situation(Situation::ExpiredUnderOther);
         }
         Ok(())
     }
@@ -137,10 +137,10 @@ impl World {
             Subject::Message { from, to, n: self.network.next_message_number(from, to) };
 
         // A cut link loses the message. A clogged link keeps it until the fault ends.
-        let summary = RaftMessage::of(&packet);
+        let summary = RaftMessage::from_packet(&packet);
         let is_cut = self.network.is_cut(from, to);
         let event = if is_cut { EventKind::SendLost(summary) } else { EventKind::Send(summary) };
-        self.run.record_and_hash(Some(from), event, mix(summary.number()));
+        self.run.record_and_hash(Some(from), event, mix(summary.fingerprint()));
         if is_cut {
             return;
         }
@@ -172,8 +172,8 @@ impl World {
             .draw_fault(message_id, |rates, rng| draw_message_fault(rates, rate_factor, rng))?;
 
         self.stability.message_faults += 1;
-        self.run.coverage.fault(fault.kind);
-        let fault_event = EventKind::Troubled(RaftMessage::of(packet), fault);
+        self.run.coverage.count_fault(fault.kind);
+        let fault_event = EventKind::Troubled(RaftMessage::from_packet(packet), fault);
         self.run.record_and_hash(Some(from), fault_event, fault.kind as u64);
         Some(fault)
     }

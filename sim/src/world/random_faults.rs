@@ -48,11 +48,11 @@ const JOINT_CRASH_DELAY_MAX_US: u64 = 30_000;
 
 /// Decides at random whether a message is dropped, duplicated or delayed.
 pub(crate) fn draw_message_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng) -> Option<Fault> {
-    if rng.chance(rates.of(FaultKind::Drop) * rate_factor) {
+    if rng.chance(rates.per_million(FaultKind::Drop) * rate_factor) {
         return Some(Fault::new(FaultKind::Drop));
     }
     for kind in [FaultKind::Duplicate, FaultKind::Reorder] {
-        if rng.chance(rates.of(kind) * rate_factor) {
+        if rng.chance(rates.per_million(kind) * rate_factor) {
             return Some(Fault::new(kind).with_delay_us(rng.between(200, 400_000)));
         }
     }
@@ -61,7 +61,7 @@ pub(crate) fn draw_message_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng)
 
 /// Decides at random whether a node crashes in the middle of a membership change.
 pub(super) fn draw_joint_configuration_crash(rates: &Rates, rng: &mut Rng) -> Option<Fault> {
-    let are_crashes_enabled = rates.of(FaultKind::Crash) > 0;
+    let are_crashes_enabled = rates.per_million(FaultKind::Crash) > 0;
     if !are_crashes_enabled || !rng.chance(FIFTY_PERCENT) {
         return None;
     }
@@ -80,7 +80,9 @@ pub(crate) fn draw_slot_fault(
     leader: Option<u8>,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    let kind = *SLOT_FAULT_KINDS.iter().find(|kind| rng.chance(rates.of(**kind) * rate_factor))?;
+    let kind = *SLOT_FAULT_KINDS
+        .iter()
+        .find(|kind| rng.chance(rates.per_million(**kind) * rate_factor))?;
 
     // A fault affects the leader more often than any other node.
     let random_node = draw_node(node_count, rng);

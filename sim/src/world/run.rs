@@ -92,9 +92,9 @@ impl Run {
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
         let Plan { natural: seed, .. } = plan;
         let (choices, rates) = match fault_source {
-            FaultSource::Drawn(fault_seed, rates) => (Choices::drawn(seed, fault_seed), rates),
+            FaultSource::Drawn(fault_seed, rates) => (Choices::random(seed, fault_seed), rates),
             // A replay injects only the recorded faults, and no random ones.
-            FaultSource::Recorded(schedule) => (Choices::recorded(&schedule), Rates::none()),
+            FaultSource::Recorded(schedule) => (Choices::replay(&schedule), Rates::none()),
         };
         Self {
             plan,
@@ -157,7 +157,7 @@ impl Run {
     /// consequence of an event that does.
     pub fn record(&mut self, node: Option<u8>, event: EventKind) {
         let note = Note { step: self.steps, at_us: self.now_us, node, what: event };
-        self.trace.note(note, |_| None);
+        self.trace.record(note, |_| None);
     }
 
     /// Records and hashes an event that refers to a request or a command.
@@ -172,7 +172,7 @@ impl Run {
     ) {
         self.add_to_hash(hash_input);
         let note = Note { step: self.steps, at_us: self.now_us, node: Some(node), what: event };
-        self.trace.note(note, describe_payload);
+        self.trace.record(note, describe_payload);
     }
 
     /// Adds the end of a network fault or a disk fault to the trace.
@@ -235,7 +235,7 @@ impl Run {
         }
         let fault =
             self.draw_fault(operation, |rates, rng| draw_disk_fault(rates, rate_factor, rng))?;
-        self.coverage.fault(fault.kind);
+        self.coverage.count_fault(fault.kind);
         self.record_and_hash(Some(node), EventKind::Fault(fault), fault.crash_seed());
         Some(fault)
     }

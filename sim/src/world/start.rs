@@ -10,7 +10,7 @@ use super::disk_faults::{RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after
 use super::host::DiskQueue;
 use super::{HashedEvent, HostIndex, ProcessEvent, World};
 use crate::choices::Subject;
-use crate::coverage::Mark;
+use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::{
     CampaignMonitor, DurableState, LastCheck, Violation, damage_was_opened, disk_does_not_open,
@@ -84,7 +84,7 @@ impl World {
         // Without an injected fault, the open may fail only if the disk is damaged or full.
         host.disk = Some(disk);
         if host.disk_faults.is_damaged {
-            self.run.coverage.mark(Mark::DamageRefused);
+            self.run.coverage.count_situation(Situation::DamageRefused);
             let text = "refuses to start, because its disk is damaged";
             self.run.record_text(Some(index), text, HashedEvent::DamagedDisk as u64);
             Ok(())
@@ -99,7 +99,7 @@ impl World {
     /// Schedules another attempt to start a node, after its disk has failed or was full.
     fn retry_start(&mut self, index: HostIndex) {
         if self.hosts[index].disk_faults.is_full {
-            self.run.coverage.mark(Mark::StartRefusedFull);
+            self.run.coverage.count_situation(Situation::StartRefusedFull);
         }
         self.schedule_start(index, RETRY_DELAY_US);
         let event = EventKind::Detail("cannot start, because its disk fails or is full");
@@ -116,7 +116,7 @@ impl World {
         // The disk must still contain everything that the node had synced.
         let host = &mut self.hosts[index];
         host.durable.check_recovered(index, &recovered, None)?;
-        host.durable = DurableState::recovered(&recovered);
+        host.durable = DurableState::from_recovered(&recovered);
 
         // A node without a cluster must bootstrap one first.
         let mut identity = self.recover_identity(index, &recovered)?;
@@ -166,7 +166,7 @@ impl World {
         let last_log_index = recovered.entries.last().map_or(0, |entry| entry.index);
         let has_snapshot = recovered.snapshot.as_ref().is_some_and(|(meta, _)| meta.index > 0);
         if last_log_index > 0 && has_snapshot {
-            self.run.coverage.mark(Mark::StartedFromBoth);
+            self.run.coverage.count_situation(Situation::StartedFromBoth);
         }
 
         // Each process gets its own seed, for example for its election timeouts.

@@ -118,7 +118,7 @@ impl Client {
                 let published = node.published().borrow().clone();
                 let outcome = answers::read(&published.machine, &self.keyspace, &request);
                 // The label tells the checker at which position in the log the read took place.
-                let label = answers::label(&published.machine, published.applied);
+                let label = answers::read_position(&published.machine, published.applied);
                 self.record_answer(call, outcome, Some(label));
             }
             Err(failure) => self.record_failure(call, &failure),
@@ -140,7 +140,7 @@ impl Client {
         loop {
             match self.send(stamp, &action).await {
                 Ok(Success::Applied { reply, .. }) => {
-                    let outcome = answers::written(&request, &reply)
+                    let outcome = answers::from_reply(&request, &reply)
                         .ok_or("the cluster has forgotten a client session")?;
                     self.record_answer(call, outcome, None);
                     break;

@@ -79,7 +79,8 @@ impl Cluster {
             let (member_address, client_address) = (next_address()?, next_address()?);
             nodes.push(DemoNode { member_address, client_address, running: None });
         }
-        let recording = Recording { recorder: Recorder::with_others(), applied: 0, answered: 0 };
+        let recording =
+            Recording { recorder: Recorder::with_unreported_writes(), applied: 0, answered: 0 };
         let shared = Shared {
             handles: Arc::new(Mutex::new(vec![None; NODES])),
             cut_off: Arc::default(),

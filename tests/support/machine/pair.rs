@@ -159,7 +159,7 @@ impl Pair {
                 self.transact(&keyspace, &operations, *make_room, call, recorder)
             }
             ActionStep::Advance => self.apply(Action::Advance, call, recorder, |pair, now| {
-                CommandResult::Advanced(pair.spec.advance(now))
+                CommandResult::Advanced(pair.spec.remove_expired(now))
             }),
             ActionStep::OpenSession => self.open_session(call, recorder),
         }
@@ -225,7 +225,7 @@ impl Pair {
         same("reply of the twin", &self.twin.apply(self.index, stamp, &command), &outcome)?;
 
         let before = self.spec.revision();
-        let now = self.spec.pass(stamp);
+        let now = self.spec.advance_time(stamp);
         let execution = Execution { index: self.index, log_time: now };
         let mut repeats = None;
         let expected = match call {

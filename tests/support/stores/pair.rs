@@ -214,7 +214,7 @@ impl Pair {
         let Some(found) = self.fixture.sweep() else { return Ok(()) };
         let (now, mut expected) = (self.now(), 0);
         loop {
-            match self.spec.advance(now) {
+            match self.spec.remove_expired(now) {
                 0 => return same("swept", &found, &expected),
                 removed => expected += removed,
             }

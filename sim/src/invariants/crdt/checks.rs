@@ -164,7 +164,7 @@ impl WriteLog {
         let assumed_on_all = replica.known_to_all();
         for other in member_nodes.iter().filter(|other| **other != node) {
             let observed = &self.observed[usize::from(*other)];
-            if observed.has_joined && !assumed_on_all.is_within(&observed.received_writes) {
+            if observed.has_joined && !assumed_on_all.is_subset(&observed.received_writes) {
                 return Err(ASSUMED_COVERAGE_IS_RIGHT.broken(format!(
                     "{} assumes that {} knows these writes, but it does not: {}",
                     NodeName(node),

@@ -30,7 +30,7 @@ impl WriteLog {
                 let details = format!("the replica of {} has not joined", NodeName(*node));
                 return Err(SERVES_AFTER_HEALING.broken(details));
             }
-            let has_same_writes = replica.coverage() == first.coverage();
+            let has_same_writes = replica.received_writes() == first.received_writes();
             if !has_same_writes || replica.map().dump() != first.map().dump() {
                 let difference = self.describe_difference((*node, replica), (*first_node, first));
                 return Err(REPLICAS_CONVERGE.broken(difference));
@@ -47,10 +47,10 @@ impl WriteLog {
         converged: &Replica,
         members: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        let received_writes = converged.coverage();
+        let received_writes = converged.received_writes();
         for (key, writes) in &self.writes_by_key {
             let newest_first = || writes.values().rev();
-            let newest_received = newest_first().find(|id| received_writes.covers(**id));
+            let newest_received = newest_first().find(|id| received_writes.contains(**id));
             let newest_surviving = newest_first().find(|id| self.must_survive(id, members));
             let received_stamp = newest_received.map(|id| self.writes[id].stamp);
             let surviving_stamp = newest_surviving.map(|id| self.writes[id].stamp);
@@ -101,8 +101,8 @@ impl WriteLog {
     ) -> String {
         let name = NodeName(node);
         let other_name = NodeName(other_node);
-        let this_writes = replica.coverage();
-        let other_writes = other.coverage();
+        let this_writes = replica.received_writes();
+        let other_writes = other.received_writes();
         let only_other = other_writes.difference(this_writes);
         let only_this = this_writes.difference(other_writes);
         if !only_other.is_empty() || !only_this.is_empty() {

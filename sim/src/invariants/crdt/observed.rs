@@ -40,7 +40,7 @@ impl ObservedReplica {
         self.author != Some(replica.author())
             || self.has_joined != serves_clients(replica)
             || self.entries_hash != replica.map().trie().root()
-            || self.received_writes != *replica.coverage()
+            || self.received_writes != *replica.received_writes()
     }
 
     /// Forgets the state of a replica that has lost data and continues under a new identity.
@@ -74,7 +74,7 @@ impl ObservedReplica {
     }
 
     pub fn has_received(&self, id: WriteId) -> bool {
-        self.received_writes.covers(id)
+        self.received_writes.contains(id)
     }
 
     /// Returns true if the replica has received the write of a key with this stamp, or a newer one.
@@ -90,5 +90,5 @@ impl ObservedReplica {
 
 /// Returns true if a replica has joined the cluster and accepts reads.
 pub(super) fn serves_clients(replica: &Replica) -> bool {
-    replica.shows().is_ok()
+    replica.check_readable().is_ok()
 }

@@ -14,7 +14,7 @@ use plimsoll::node::CrdtHandle;
 use plimsoll::protocol::CrdtStatus;
 
 use super::Run;
-use crate::crdt::SPACES;
+use crate::crdt::REPLICA_KINDS;
 use crate::invariants::{
     NO_ALARM, OPERATION_ENDS, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, Violation,
 };
@@ -90,7 +90,7 @@ impl Run {
     async fn expect_accepted_writes(&mut self) -> Result<(), Violation> {
         let deadline = now() + WRITE_TIME;
         for host_index in self.expected_members() {
-            for replica_kind in SPACES {
+            for replica_kind in REPLICA_KINDS {
                 while !self.shared.try_replica_write(host_index, replica_kind).await {
                     self.advance_time_slot().await?;
                     if now() > deadline {
@@ -133,7 +133,7 @@ impl Run {
 
         // Compare the replicas with each other, and with all recorded writes.
         let state = self.shared.lock();
-        for (position, replica_kind) in SPACES.into_iter().enumerate() {
+        for (position, replica_kind) in REPLICA_KINDS.into_iter().enumerate() {
             let replicas = nodes.iter().map(|node| (node.host_index, &node.replicas[position]));
             let replicas: Vec<_> = replicas.collect();
             state.replica_checker.check_end(replica_kind, &replicas)?;
@@ -147,7 +147,7 @@ impl NodeReplicas {
     async fn read(host_index: u8, crdt: &CrdtHandle) -> Option<Self> {
         let volatile = crdt.replica(ReplicaKind::Volatile).await.ok()?;
         let durable = crdt.replica(ReplicaKind::Durable).await.ok()?;
-        Some(Self { host_index, replicas: [volatile, durable], status: crdt.figures().await? })
+        Some(Self { host_index, replicas: [volatile, durable], status: crdt.status().await? })
     }
 
     /// Returns the id of the node as a CRDT member.

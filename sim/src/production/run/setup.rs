@@ -19,7 +19,7 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
     let mut plan = scenario.plan(seed, None);
 
     // Most clusters start with three nodes. A repeated value is drawn more often.
-    let mut rng = Rng::of(seed, SETTINGS_SEED_SALT);
+    let mut rng = Rng::for_purpose(seed, SETTINGS_SEED_SALT);
     plan.nodes = rng.pick(&[3, 3, 3, 5, 1]);
     plan.spares = rng.pick(&[0, 1, 1, 2]);
 
@@ -47,7 +47,7 @@ pub(in crate::production) fn has_membership_rules(seed: u64) -> bool {
 /// A quarter of the runs have no remote client, a quarter have only remote clients, and the rest
 /// have a mix.
 pub(super) fn draw_remote_clients(plan: &Plan, seed: u64) -> Vec<u8> {
-    let mut rng = Rng::of(seed, REMOTE_CLIENTS_SEED_SALT);
+    let mut rng = Rng::for_purpose(seed, REMOTE_CLIENTS_SEED_SALT);
     let percent = rng.pick(&[0, 50, 50, 100]);
     let clients = 0..u8::try_from(plan.clients).expect("a run has few clients");
     clients.filter(|_| rng.below(100) < percent).collect()
