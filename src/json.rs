@@ -64,13 +64,6 @@ pub(crate) fn from_json(json: Json) -> Option<Value> {
     })
 }
 
-/// Former name of [`parses_losslessly`].
-#[must_use]
-#[deprecated(note = "renamed to `parses_losslessly`")] // TEMPORARY
-pub fn is_kept_by_value(text: &str) -> bool {
-    parses_losslessly(text)
-}
-
 fn from_number(number: &Number) -> Value {
     match number.as_i64() {
         Some(integer) => integer.into(),

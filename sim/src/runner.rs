@@ -13,7 +13,7 @@ use crate::coverage::Coverage;
 use crate::crdt::CrdtWorld;
 use crate::invariants::{Promise, Violation};
 #[allow(deprecated)]
-pub use crate::old_names::RunOptions;
+pub use crate::old_names::Manner;
 pub use crate::panics::quiet_panics;
 use crate::report::Failure;
 use crate::report::text::Replacements;

@@ -188,13 +188,6 @@ pub enum CommandResult {
 }
 
 impl CommandResult {
-    /// Former name of [`CommandResult::is_session_rejection`].
-    #[deprecated(note = "renamed to `is_session_rejection`")] // TEMPORARY
-    #[must_use]
-    pub const fn is_refused_unexecuted(&self) -> bool {
-        self.is_session_rejection()
-    }
-
     /// Returns true if the command was rejected because of an unknown session or an out-of-range
     /// sequence number. The state machine has not executed such a command.
     #[must_use]

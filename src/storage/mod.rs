@@ -49,6 +49,7 @@ pub use batch::{Batch, HardState, StoredEntry};
 pub use blob::SnapshotSink;
 pub use disk::{Disk, DiskError, DiskErrorKind, SECTOR_BYTES, SharedDisk};
 pub use error::{Damage, StorageError};
+#[cfg(feature = "fs")]
 pub(crate) use files::FileRole;
 pub use mem::{MemDisk, UnsyncedChange};
 

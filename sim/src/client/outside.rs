@@ -65,11 +65,6 @@ impl RemoteOperation {
     pub const fn call_index(&self) -> u32 {
         self.open.call_index
     }
-
-    #[deprecated(note = "renamed to `call_index`")] // TEMPORARY
-    pub const fn call(&self) -> u32 {
-        self.call_index()
-    }
 }
 
 impl Clients {

@@ -80,9 +80,6 @@ use scripted_faults::Script;
 
 /// The two replicas of each node: one in memory and one on disk.
 pub(crate) const REPLICA_KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
-#[deprecated(note = "renamed to `REPLICA_KINDS`")] // TEMPORARY
-#[allow(dead_code)]
-pub(crate) const SPACES: [ReplicaKind; 2] = REPLICA_KINDS;
 
 /// Time between the first starts of two successive nodes, in microseconds.
 const NODE_START_INTERVAL_US: u64 = 7_919;
@@ -243,10 +240,4 @@ pub(crate) const fn replica_kind_index(kind: ReplicaKind) -> usize {
         ReplicaKind::Volatile => 0,
         ReplicaKind::Durable => 1,
     }
-}
-
-#[deprecated(note = "renamed to `replica_kind_index`")] // TEMPORARY
-#[allow(dead_code)]
-pub(crate) const fn space_index(kind: ReplicaKind) -> usize {
-    replica_kind_index(kind)
 }

@@ -5,7 +5,7 @@
 
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
-use crate::world::{draw_message_fault, draw_slot_fault};
+use crate::world;
 
 /// Faults that restart a node. A plain crash is listed twice, so that it is picked twice as often.
 pub(super) const RESTART_KINDS: [FaultKind; 4] =
@@ -59,7 +59,7 @@ pub(super) fn draw_slot_fault(rates: &Rates, host_count: u8, rng: &mut Rng) -> O
 /// Draws a fault with the same rates and sizes as for a Raft cluster, or None.
 pub(super) fn draw_ordinary_fault(rates: &Rates, host_count: u8, rng: &mut Rng) -> Option<Fault> {
     let no_leader = None;
-    draw_slot_fault(rates, NORMAL_RATE_FACTOR, u64::from(host_count), no_leader, rng)
+    world::draw_slot_fault(rates, NORMAL_RATE_FACTOR, u64::from(host_count), no_leader, rng)
 }
 
 /// Enlarges a clock jump at random, and in most cases adds a correction after a few seconds.
@@ -77,7 +77,7 @@ pub(super) fn vary_clock_jump(jump: Fault, rng: &mut Rng) -> Fault {
 /// In rare cases, the fault also asks for a crash of the sender, so that the message arrives after
 /// the sender has restarted.
 pub(super) fn draw_message_fault(rates: &Rates, delay_max_us: u64, rng: &mut Rng) -> Option<Fault> {
-    let mut fault = draw_message_fault(rates, NORMAL_RATE_FACTOR, rng)?;
+    let mut fault = world::draw_message_fault(rates, NORMAL_RATE_FACTOR, rng)?;
 
     // Delay some messages until the receiver has long forgotten their context.
     let is_very_late = fault.kind != FaultKind::Drop && rng.chance(LONG_DELAY_PER_MILLION);

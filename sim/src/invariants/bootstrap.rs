@@ -102,20 +102,10 @@ impl BootstrapChecker {
         })
     }
 
-    #[deprecated(note = "renamed to `is_bootstrap_stuck`")] // TEMPORARY
-    pub fn is_pledge_void(&self, id: RaftId, node_exists: impl Fn(RaftId) -> bool) -> bool {
-        self.is_bootstrap_stuck(id, node_exists)
-    }
-
     /// Returns true if any saved bootstrap agreement lists the node as an initial member.
     pub fn is_in_any_agreement(&self, id: RaftId) -> bool {
         let mut founders = self.agreements.values().flat_map(|agreement| &agreement.founders);
         founders.any(|founder| founder.id == id)
-    }
-
-    #[deprecated(note = "renamed to `is_in_any_agreement`")] // TEMPORARY
-    pub fn is_in_any_pledge(&self, id: RaftId) -> bool {
-        self.is_in_any_agreement(id)
     }
 
     /// Returns true if any cluster has started.

@@ -59,11 +59,6 @@ impl ReceivedEntries {
         *last_index = received_index.max(*last_index);
     }
 
-    #[deprecated(note = "renamed to `record_append`")] // TEMPORARY
-    pub fn record(&mut self, envelope: &Envelope) {
-        self.record_append(envelope);
-    }
-
     /// Returns the last index that the node has received from the leader of a term, or 0.
     fn last_index(&self, term: u64) -> u64 {
         self.last_index_by_term.get(&term).copied().unwrap_or(0)
@@ -92,11 +87,6 @@ impl DurableState {
             last_index: recovered.entries.last().map_or(snapshot_index, |entry| entry.index),
             snapshot: snapshot_index,
         }
-    }
-
-    #[deprecated(note = "renamed to `from_recovered`")] // TEMPORARY
-    pub fn recovered(recovered: &Recovered) -> Self {
-        Self::from_recovered(recovered)
     }
 
     /// Records a batch that the node has synced.

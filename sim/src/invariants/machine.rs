@@ -144,11 +144,6 @@ impl StateMachineChecker {
         self.digests.clear();
     }
 
-    #[deprecated(note = "renamed to `reset_after_recovery`")] // TEMPORARY
-    pub fn restart(&mut self, index: u64, log_time: UnixMillis) {
-        self.reset_after_recovery(index, log_time);
-    }
-
     /// Returns the timestamp of the newest command that any node has applied.
     pub const fn log_time(&self) -> UnixMillis {
         self.last_command.log_time

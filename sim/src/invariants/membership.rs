@@ -120,11 +120,6 @@ impl MembershipChecker {
         self.by_index.clear();
     }
 
-    #[deprecated(note = "renamed to `reset_after_recovery`")] // TEMPORARY
-    pub fn clear(&mut self) {
-        self.reset_after_recovery();
-    }
-
     /// Returns true if a group of members is a quorum of the newest configuration.
     ///
     /// `is_included` returns true for the members of the group.
@@ -142,11 +137,6 @@ impl MembershipChecker {
     /// first one.
     pub fn newest_index(&self) -> u64 {
         self.newest.as_ref().map_or(0, |(index, _)| *index)
-    }
-
-    #[deprecated(note = "renamed to `newest_index`")] // TEMPORARY
-    pub fn since(&self) -> u64 {
-        self.newest_index()
     }
 
     /// Returns the voters of the newest configuration; old and new voters if it is joint.

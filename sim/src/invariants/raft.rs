@@ -168,11 +168,6 @@ impl RaftChecker {
         self.last_commit_by_term.clear();
     }
 
-    #[deprecated(note = "renamed to `reset_after_recovery`")] // TEMPORARY
-    pub fn restart(&mut self, last_index: u64) {
-        self.reset_after_recovery(last_index);
-    }
-
     /// Checks that the term and the commit index of a running node have not decreased.
     pub fn check_term_and_commit_grow(
         &self,

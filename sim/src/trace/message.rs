@@ -32,11 +32,6 @@ impl RaftMessage {
         }
     }
 
-    #[deprecated(note = "renamed to `from_packet`")] // TEMPORARY
-    pub(crate) fn of(packet: &Packet) -> Self {
-        Self::from_packet(packet)
-    }
-
     /// Returns a summary that has only a sender, a receiver and a kind.
     const fn header_only(from: RaftId, to: RaftId, kind: &'static str) -> Self {
         Self {

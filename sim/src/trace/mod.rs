@@ -16,7 +16,7 @@ pub use message::{CrdtMessage, RaftMessage};
 
 use crate::names::NodeName;
 #[allow(deprecated)]
-pub use crate::old_names::{CrdtMessage, RaftMessage, What};
+pub use crate::old_names::{Said, Saying, What};
 
 /// Maximum number of events in a trace; the oldest are dropped first.
 ///
@@ -154,11 +154,6 @@ impl Trace {
         if self.print_filter.is_some_and(|filter| filter.selects(note.step, note.node)) {
             println!("{}", note.format_line(look_up_contents));
         }
-    }
-
-    #[deprecated(note = "renamed to `record`")] // TEMPORARY
-    pub(crate) fn note(&mut self, note: Note, describe: impl FnOnce(Payload) -> Option<String>) {
-        self.record(note, describe);
     }
 
     pub(crate) const fn notes(&self) -> &VecDeque<Note> {

@@ -111,11 +111,6 @@ impl<M> Network<M> {
         link.sent_count
     }
 
-    #[deprecated(note = "renamed to `next_message_number`")] // TEMPORARY
-    pub fn count(&mut self, from: u8, to: u8) -> u32 {
-        self.next_message_number(from, to)
-    }
-
     /// Returns true if a fault makes the link lose all messages.
     pub fn is_cut(&self, from: u8, to: u8) -> bool {
         self.links[link_number(from, to)].cut_count > 0
@@ -137,11 +132,6 @@ impl<M> Network<M> {
             link.clogged_messages.push_back(message);
         }
         None
-    }
-
-    #[deprecated(note = "renamed to `pass_unless_clogged`")] // TEMPORARY
-    pub fn hold(&mut self, from: u8, to: u8, message: M) -> Option<M> {
-        self.pass_unless_clogged(from, to, message)
     }
 
     /// Returns the copies of a message that arrive, each with its arrival time in microseconds.
