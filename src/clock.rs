@@ -33,7 +33,7 @@ impl fmt::Debug for UnixMillis {
     }
 }
 
-/// The time at which an input arrives, on two clocks.
+/// The current time on both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
     /// Milliseconds on a clock that does not go back while the process runs.
@@ -54,8 +54,8 @@ pub fn milliseconds_of(seconds: f64) -> f64 {
 
 /// A source of the current time.
 ///
-/// The clock of a store must not go back. The clock of a node can be wrong, because nodes compare
-/// their clocks.
+/// A store needs a clock that never goes back. A node tolerates a wrong clock, because it compares
+/// its clock with those of the other nodes.
 pub trait Clock: Send + Sync {
     /// Returns the current time.
     fn now(&self) -> UnixMillis;

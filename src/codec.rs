@@ -148,7 +148,7 @@ impl Writer {
 
 /// Reads the output of a [`Writer`]. Byte strings share the memory of the input.
 ///
-/// Each method takes a description of the item to read, which becomes part of the error.
+/// Each method takes `what`, a description of the expected item for the error message.
 #[derive(Clone, Debug)]
 pub struct Reader {
     input: Bytes,
@@ -162,7 +162,7 @@ impl Reader {
         Self { input, offset: 0 }
     }
 
-    /// Returns the error that something else was expected at the current position.
+    /// Returns an error which says that `what` was expected at the current position.
     #[must_use]
     pub const fn expected(&self, what: &'static str) -> DecodeError {
         DecodeError { what, offset: self.offset }
@@ -174,14 +174,14 @@ impl Reader {
         self.input.len() - self.offset
     }
 
-    /// Reads one byte.
+    /// Reads one byte. `what` names the byte in the error message.
     pub fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         let byte = *self.input.get(self.offset).ok_or(self.expected(what))?;
         self.offset += 1;
         Ok(byte)
     }
 
-    /// Reads an unsigned varint in its shortest form.
+    /// Reads an unsigned varint, and rejects padded encodings. `what` names the number in errors.
     pub fn unsigned(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         varint_at(&self.input, &mut self.offset).ok_or(self.expected(what))
     }
@@ -220,7 +220,7 @@ impl Reader {
         Ok(slice)
     }
 
-    /// Reads a length and a byte string.
+    /// Reads a length-prefixed byte string. `what` names the string in the error message.
     pub fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
         let length = self.count(1, what)?;
         self.raw(length, what)
@@ -232,7 +232,7 @@ impl Reader {
         String::from_utf8(bytes.into()).map_err(|_| self.expected(what))
     }
 
-    /// Reads an optional number.
+    /// Reads an optional number. `what` names the number in the error message.
     pub fn optional(&mut self, what: &'static str) -> Result<Option<u64>, DecodeError> {
         self.optional_with(what, |reader| reader.unsigned(what))
     }
@@ -250,7 +250,7 @@ impl Reader {
         }
     }
 
-    /// Checks that the input has no further bytes.
+    /// Returns an error with the description `what` if unread bytes remain.
     pub fn finish(self, what: &'static str) -> Result<(), DecodeError> {
         if self.remaining() == 0 { Ok(()) } else { Err(self.expected(what)) }
     }

@@ -5,6 +5,7 @@
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::clock::{UnixMillis, milliseconds_of};
@@ -13,9 +14,16 @@ use crate::hlc::HybridTime;
 use crate::limits::{KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, TTL_MS_MAX};
 use crate::value::Value;
 
-/// Largest wall time and incarnation that a [`StampVersion`] can contain.
+/// Largest wall time that fits into a [`StampVersion`].
 const WALL_MAX: u64 = (1 << 48) - 1;
+/// Largest incarnation (number of starts of a member) that fits into a [`StampVersion`].
 const INCARNATION_MAX: u64 = (1 << 40) - 1;
+
+// Positions of the big-endian fields within a `StampVersion`.
+const WALL_BYTES: Range<usize> = 0..6;
+const LOGICAL_BYTES: Range<usize> = 6..10;
+const MEMBER_BYTES: Range<usize> = 10..18;
+const INCARNATION_BYTES: Range<usize> = 18..23;
 
 /// A key of an entry: UTF-8 text of 1 to [`KEY_BYTES_MAX`] bytes without a NUL byte.
 ///
@@ -92,14 +100,15 @@ impl fmt::Debug for Key {
 ///   hexadecimal digits. Sorting the texts gives the order of the writes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Version {
-    /// The store has no versions.
+    /// The placeholder version of every entry in a store that does not track versions.
     Unversioned,
-    /// The number of a change in a store with a single order of changes.
+    /// The version in a store that numbers its changes consecutively, such as a Raft store.
     Numbered {
-        /// A random number. It changes when a store is created or restored, because its revisions can
-        /// then repeat.
+        /// A random number that changes when the store is created or restored.
+        ///
+        /// A restored store can reuse revisions. The epoch keeps old and new versions distinct.
         epoch: u64,
-        /// The number of the change. Each change of the store increases it.
+        /// Sequence number of the change that wrote the entry.
         revision: u64,
     },
     /// The timestamp and author of a write to a CRDT store.
@@ -109,44 +118,46 @@ pub enum Version {
 /// The version of an entry in a CRDT store: the time of the write on a hybrid logical clock, and the
 /// member that wrote. Versions are ordered by time, then by member.
 ///
-/// The incarnation counts the starts of a member. The type has 48 bits for the wall time, which last
-/// until the year 10889, and 40 bits for the incarnation. Larger numbers become the largest possible.
+/// A version also contains the member's incarnation, which counts how often the member has started.
+/// The wall time is capped at 48 bits (the year 10889), and the incarnation at 40 bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StampVersion([u8; 23]);
 
 impl StampVersion {
-    /// Creates a version from the time and author of a write.
+    /// Creates the version of a write that `member` made at `time`, in its start number
+    /// `incarnation`.
     #[must_use]
     pub fn new(time: HybridTime, member: u64, incarnation: u64) -> Self {
         let mut bytes = [0; 23];
-        bytes[..6].copy_from_slice(&time.wall.0.min(WALL_MAX).to_be_bytes()[2..]);
-        bytes[6..10].copy_from_slice(&time.logical.to_be_bytes());
-        bytes[10..18].copy_from_slice(&member.to_be_bytes());
-        bytes[18..].copy_from_slice(&incarnation.min(INCARNATION_MAX).to_be_bytes()[3..]);
+        bytes[WALL_BYTES].copy_from_slice(&time.wall.0.min(WALL_MAX).to_be_bytes()[2..]);
+        bytes[LOGICAL_BYTES].copy_from_slice(&time.logical.to_be_bytes());
+        bytes[MEMBER_BYTES].copy_from_slice(&member.to_be_bytes());
+        bytes[INCARNATION_BYTES]
+            .copy_from_slice(&incarnation.min(INCARNATION_MAX).to_be_bytes()[3..]);
         Self(bytes)
     }
 
     /// Returns the time of the write.
     #[must_use]
     pub fn time(self) -> HybridTime {
-        let logical = u32::from_be_bytes(self.0[6..10].try_into().expect("four bytes"));
-        HybridTime { wall: UnixMillis(self.number(0..6)), logical }
+        let logical = u32::from_be_bytes(self.0[LOGICAL_BYTES].try_into().expect("four bytes"));
+        HybridTime { wall: UnixMillis(self.number(WALL_BYTES)), logical }
     }
 
-    /// Returns the id of the member that wrote.
+    /// Returns the id of the member that made the write.
     #[must_use]
     pub fn member(self) -> u64 {
-        self.number(10..18)
+        self.number(MEMBER_BYTES)
     }
 
-    /// Returns the incarnation of the member at the time of the write.
+    /// Returns the writing member's incarnation: a counter that grows each time the member starts.
     #[must_use]
     pub fn incarnation(self) -> u64 {
-        self.number(18..23)
+        self.number(INCARNATION_BYTES)
     }
 
     /// Returns the big-endian number in a range of bytes.
-    fn number(self, range: std::ops::Range<usize>) -> u64 {
+    fn number(self, range: Range<usize>) -> u64 {
         self.0[range].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 }
@@ -157,12 +168,12 @@ impl Version {
     /// # Errors
     /// `INVALID` if the text differs from the form that [`Version`] prints.
     pub fn parse(text: &str) -> Result<Self> {
-        // `0`, `<epoch>-<revision>`, or `<wall time>-<logical time>-<member>-<incarnation>`.
         let parsed = match text.matches('-').count() {
             0 => (text == "0").then_some(Self::Unversioned),
-            1 => Self::parse_numbered(text),
-            _ => Self::parse_stamped(text),
+            1 => Self::parse_numbered(text), // <epoch>-<revision>
+            _ => Self::parse_stamped(text),  // <wall time>-<logical time>-<member>-<incarnation>
         };
+        // Accept only the exact text that the version prints as.
         parsed.filter(|version| version.to_string() == text).ok_or_else(|| {
             Error::invalid(format!(
                 "{text:?} is not a version; use the unchanged version of an entry"
@@ -228,14 +239,17 @@ impl Ttl {
         if is_too_long {
             return Err(Self::too_long(&format!("{seconds} seconds")));
         }
-        let milliseconds = milliseconds_of(seconds);
+        if seconds == 0.0 {
+            return Ok(None);
+        }
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "checked above"
         )]
-        let milliseconds = if seconds == 0.0 { 0 } else { (milliseconds as u64).max(1) };
-        Self::from_ms(milliseconds)
+        let rounded_up_ms = milliseconds_of(seconds) as u64;
+        // A tiny ttl must not become 0, which means that the entry never expires.
+        Self::from_ms(rounded_up_ms.max(1))
     }
 
     /// Creates a time to live from milliseconds. Returns None for 0, which means that the entry does
@@ -287,7 +301,7 @@ pub struct PutOptions {
     pub condition: Condition,
 }
 
-/// An entry of a store. `V` is a Rust type if the caller has converted the value.
+/// An entry of a store. The value is a dynamic [`Value`], unless the caller has converted it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<V = Value> {
     /// The key.
@@ -379,7 +393,7 @@ pub struct Page {
     /// The key of the last item, or an empty string. Pass it to [`ListQuery::after()`] to get the next
     /// page.
     pub cursor: String,
-    /// Whether there are more entries. A page with fewer items than its limit can have a successor.
+    /// Whether more entries follow this page. This can be true even if the page is not full.
     pub has_more: bool,
 }
 
@@ -406,7 +420,7 @@ pub enum Operation {
     Check {
         /// The key.
         key: Key,
-        /// [`Condition::Absent`] or [`Condition::Version`].
+        /// The state that the key must have: [`Condition::Absent`] or [`Condition::Version`].
         condition: Condition,
     },
 }
@@ -420,7 +434,7 @@ impl Operation {
         }
     }
 
-    /// Returns the condition for the current state of the key.
+    /// Returns the precondition that the key must meet for the operation to succeed.
     #[must_use]
     pub fn condition(&self) -> Condition {
         match self {
@@ -440,7 +454,7 @@ pub enum OperationResult {
     Put(Entry),
     /// A delete found an entry (`true`) or not (`false`).
     Deleted(bool),
-    /// The condition of a check held.
+    /// A check found the key in the required state.
     Checked,
 }
 
@@ -481,7 +495,7 @@ pub struct Event {
 /// All changes of one revision to the keys that a watch observes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The revision. A new watch can continue after it.
+    /// Version of the store after these changes. A new watch can resume from this version.
     pub revision: Version,
     /// The changes in order.
     pub events: Vec<Event>,
@@ -509,8 +523,12 @@ mod tests {
         assert_eq!(version.to_string(), "0000000000000abc-7");
 
         let time = HybridTime { wall: UnixMillis(1_700_000_000_000), logical: 2 };
-        let stamp = StampVersion::new(time, 0xa1, 3);
-        assert_eq!((stamp.time(), stamp.member(), stamp.incarnation()), (time, 0xa1, 3));
+        let member = 0xa1;
+        let incarnation = 3;
+        let stamp = StampVersion::new(time, member, incarnation);
+        assert_eq!(stamp.time(), time);
+        assert_eq!(stamp.member(), member);
+        assert_eq!(stamp.incarnation(), incarnation);
         let stamped = Version::Stamped(stamp);
         assert_eq!(stamped.to_string(), "018bcfe56800-00000002-00000000000000a1-0000000003");
 
@@ -548,15 +566,16 @@ mod tests {
     #[test]
     fn timestamp_versions_sort_like_their_texts_and_have_24_bytes() {
         let numbers = [0, 1, 9, 10, 0xff, 0x100, 0x00ff_ffff];
-        let stamps = numbers.iter().flat_map(|wall| {
-            numbers.iter().flat_map(move |member| {
-                [0, 7].map(|logical| {
-                    let time = HybridTime { wall: UnixMillis(*wall), logical };
-                    StampVersion::new(time, *member, wall ^ member)
-                })
-            })
-        });
-        let stamps: Vec<_> = stamps.collect();
+        let mut stamps = Vec::new();
+        for wall in numbers {
+            for member in numbers {
+                for logical in [0, 7] {
+                    let time = HybridTime { wall: UnixMillis(wall), logical };
+                    let incarnation = wall ^ member; // Any number that varies will do.
+                    stamps.push(StampVersion::new(time, member, incarnation));
+                }
+            }
+        }
         let key = |stamp: &StampVersion| (stamp.time(), stamp.member(), stamp.incarnation());
         let text = |stamp: &StampVersion| Version::Stamped(*stamp).to_string();
         for (a, b) in stamps.iter().flat_map(|a| stamps.iter().map(move |b| (a, b))) {

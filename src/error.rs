@@ -40,7 +40,7 @@ pub enum ErrorKind {
     Timeout,
     /// There are too many operations at the same time.
     RateLimited,
-    /// The error has no kind. Only scripts create such errors.
+    /// A script has created the error without giving a kind.
     Unknown,
 }
 
@@ -75,6 +75,7 @@ impl ErrorKind {
             Self::Conflict => "Conflict",
             Self::Timeout => "Timeout",
             Self::RateLimited => "RateLimited",
+            // A script that sets no kind gets an empty name back.
             Self::Unknown => "",
         }
     }
@@ -135,13 +136,13 @@ struct Inner {
     kind: ErrorKind,
     message: String,
     outcome: Option<Outcome>,
-    /// Overrides the default of the kind.
+    /// Whether a retry can succeed. If None, the error's kind decides.
     retryable: Option<bool>,
     details: Details,
 }
 
 impl Error {
-    /// Creates an error without details or outcome.
+    /// Creates an error from a kind and a message.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         let message = message.into();
         Self(Box::new(Inner {
@@ -208,32 +209,32 @@ impl Error {
         self
     }
 
-    /// Sets the outcome of a failed write.
+    /// Records whether the failed write may have changed the store.
     ///
     /// # Panics
-    /// If the outcome is unknown, but an error of this kind always means that nothing was written.
+    /// If `outcome` is unknown for a kind such as `Conflict`, which implies that nothing was written.
     #[must_use]
     pub fn with_outcome(mut self, outcome: Outcome) -> Self {
         use ErrorKind::{Canceled, Internal, Timeout, Unavailable};
         let can_be_unknown = matches!(self.0.kind, Timeout | Unavailable | Canceled | Internal);
-        assert!(
-            outcome == Outcome::None || can_be_unknown,
-            "{:?} cannot have an unknown outcome",
-            self.0.kind
-        );
+        if outcome == Outcome::Unknown {
+            assert!(can_be_unknown, "{:?} cannot have an unknown outcome", self.0.kind);
+        }
         self.0.outcome = Some(outcome);
         self.0.details.insert("outcome".to_owned(), outcome.as_str().into());
         self
     }
 
-    /// Sets the outcome of a failed write, unless the error has one already.
+    /// Records whether the failed write may have changed the store, unless that is already
+    /// recorded.
     #[must_use]
     pub fn or_outcome(self, outcome: Outcome) -> Self {
         if self.0.outcome.is_some() { self } else { self.with_outcome(outcome) }
     }
 
-    /// Sets whether a retry can succeed, instead of the default of the kind. An error with an unknown
-    /// outcome is still not retryable.
+    /// Marks the error as retryable or not, regardless of its kind.
+    ///
+    /// A write with an unknown outcome is still never retryable.
     #[must_use]
     pub fn with_retryable(mut self, retryable: bool) -> Self {
         self.0.retryable = Some(retryable);
@@ -259,7 +260,7 @@ impl Error {
         &self.0.message
     }
 
-    /// Returns the effect of a failed write, or None for the error of a read.
+    /// Returns whether the failed write may have changed the store, or None if a read failed.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
         self.0.outcome

@@ -43,7 +43,7 @@ pub const CLIENT_SESSIONS_MAX: usize = 10_000;
 /// writes.
 pub const SESSION_REPLIES_MAX: u64 = 1_024;
 
-/// Maximum revision in a snapshot. It leaves half of all numbers for later changes.
+/// Maximum revision in a snapshot: half of `u64::MAX`, so that later writes cannot overflow it.
 pub const REVISION_MAX: u64 = u64::MAX >> 1;
 
 /// Maximum number of revisions that a store keeps for watches.
@@ -73,7 +73,7 @@ pub const CONFIG_NODES_MAX: usize = 100_000;
 /// Maximum depth of nested lists and mappings in a configuration file.
 pub const CONFIG_DEPTH_MAX: usize = 64;
 
-/// Maximum length of the namespace, and of the name, in an entry id, in bytes.
+/// Maximum length of each part of an entry id (`namespace:name`), in bytes.
 pub const ENTRY_ID_PART_BYTES_MAX: usize = 128;
 
 /// Maximum length of the name of a node or failure domain, in bytes.
@@ -82,34 +82,39 @@ pub const NODE_NAME_BYTES_MAX: usize = 128;
 /// Maximum length of a regular expression in a policy, in bytes.
 pub const POLICY_PATTERN_BYTES_MAX: usize = 1_024;
 
-/// Maximum size of a value for `json.encode`, in bytes of its canonical encoding.
+/// Maximum size of a value that `json.encode` accepts, in bytes of the engine's binary encoding.
 pub const JSON_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum length of the name of an SQL table or column, in bytes. PostgreSQL truncates longer
 /// names.
 pub const IDENTIFIER_BYTES_MAX: usize = 63;
 
-/// Maximum size of the JSON in a row that the engine reads, in bytes. Every value within
-/// [`VALUE_BYTES_MAX`] fits, because its JSON is at most 11 times as long as its encoding.
+/// Maximum size of the JSON that the engine reads from an SQL row, in bytes.
+///
+/// Every value within [`VALUE_BYTES_MAX`] fits, because a value's JSON is at most 11 times as long
+/// as its binary encoding.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of queued writes of an SQLite database, and of writes in one transaction. Further
 /// writes wait.
 pub const SQLITE_WRITES_MAX: usize = 1_024;
 
-/// Maximum number of simultaneous reads of an SQLite database on blocking threads, and of open read
-/// connections. Lists, and reads that wait for a lock, use such threads. Further reads wait.
+/// Maximum number of SQLite reads that run on blocking threads at once. Further reads wait.
+///
+/// A `list`, or a read that waits for a lock, needs a blocking thread. The same limit applies to
+/// the open read connections of a database.
 pub const SQLITE_BLOCKING_READS_MAX: usize = 8;
 
-/// Maximum number of nested values for `json.encode` and `json.decode`. This is the limit of
-/// `serde_json`.
+/// Maximum nesting depth for `json.encode` and `json.decode`. This is the limit of `serde_json`.
 pub const JSON_DEPTH_MAX: usize = 127;
 
 /// Maximum length of a namespace of the `KV` API, in bytes.
 pub const KV_NAMESPACE_BYTES_MAX: usize = 512;
 
-/// Maximum length of a key in the `KV` API, in bytes. If `KV` uses a store, the encoded key must
-/// also fit into [`KEY_BYTES_MAX`].
+/// Maximum length of a key in the `KV` API, in bytes.
+///
+/// If `KV` keeps its data in a store, the key that it writes to the store must also fit into
+/// [`KEY_BYTES_MAX`].
 pub const KV_KEY_BYTES_MAX: usize = 1_024;
 
 /// Maximum size of a value in the `KV` API, in bytes. If `KV` uses a store, [`VALUE_BYTES_MAX`]
@@ -125,11 +130,12 @@ pub const KV_PAGE_KEYS_DEFAULT: usize = 1_000;
 /// Maximum number of keys on a page of the `KV` API. A larger `limit` counts as this.
 pub const KV_PAGE_KEYS_MAX: usize = 10_000;
 
-/// Size of names and metadata after which a page of the `KV` API ends, in bytes. A full page of the
-/// longest names fits.
+/// Size of key names and metadata after which a page of the `KV` API ends, in bytes.
+///
+/// Without metadata, this is enough for [`KV_PAGE_KEYS_MAX`] names of the maximum length.
 pub const KV_PAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Maximum number of waiting and running calls of a PostgreSQL database. Further calls fail.
+/// Maximum number of queued or running accesses to a PostgreSQL database. Further accesses fail.
 pub const POSTGRES_ACCESSES_MAX: usize = 4_096;
 
 /// Maximum number of connections to a PostgreSQL database: the largest valid `max_open`.
@@ -147,11 +153,13 @@ pub const SANDBOX_MEMORY_BYTES_MIN: usize = 1 << 20;
 /// Default time limit of a sandbox, in milliseconds.
 pub const SANDBOX_TIME_MS_DEFAULT: u64 = 5_000;
 
-/// Time after its time limit at which the host abandons a script that does not stop, in
-/// milliseconds.
+/// Extra time that a script gets to stop after it has timed out, in milliseconds. The host then
+/// abandons the script.
 pub const SANDBOX_GRACE_MS: u64 = 1_000;
 
-/// Maximum size of a script in a sandbox, in bytes. The time limit does not apply to the compiler.
+/// Maximum size of a script in a sandbox, in bytes.
+///
+/// This bounds the time to compile the script, which the sandbox's time limit does not cover.
 pub const SANDBOX_SOURCE_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum length of a Lua pattern in a sandbox, in bytes.
@@ -164,13 +172,13 @@ pub const SANDBOX_FORMAT_ARGUMENTS_MAX: usize = 64;
 pub const SANDBOX_DATE_FORMAT_BYTES_MAX: usize = 256;
 
 /// Maximum number of requests that wait at a Raft node. Further requests fail.
-pub const RAFT_REQUESTS_MAX: usize = reachable(4_096, 256);
+pub const RAFT_REQUESTS_MAX: usize = if IS_SIMULATION { 256 } else { 4_096 };
 
 /// Maximum number of simultaneous disk writes of a Raft node.
 pub const RAFT_PERSISTS_MAX: usize = 8;
 
 /// Maximum size of the log entries in one Raft message, in bytes. A larger entry is sent alone.
-pub const RAFT_MESSAGE_BYTES_MAX: u64 = reachable(1 << 20, 8 << 10) as u64;
+pub const RAFT_MESSAGE_BYTES_MAX: u64 = if IS_SIMULATION { 8 << 10 } else { 1 << 20 };
 
 /// Maximum number of unacknowledged messages from a leader to one member.
 pub const RAFT_INFLIGHT_MESSAGES_MAX: usize = 64;
@@ -181,17 +189,20 @@ pub const RAFT_UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// Size of the log entries in memory at which a node takes a snapshot, in bytes.
 pub const RAFT_LOG_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum size of a snapshot that stays in memory, in bytes.
+/// Maximum size of a snapshot that a node caches in memory for lagging members, in bytes.
+///
+/// A larger snapshot is in memory only while the node sends it.
 pub const RAFT_SNAPSHOT_KEPT_BYTES: u64 = 1 << 20;
 
-/// Size of the part of a snapshot in one message, in bytes.
+/// Size of the chunks in which a leader sends a snapshot, in bytes.
 pub const RAFT_CHUNK_BYTES: usize = 256 << 10;
 
-/// Maximum number of unacknowledged snapshot parts to one member.
+/// Maximum number of snapshot chunks that a leader sends to a member without an acknowledgement.
 pub const RAFT_CHUNKS_MAX: u64 = 4;
 
-/// Interval at which an idle leader writes the time to the log while entries can expire, in
-/// milliseconds.
+/// Interval at which an idle leader appends the current time to the Raft log, in milliseconds.
+///
+/// Keys expire by the time in the log, so the leader does this only while some key can expire.
 pub const RAFT_STAMP_PERIOD_MS: u64 = 10_000;
 
 /// Maximum number of nodes that create a cluster together.
@@ -203,7 +214,10 @@ pub const RAFT_MEMBERS_MAX: usize = 64;
 /// Maximum number of log entries that a learner may lack when it becomes a voter.
 pub const RAFT_PROMOTION_LAG_MAX: u64 = 1_024;
 
-/// Range of timestamps that a hybrid logical clock reserves with one disk write, in milliseconds.
+/// Distance by which a hybrid logical clock persists an upper bound ahead of its timestamps, in
+/// milliseconds.
+///
+/// After a restart, the clock continues from that bound, so it never repeats a timestamp.
 pub const CLOCK_RESERVE_MS: u64 = 1_000;
 
 /// Age at which a node discards another node's clock report, in milliseconds.
@@ -213,27 +227,28 @@ pub const CLOCK_REPORT_MS_MAX: u64 = 60_000;
 /// milliseconds.
 pub const CRDT_CLOCK_BOUND_MS_DEFAULT: u64 = 5_000;
 
-/// Default `crdt.max_tombstones`. A replica with more tombstones rejects new keys and deletes.
+/// Default `crdt.max_tombstones`. A replica with more tombstones refuses to add or delete keys.
 pub const CRDT_TOMBSTONES_DEFAULT: usize = 1_000_000;
 
 /// Maximum size of the entries in one message between replicas, in bytes. A larger entry is sent
 /// alone.
 pub const CRDT_CHUNK_BYTES: usize = 256 << 10;
 
-/// Maximum number of hash trie nodes in one message between replicas.
+/// Maximum number of hash trie paths that two replicas compare in one message.
 pub const CRDT_PATHS_MAX: usize = 256;
 
-/// Maximum number of changed keys that wait for gossip. The next sync sends the rest.
+/// Maximum number of changed keys in a replica's send queue. Further changes reach the other
+/// replicas with the next sync.
 pub const CRDT_QUEUE_KEYS_MAX: usize = 100_000;
 
-/// Maximum number of replaced writes of a key in one message. The next sync sends the rest.
+/// Maximum number of ids of overwritten writes that a replica sends along with a key's newest
+/// write. The next sync sends the rest.
 pub const CRDT_SUPERSEDED_MAX: usize = 1_024;
 
-/// Maximum number of rejected entries that a replica remembers. It rejects entries with a timestamp
-/// in the future.
+/// Maximum number of writes with a future timestamp that a replica remembers for a later retry.
 pub const CRDT_REFUSED_MAX: usize = 10_000;
 
-/// Maximum number of simultaneous disk writes of a durable replica.
+/// Maximum number of log records that a durable replica writes to disk at the same time.
 pub const CRDT_RECORDS_MAX: usize = 8;
 
 /// Maximum size of a membership packet, in bytes.
@@ -245,15 +260,17 @@ pub const GOSSIP_ADDRESS_BYTES_MAX: usize = 512;
 /// Maximum size of the metadata that a node publishes by gossip, in bytes.
 pub const GOSSIP_ABOUT_BYTES_MAX: usize = 1_024;
 
-/// Maximum number of nodes that gossip knows.
+/// Maximum number of peers that a node tracks in the gossip protocol.
 pub const GOSSIP_PEERS_MAX: usize = 4_096;
 
-/// Maximum size of an entry that gossip sends, in bytes. Gossip announces larger entries, and nodes
-/// request them.
+/// Maximum size of an entry that a node pushes to its peers, in bytes.
+///
+/// A node only announces a larger entry, and its peers then fetch the entry.
 pub const GOSSIP_PUSHED_BYTES_MAX: usize = 8 << 10;
 
-/// Maximum size of the entries that a node gossips at the same time, in bytes. The next sync sends
-/// the rest.
+/// Maximum total size of a node's rumors (recent writes that it still gossips), in bytes.
+///
+/// Further writes reach the other nodes with the next sync.
 pub const GOSSIP_RUMOR_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum size of a frame on a connection, in bytes.
@@ -266,55 +283,59 @@ pub const HANDSHAKE_MS_MAX: u64 = 5_000;
 pub const GREETING_TEXT_BYTES_MAX: usize = 1_024;
 
 /// Maximum number of messages that wait at a node. Further senders wait.
-pub const NODE_INBOX_MAX: usize = reachable(4_096, 64);
+pub const NODE_INBOX_MAX: usize = if IS_SIMULATION { 64 } else { 4_096 };
 
-/// Maximum number of calls that wait for the replicas of a node. Further callers wait.
-pub const CRDT_INBOX_MAX: usize = reachable(4_096, 64);
+/// Maximum number of calls in the inbox of a node's CRDT replicas. Further callers wait for room.
+pub const CRDT_INBOX_MAX: usize = if IS_SIMULATION { 64 } else { 4_096 };
 
-/// Maximum number of namespaces whose `durable` setting the nodes compare.
+/// Maximum number of CRDT namespaces for which a node announces its `durable` setting.
+///
+/// Nodes compare these announcements to detect conflicting configurations.
 pub const CRDT_CLAIMS_MAX: usize = 64;
 
-/// Maximum size of the messages that wait for the replicas of a node, in bytes. The node drops
+/// Maximum size of the messages in the inbox of a node's CRDT replicas, in bytes. The node drops
 /// further messages, and their senders repeat them.
-pub const CRDT_INBOX_BYTES_MAX: usize = reachable(64 << 20, 128 << 10);
+pub const CRDT_INBOX_BYTES_MAX: usize = if IS_SIMULATION { 128 << 10 } else { 64 << 20 };
 
 /// Size of the records that a durable replica writes and syncs together, in bytes. A single record
 /// can be larger.
 pub const CRDT_BATCH_BYTES: usize = 16 << 20;
 
-/// Maximum size of a log record of the durable replica, in bytes. The node saves a snapshot instead
-/// of a larger record.
+/// Maximum size of a record in the on-disk log of a CRDT replica, in bytes.
+///
+/// If a record would be larger, the node saves a snapshot instead.
 pub const CRDT_RECORD_BYTES_MAX: u64 = 256 << 20;
 
-/// Size of the durable replica's log from which a snapshot can replace it, in bytes.
+/// Minimum size of a CRDT replica's on-disk log before a snapshot may replace the log, in bytes.
 pub const CRDT_SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 
 /// Maximum number of connections to each address of a node. It is lower if the process cannot open
 /// enough files. The node closes further connections.
-pub const CONNECTIONS_MAX: usize = reachable(4_096, 64);
+pub const CONNECTIONS_MAX: usize = if IS_SIMULATION { 64 } else { 4_096 };
 
-/// Maximum size of the messages that wait for a member, in bytes. The node drops further messages,
-/// and repeats them later.
-pub const LINK_BYTES_MAX: usize = reachable(64 << 20, 40 << 10);
+/// Maximum size of the send queue for one member, in bytes.
+///
+/// The node drops messages that do not fit. The protocols retransmit lost messages.
+pub const LINK_BYTES_MAX: usize = if IS_SIMULATION { 40 << 10 } else { 64 << 20 };
 
 /// Maximum time that a request of a client waits at a node, in milliseconds. A longer timeout
 /// counts as this.
 pub const CLIENT_TIMEOUT_MS_MAX: u64 = 600_000;
 
 /// Maximum number of unanswered requests on a client connection. Further requests wait.
-pub const CLIENT_REQUESTS_MAX: usize = reachable(1_024, 16);
+pub const CLIENT_REQUESTS_MAX: usize = if IS_SIMULATION { 16 } else { 1_024 };
 
 /// Maximum size of the unanswered requests on a client connection, in bytes. Further requests wait.
-pub const CLIENT_REQUEST_BYTES_MAX: usize = reachable(16 << 20, 32 << 10);
+pub const CLIENT_REQUEST_BYTES_MAX: usize = if IS_SIMULATION { 32 << 10 } else { 16 << 20 };
 
 /// Maximum size of the unsent responses on a client connection, in bytes. Further requests wait.
-pub const CLIENT_ANSWER_BYTES_MAX: usize = reachable(16 << 20, 32 << 10);
+pub const CLIENT_ANSWER_BYTES_MAX: usize = if IS_SIMULATION { 32 << 10 } else { 16 << 20 };
 
 /// Maximum number of watches on a client connection. Further watches fail.
-pub const CLIENT_WATCHES_MAX: usize = reachable(1_024, 8);
+pub const CLIENT_WATCHES_MAX: usize = if IS_SIMULATION { 8 } else { 1_024 };
 
 /// Size of the unread changes of a watch at which the node pauses it, in bytes.
-pub const CLIENT_WATCH_BYTES_MAX: usize = reachable(8 << 20, 16 << 10);
+pub const CLIENT_WATCH_BYTES_MAX: usize = if IS_SIMULATION { 16 << 10 } else { 8 << 20 };
 
 /// Maximum number of simultaneous backups of a node by clients. Further backups fail.
 pub const CLIENT_BACKUPS_MAX: usize = 2;
@@ -338,7 +359,7 @@ pub const HTTP_PROBE_MS_MAX: u64 = 900;
 /// Size of a segment of the write-ahead log, in bytes. A larger batch has a segment of its own.
 pub const SEGMENT_BYTES: usize = 16 << 20;
 
-/// Maximum size of the identity of a data folder, in bytes.
+/// Maximum size of the identity record, which says which node owns a data folder, in bytes.
 pub const IDENTITY_BYTES_MAX: usize = 4_096;
 
 /// Maximum length of a line in a history file, in bytes.
@@ -374,8 +395,6 @@ pub const LOG_LINES_MAX: usize = 4_096;
 /// Maximum size of a batch in the write-ahead log, in bytes.
 pub const BATCH_BYTES_MAX: usize = 1 << 30;
 
-/// Returns the limit of a queue or connection. Builds of the simulator use a smaller one, which its
-/// short runs can reach.
-const fn reachable(limit: usize, simulated: usize) -> usize {
-    if cfg!(small_limits) { simulated } else { limit }
-}
+/// True in builds of the simulator. They use small limits for queues and connections, so that short
+/// runs reach these limits.
+const IS_SIMULATION: bool = cfg!(small_limits);

@@ -1,11 +1,11 @@
-//! New files and folders, which only their owner can read, whatever the umask. What exists keeps its
-//! mode.
+//! Creates files and folders that only their owner can access, regardless of the umask. Existing
+//! files and folders keep their mode.
 
 #[cfg(feature = "fs")]
 use std::fs::File;
 use std::fs::{DirBuilder, OpenOptions};
 
-/// Options for opening a file. One that they create is private.
+/// Returns open options with which a new file is accessible only to its owner.
 pub(crate) fn file_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     #[cfg(unix)]
@@ -13,7 +13,7 @@ pub(crate) fn file_options() -> OpenOptions {
     options
 }
 
-/// A builder of private folders.
+/// Returns a builder for folders that are accessible only to their owner.
 pub(crate) fn folder_builder() -> DirBuilder {
     let mut builder = DirBuilder::new();
     #[cfg(unix)]
@@ -21,8 +21,9 @@ pub(crate) fn folder_builder() -> DirBuilder {
     builder
 }
 
-/// Gives a new file the owner and the mode of another one, as far as this process may. So a command that `root`
-/// runs does not lock the owner of a folder out, and a folder that was opened to others stays open to them.
+/// Gives the file `new` the owner and the mode of `model`, as far as this process is permitted to.
+///
+/// Otherwise, a file that `root` creates in a data folder would lock out the folder's users.
 #[cfg(feature = "fs")]
 pub(crate) fn copy_owner_and_mode(model: &File, new: &File) {
     #[cfg(unix)]

@@ -4,8 +4,11 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// Returns text in which nothing controls a terminal. Newlines and tabs stay; other control
-/// characters and bytes that are not UTF-8 are escaped. JSON stays JSON.
+const DEL: char = '\x7f';
+
+/// Escapes control characters and invalid UTF-8, so that the bytes are safe to print on a terminal.
+///
+/// Newlines and tabs stay. If the input is valid JSON, so is the result.
 #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the command line uses it"))]
 pub fn visible(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
@@ -14,8 +17,8 @@ pub fn visible(bytes: &[u8]) -> String {
             match c {
                 '\n' | '\t' => text.push(c),
                 c if !controls_terminal(c) => text.push(c),
-                // JSON text stays JSON: it has no `\x`, and may contain only DEL of these characters.
-                c if c.is_ascii() && c != '\x7f' => {
+                // DEL gets a `\u` escape below: it can occur in JSON, where `\x` is invalid.
+                c if c.is_ascii() && c != DEL => {
                     push_formatted(&mut text, format_args!("\\x{:02x}", u32::from(c)))
                 }
                 c => {
@@ -32,13 +35,14 @@ pub fn visible(bytes: &[u8]) -> String {
     text
 }
 
-/// Returns whether bytes are UTF-8 that shows as itself on one line of a terminal.
+/// Returns true if the bytes are UTF-8 text without control characters.
 pub fn is_printable(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|text| !text.chars().any(controls_terminal))
 }
 
-/// Returns the word that a shell reads as these bytes: in single quotes, or as `$'...'` of bash, zsh
-/// and ksh if they are not printable.
+/// Quotes bytes as one shell argument.
+///
+/// Printable text gets single quotes. Other bytes need the `$'...'` syntax of bash, zsh and ksh.
 pub fn shell_word(bytes: &[u8]) -> String {
     if let Ok(text) = std::str::from_utf8(bytes)
         && is_printable(bytes)
@@ -64,7 +68,7 @@ pub fn shell_word(bytes: &[u8]) -> String {
     word
 }
 
-/// Returns the word that a shell reads as these bytes, in quotes only if it needs them.
+/// Formats bytes as one shell argument, with quotes only if they are necessary.
 pub fn shell_argument(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-+,:@%".contains(byte);
     match std::str::from_utf8(bytes) {
@@ -73,7 +77,7 @@ pub fn shell_argument(bytes: &[u8]) -> String {
     }
 }
 
-/// Returns a path for a command line. One that starts with a dash would be an option there.
+/// Formats a path as a shell argument. Prepends `./` if the path would look like an option.
 pub fn shell_path(path: &Path) -> String {
     let bytes = path.as_os_str().as_encoded_bytes();
     match bytes {
@@ -82,12 +86,14 @@ pub fn shell_path(path: &Path) -> String {
     }
 }
 
-/// Control characters, and those that reverse the direction of the text after them.
+/// Returns true for control characters, and for characters that change the text direction.
 fn controls_terminal(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Three octal digits for each byte: shells disagree on how many digits follow `\x`.
+/// Appends each byte as an octal escape, such as `\033`.
+///
+/// Hexadecimal escapes are not portable: shells disagree on how many digits follow `\x`.
 fn push_octal(word: &mut String, bytes: &[u8]) {
     for byte in bytes {
         push_formatted(word, format_args!("\\{byte:03o}"));
