@@ -9,7 +9,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::registry::{Registry, Unit};
 
-use super::families::{Families, Label};
+use super::metric_writer::{Label, MetricWriter};
 use crate::gossip::Lag;
 use crate::node::{
     ConnectionKind, ConnectionRejection, DetailedStatus, NodeHandle, RequestKind, RequestResult,
@@ -20,17 +20,17 @@ use crate::raft::{RaftId, Role};
 /// Content type of the format.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// State of a node at one moment.
+/// The sources from which one scrape of `/metrics` is encoded.
 #[derive(Debug)]
-pub(super) struct Exposition {
+pub(super) struct NodeMetrics {
     pub node: NodeHandle,
-    /// None if the node does not respond.
-    pub figures: Option<DetailedStatus>,
+    /// Status that the node reported, or None if the node did not respond.
+    pub details: Option<DetailedStatus>,
     /// Size of the node's files. None if the node has no files, or if they cannot be read.
     pub folder_bytes: Option<u64>,
 }
 
-impl Exposition {
+impl NodeMetrics {
     pub fn encode(self) -> String {
         let mut registry = Registry::with_prefix("plimsoll");
         registry.register_collector(Box::new(self));
@@ -40,41 +40,41 @@ impl Exposition {
     }
 }
 
-impl Collector for Exposition {
+impl Collector for NodeMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut families = Families(encoder);
-        let is_running = i64::from(self.figures.is_some());
-        families.gauge("running", "1 if the node responds, else 0", None, is_running)?;
-        if let Some(figures) = &self.figures {
-            write_node(figures, &mut families)?;
-            if let Phase::Member(status) = &figures.status.phase {
-                write_raft(status, &mut families)?;
-                write_members(status, &mut families)?;
-                write_clocks(status, figures, &mut families)?;
+        let mut writer = MetricWriter(encoder);
+        let is_running = i64::from(self.details.is_some());
+        writer.gauge("running", "1 if the node responds, else 0", None, is_running)?;
+        if let Some(details) = &self.details {
+            write_node(details, &mut writer)?;
+            if let Phase::Member(status) = &details.status.phase {
+                write_raft(status, &mut writer)?;
+                write_members(status, &mut writer)?;
+                write_clocks(status, details, &mut writer)?;
                 let help = "Size of the log entries in memory";
-                families.gauge("log", help, Some(Unit::Bytes), figures.log_bytes)?;
+                writer.gauge("log", help, Some(Unit::Bytes), details.log_bytes)?;
             }
-            if let Some(crdt) = &figures.status.crdt {
-                write_replicas(crdt, &mut families)?;
-                write_tombstones(crdt, &mut families)?;
-                write_lags(crdt, &mut families)?;
-                write_disputes(crdt, &mut families)?;
-                write_gossip(crdt, &mut families)?;
+            if let Some(crdt) = &details.status.crdt {
+                write_replicas(crdt, &mut writer)?;
+                write_tombstones(crdt, &mut writer)?;
+                write_lags(crdt, &mut writer)?;
+                write_durability_conflicts(crdt, &mut writer)?;
+                write_gossip(crdt, &mut writer)?;
             }
         }
         if let Some(bytes) = self.folder_bytes {
             let help = "Size of the files of the node";
-            families.gauge("data_directory", help, Some(Unit::Bytes), bytes)?;
+            writer.gauge("data_directory", help, Some(Unit::Bytes), bytes)?;
         }
-        self.write_data(&mut families)?;
-        self.write_connections(&mut families)?;
-        self.write_requests(&mut families)?;
-        self.write_work(&mut families)
+        self.write_store_counts(&mut writer)?;
+        self.write_connections(&mut writer)?;
+        self.write_requests(&mut writer)?;
+        self.write_raft_activity(&mut writer)
     }
 }
 
-fn write_node(figures: &DetailedStatus, families: &mut Families<'_>) -> fmt::Result {
-    let status = &figures.status;
+fn write_node(details: &DetailedStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let status = &details.status;
     let (id, cluster) = match &status.phase {
         Phase::Member(member) => (member.raft.id.to_string(), member.cluster.to_string()),
         Phase::Founding(_) => (String::new(), String::new()),
@@ -85,13 +85,13 @@ fn write_node(figures: &DetailedStatus, families: &mut Families<'_>) -> fmt::Res
         ("cluster", &cluster),
         ("version", env!("CARGO_PKG_VERSION")),
     ];
-    families.gauges("node_info", "Always 1; the labels describe the node", None, [(labels, 1)])?;
+    writer.gauges("node_info", "Always 1; the labels describe the node", None, [(labels, 1)])?;
     let in_cluster = i64::from(matches!(status.phase, Phase::Member(_)));
     let help = "1 after the node has joined or created a cluster, else 0";
-    families.gauge("in_cluster", help, None, in_cluster)
+    writer.gauge("in_cluster", help, None, in_cluster)
 }
 
-fn write_raft(status: &MemberStatus, families: &mut Families<'_>) -> fmt::Result {
+fn write_raft(status: &MemberStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let raft = &status.raft;
     let roles = [
         (Role::Follower, "follower"),
@@ -100,10 +100,10 @@ fn write_raft(status: &MemberStatus, families: &mut Families<'_>) -> fmt::Result
         (Role::Leader, "leader"),
     ];
     let roles = roles.map(|(role, name)| ([("role", name)], i64::from(role == raft.role)));
-    families.gauges("raft_role", "1 for the current role, else 0", None, roles)?;
+    writer.gauges("raft_role", "1 for the current role, else 0", None, roles)?;
     let leader = raft.leader.map(|leader| (leader.to_string(), name_of(status, leader)));
     let leader = leader.iter().map(|(id, name)| ([("id", id.as_str()), ("name", *name)], 1));
-    families.gauges("raft_leader", "Always 1, for the leader that the node knows", None, leader)?;
+    writer.gauges("raft_leader", "Always 1, for the leader that the node knows", None, leader)?;
     for (name, help, value) in [
         ("raft_term", "Current term", raft.term),
         ("raft_commit_index", "Last committed index that the node knows", raft.commit),
@@ -111,18 +111,13 @@ fn write_raft(status: &MemberStatus, families: &mut Families<'_>) -> fmt::Result
         ("raft_last_index", "Last index in the log", raft.last_index),
         ("log_entries", "Log entries in memory", raft.last_index + 1 - raft.first_index),
     ] {
-        families.gauge(name, help, None, value)?;
+        writer.gauge(name, help, None, value)?;
     }
-    families.gauge(
-        "requests_waiting",
-        "Requests in the queue of the engine",
-        None,
-        raft.waiting,
-    )?;
-    families.gauge("writes_unsynced", "Batches that are not yet on disk", None, raft.unsynced)
+    writer.gauge("requests_waiting", "Requests in the queue of the engine", None, raft.waiting)?;
+    writer.gauge("writes_unsynced", "Batches that are not yet on disk", None, raft.unsynced)
 }
 
-fn write_members(status: &MemberStatus, families: &mut Families<'_>) -> fmt::Result {
+fn write_members(status: &MemberStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let (mut roles, mut unreachable) = (Vec::new(), Vec::new());
     let ids: Vec<_> = status.members.keys().map(|id| (*id, id.to_string())).collect();
     for (id, id_text) in &ids {
@@ -134,84 +129,85 @@ fn write_members(status: &MemberStatus, families: &mut Families<'_>) -> fmt::Res
         let unreachable_ms = member.and_then(|member| member.away_ms).unwrap_or(0);
         unreachable.push(([id_label, name_label], to_seconds(unreachable_ms)));
     }
-    families.gauges("member", "Always 1, for each member of the cluster", None, roles)?;
+    writer.gauges("member", "Always 1, for each member of the cluster", None, roles)?;
     let help = "Time since the member became unreachable, or 0";
-    families.gauges("member_away", help, Some(Unit::Seconds), unreachable)
+    writer.gauges("member_away", help, Some(Unit::Seconds), unreachable)
 }
 
 fn write_clocks(
     status: &MemberStatus,
-    figures: &DetailedStatus,
-    families: &mut Families<'_>,
+    details: &DetailedStatus,
+    writer: &mut MetricWriter<'_>,
 ) -> fmt::Result {
-    let members = figures.clock_offsets_ms.iter();
-    let members: Vec<_> =
-        members.map(|(id, ms)| (id.to_string(), name_of(status, *id), *ms)).collect();
-    let offsets = members.iter().map(|(id, name, offset_ms)| {
+    let mut member_offsets = Vec::new();
+    for (id, offset_ms) in &details.clock_offsets_ms {
+        member_offsets.push((id.to_string(), name_of(status, *id), *offset_ms));
+    }
+    let offsets = member_offsets.iter().map(|(id, name, offset_ms)| {
         ([("id", id.as_str()), ("name", *name)], *offset_ms as f64 / 1_000.0)
     });
     let help = "Time by which the clock of the member is ahead of this node's clock";
-    families.gauges("clock_offset", help, Some(Unit::Seconds), offsets)?;
-    let is_refused = i64::from(figures.is_clock_refused);
+    writer.gauges("clock_offset", help, Some(Unit::Seconds), offsets)?;
+    let is_refused = i64::from(details.is_clock_refused);
     let help = "1 while the node may not lead because of its clock, else 0";
-    families.gauge("clock_refused", help, None, is_refused)
+    writer.gauge("clock_refused", help, None, is_refused)
 }
 
-/// Returns a value of each CRDT replica, with the replica's label.
-fn replica_values(
-    figures: &CrdtStatus,
+/// Returns one sample for each CRDT replica: a label with the replica's kind, and `value(replica)`.
+fn replica_samples(
+    crdt: &CrdtStatus,
     value: fn(&ReplicaStatus) -> u64,
 ) -> impl Iterator<Item = ([Label<'_>; 1], u64)> {
-    figures.spaces.iter().map(move |(space, replica)| ([("space", space.as_str())], value(replica)))
+    crdt.spaces.iter().map(move |(space, replica)| ([("space", space.as_str())], value(replica)))
 }
 
-fn write_replicas(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
-    let values = |value: fn(&ReplicaStatus) -> u64| replica_values(figures, value);
+fn write_replicas(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let values = |value: fn(&ReplicaStatus) -> u64| replica_samples(crdt, value);
     let help = "1 if the replica serves requests, else 0";
-    families.gauges("crdt_joined", help, None, values(|it| it.status.has_joined.into()))?;
+    writer.gauges("crdt_joined", help, None, values(|it| it.status.has_joined.into()))?;
     let help = "1 after the replica has synchronized with all members, else 0";
-    families.gauges("crdt_whole", help, None, values(|it| it.status.is_whole.into()))?;
+    writer.gauges("crdt_whole", help, None, values(|it| it.status.is_whole.into()))?;
     let help = "Keys in the replica, including deleted and expired ones";
-    families.gauges("crdt_registers", help, None, values(|it| it.status.registers as u64))?;
+    writer.gauges("crdt_registers", help, None, values(|it| it.status.registers as u64))?;
     let help = "Gapless ranges of writes that the replica has received";
-    families.gauges("crdt_coverage_runs", help, None, values(|it| it.coverage_runs as u64))?;
+    writer.gauges("crdt_coverage_runs", help, None, values(|it| it.coverage_runs as u64))?;
     let help = "Log index of the last membership change that the replica knows";
-    families.gauges("crdt_epoch", help, None, values(|it| it.status.epoch))?;
+    writer.gauges("crdt_epoch", help, None, values(|it| it.status.epoch))?;
     let help = "Different writes with the same version";
-    families.counters("crdt_faults", help, None, values(|it| it.status.faults))?;
+    writer.counters("crdt_faults", help, None, values(|it| it.status.faults))?;
     let help = "Received writes that were rejected because of their time";
-    families.counters("crdt_from_future", help, None, values(|it| it.status.from_future))?;
+    writer.counters("crdt_from_future", help, None, values(|it| it.status.from_future))?;
     let help = "Replicas with the same writes but different data";
-    families.counters("crdt_divergences", help, None, values(|it| it.status.divergences))?;
+    writer.counters("crdt_divergences", help, None, values(|it| it.status.divergences))?;
     let help = "Writes that were rejected because the clocks differ too much";
-    families.counter("crdt_clock_refusals", help, figures.clock_refusals)?;
+    writer.counter("crdt_clock_refusals", help, crdt.clock_refusals)?;
     let help = "Unix time up to which the node may create versions without another disk write";
-    families.gauge("crdt_reserved", help, Some(Unit::Seconds), figures.reserved.as_seconds())
+    writer.gauge("crdt_reserved", help, Some(Unit::Seconds), crdt.reserved.as_seconds())
 }
 
-fn write_tombstones(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
-    let tombstones = replica_values(figures, |it| it.status.tombstones as u64);
+fn write_tombstones(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let tombstones = replica_samples(crdt, |it| it.status.tombstones as u64);
     let help = "Deleted and expired keys that the replica still remembers";
-    families.gauges("crdt_tombstones", help, None, tombstones)?;
-    let blocking_counts = replica_values(figures, |it| it.status.blocking.len() as u64);
+    writer.gauges("crdt_tombstones", help, None, tombstones)?;
+    let blocking_counts = replica_samples(crdt, |it| it.status.blocking.len() as u64);
     let help = "Members that prevent the removal of tombstones";
-    families.gauges("crdt_blocking_members", help, None, blocking_counts)?;
+    writer.gauges("crdt_blocking_members", help, None, blocking_counts)?;
     let mut members = Vec::new();
-    for (space, replica) in &figures.spaces {
+    for (space, replica) in &crdt.spaces {
         let ids = replica.status.blocking.iter();
         members.extend(ids.map(|id| (space.as_str(), format!("{:016x}", id.0))));
     }
     let blocking = members.iter().map(|(space, id)| ([("space", *space), ("id", id.as_str())], 1));
     let help = "Always 1, for each member that prevents the removal of tombstones";
-    families.gauges("crdt_blocking", help, None, blocking)?;
-    let removed = replica_values(figures, |replica| replica.status.dropped);
-    families.counters("crdt_tombstones_dropped", "Tombstones that were removed", None, removed)
+    writer.gauges("crdt_blocking", help, None, blocking)?;
+    let removed = replica_samples(crdt, |replica| replica.status.dropped);
+    writer.counters("crdt_tombstones_dropped", "Tombstones that were removed", None, removed)
 }
 
-/// Writes how far the CRDT replicas of this node and of each other member differ.
-fn write_lags(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
+/// Exports the replication lag between this node's CRDT replicas and those of each other member.
+fn write_lags(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let mut lags = Vec::new();
-    for (space, replica) in &figures.spaces {
+    for (space, replica) in &crdt.spaces {
         let members = replica.lags.iter();
         lags.extend(members.map(|(id, lag)| (space.as_str(), format!("{:016x}", id.0), lag)));
     }
@@ -220,82 +216,81 @@ fn write_lags(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result 
             .map(move |(space, id, lag)| ([("space", *space), ("id", id.as_str())], value(lag)))
     };
     let help = "Writes of the member that this replica lacks";
-    families.gauges("crdt_missing_writes", help, None, values(|lag| lag.missing))?;
+    writer.gauges("crdt_missing_writes", help, None, values(|lag| lag.missing))?;
     let help = "Writes that the member has not confirmed";
-    families.gauges("crdt_unconfirmed_writes", help, None, values(|lag| lag.unconfirmed))?;
+    writer.gauges("crdt_unconfirmed_writes", help, None, values(|lag| lag.unconfirmed))?;
     let time_apart = values(|lag| lag.apart_ms).map(|(labels, ms)| (labels, to_seconds(ms)));
     let help = "Time since both replicas had the same writes";
-    families.gauges("crdt_apart", help, Some(Unit::Seconds), time_apart)?;
+    writer.gauges("crdt_apart", help, Some(Unit::Seconds), time_apart)?;
     let report_age = values(|lag| lag.told_ms).map(|(labels, ms)| (labels, to_seconds(ms)));
     let help = "Time since the last report of the member";
-    families.gauges("crdt_told", help, Some(Unit::Seconds), report_age)
+    writer.gauges("crdt_told", help, Some(Unit::Seconds), report_age)
 }
 
-/// Writes the keyspaces that are durable on some nodes and volatile on others.
-fn write_disputes(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
-    // A node refuses calls on a namespace if most members configure the opposite.
+/// Exports the namespaces that are configured as durable on some nodes and as volatile on others.
+fn write_durability_conflicts(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let flag = |is_set| if is_set { "true" } else { "false" };
-    let disputes = figures.disputes.iter().map(|dispute| {
+    let conflicts = crdt.disputes.iter().map(|conflict| {
         let labels = [
-            ("namespace", dispute.keyspace.as_str()),
-            ("durable", flag(dispute.durable)),
-            ("refused", flag(dispute.is_refused)),
+            ("namespace", conflict.keyspace.as_str()),
+            ("durable", flag(conflict.durable)),
+            ("refused", flag(conflict.is_refused)),
         ];
-        (labels, dispute.others.len())
+        (labels, conflict.others.len())
     });
     let help = "Nodes that configure another value of durable for the namespace";
-    families.gauges("crdt_disputed", help, None, disputes)
+    writer.gauges("crdt_disputed", help, None, conflicts)
 }
 
-fn write_gossip(figures: &CrdtStatus, families: &mut Families<'_>) -> fmt::Result {
-    let nodes = figures.sights.iter();
-    let nodes: Vec<_> = nodes.map(|node| (format!("{:016x}", node.member.0), node)).collect();
-    let up = nodes.iter().map(|(id, node)| {
-        ([("id", id.as_str()), ("address", node.address.as_str())], i64::from(node.is_up))
+fn write_gossip(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let peers = crdt.sights.iter();
+    let peers: Vec<_> = peers.map(|peer| (format!("{:016x}", peer.member.0), peer)).collect();
+    let up = peers.iter().map(|(id, peer)| {
+        ([("id", id.as_str()), ("address", peer.address.as_str())], i64::from(peer.is_up))
     });
-    families.gauges("gossip_up", "1 if the node responds to gossip, else 0", None, up)?;
-    families.counter("gossip_malformed", "Unreadable gossip messages", figures.malformed)?;
+    writer.gauges("gossip_up", "1 if the node responds to gossip, else 0", None, up)?;
+    writer.counter("gossip_malformed", "Unreadable gossip messages", crdt.malformed)?;
     let help = "Gossip messages that were dropped because the queue was full";
-    families.counter("gossip_lost", help, figures.lost)
+    writer.counter("gossip_lost", help, crdt.lost)
 }
 
-/// Metrics that are available even if the node does not respond.
-impl Exposition {
-    fn write_data(&self, families: &mut Families<'_>) -> fmt::Result {
+// These metrics come from shared memory, so they are available even if the node does not respond.
+impl NodeMetrics {
+    fn write_store_counts(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
         let (entries, sessions) = {
-            let published = self.node.published();
-            let published = published.borrow();
-            (published.machine.len(), published.machine.sessions_len())
+            let latest_state = self.node.published();
+            let state_machine = &latest_state.borrow().machine;
+            (state_machine.len(), state_machine.sessions_len())
         };
-        families.gauge("entries", "Entries in all kv.raft stores", None, entries)?;
+        writer.gauge("entries", "Entries in all kv.raft stores", None, entries)?;
         let help = "Client sessions in the replicated state";
-        families.gauge("sessions", help, None, sessions)?;
+        writer.gauge("sessions", help, None, sessions)?;
         let watches = self.node.metrics().watches.value();
-        families.gauge("watches", "Open watches on this node", None, watches)
+        writer.gauge("watches", "Open watches on this node", None, watches)
     }
 
-    fn write_connections(&self, families: &mut Families<'_>) -> fmt::Result {
+    fn write_connections(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
         let metrics = self.node.metrics();
-        let label = |side: ConnectionKind| [("side", side.as_str())];
-        let open = ConnectionKind::ALL.map(|side| (label(side), metrics.connections(side).value()));
-        families.gauges("connections", "Open connections", None, open)?;
+        let label = |kind: ConnectionKind| [("side", kind.as_str())];
+        let open = ConnectionKind::ALL.map(|kind| (label(kind), metrics.connections(kind).value()));
+        writer.gauges("connections", "Open connections", None, open)?;
         let rejected = ConnectionRejection::ALL
             .map(|reason| ([("reason", reason.as_str())], metrics.rejections(reason).value()));
-        families.counters("connections_refused", "Rejected connections", None, rejected)?;
+        writer.counters("connections_refused", "Rejected connections", None, rejected)?;
         let help = "Failed attempts to connect to members";
-        families.counter("connects_failed", help, metrics.connects_failed.value())?;
-        // A connection between members carries messages in one direction only.
+        writer.counter("connects_failed", help, metrics.connects_failed.value())?;
+        // Client connections carry data both ways. Connections between members are one-way.
         let sent = [ConnectionKind::ToMember, ConnectionKind::FromClient];
-        let sent = sent.map(|side| (label(side), metrics.sent(side).value()));
+        let sent = sent.map(|kind| (label(kind), metrics.sent(kind).value()));
         let help = "Bytes sent, before encryption";
-        families.counters("sent", help, Some(Unit::Bytes), sent)?;
+        writer.counters("sent", help, Some(Unit::Bytes), sent)?;
         let received = [ConnectionKind::FromMember, ConnectionKind::FromClient];
-        let received = received.map(|side| (label(side), metrics.received(side).value()));
+        let received = received.map(|kind| (label(kind), metrics.received(kind).value()));
         let help = "Bytes received, after decryption";
-        families.counters("received", help, Some(Unit::Bytes), received)
+        writer.counters("received", help, Some(Unit::Bytes), received)
     }
 
-    fn write_requests(&self, families: &mut Families<'_>) -> fmt::Result {
+    fn write_requests(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
         let metrics = self.node.metrics();
         let completed = RequestKind::ALL.into_iter().flat_map(|operation| {
             RequestResult::ALL.map(|outcome| {
@@ -303,14 +298,14 @@ impl Exposition {
                 (labels, metrics.requests(operation, outcome).value())
             })
         });
-        families.counters("requests", "Completed requests", None, completed)?;
+        writer.counters("requests", "Completed requests", None, completed)?;
         let durations = RequestKind::ALL.map(|operation| {
             ([("operation", operation.as_str())], metrics.request_times(operation))
         });
-        families.duration_histograms("request", "Duration of requests", durations)
+        writer.duration_histograms("request", "Duration of requests", durations)
     }
 
-    fn write_work(&self, families: &mut Families<'_>) -> fmt::Result {
+    fn write_raft_activity(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
         let metrics = self.node.metrics();
         for (name, help, counter) in [
             ("commands_applied", "Commands that the node has applied", &metrics.applied),
@@ -329,15 +324,15 @@ impl Exposition {
                 &metrics.snapshots_installed,
             ),
         ] {
-            families.counter(name, help, counter.value())?;
+            writer.counter(name, help, counter.value())?;
         }
         for (name, help, durations) in [
             ("durable_write", "Time to write and sync a batch", &metrics.durable_times),
             ("apply", "Duration of engine steps that applied commands", &metrics.apply_times),
         ] {
-            families.histogram(name, help, Some(Unit::Seconds), durations)?;
+            writer.histogram(name, help, Some(Unit::Seconds), durations)?;
         }
-        families.histogram("batch_entries", "Log entries per batch", None, &metrics.batch_entries)
+        writer.histogram("batch_entries", "Log entries per batch", None, &metrics.batch_entries)
     }
 }
 

@@ -16,7 +16,7 @@
 //! 2. Simultaneous requests to `/readyz` share one confirmation by the cluster.
 
 mod exposition;
-mod families;
+mod metric_writer;
 mod readiness;
 mod serve;
 

@@ -13,18 +13,22 @@ use crate::limits::HTTP_PROBE_MS_MAX;
 use crate::node::NodeHandle;
 use crate::raft::Request;
 
-/// Time limit of the read. It is shorter than the limit of the probe, because the node reports the
-/// reason of a failure with a short delay. A majority normally responds within milliseconds.
+/// Timeout of the Raft read that confirms readiness. A majority normally responds in milliseconds.
+///
+/// It ends 200 ms before the HTTP probe times out, so that the node can still report why the read
+/// failed.
 const READ_TIMEOUT: Duration = Duration::from_millis(HTTP_PROBE_MS_MAX - 200);
 
-/// Checks whether a node is ready. Clones share the check in progress.
+/// Checks whether a node is ready to serve requests. Concurrent callers share one check.
 #[derive(Clone, Debug)]
 pub(super) struct Readiness {
     node: NodeHandle,
-    /// Receiver of the last check that was started. Its value is None while the check is in
-    /// progress.
-    last_check: Arc<Mutex<Option<watch::Receiver<Option<CheckResult>>>>>,
+    /// The most recent readiness check, or None before the first one.
+    last_check: Arc<Mutex<Option<Check>>>,
 }
+
+/// Receives the result of a readiness check. Holds None while the check is running.
+type Check = watch::Receiver<Option<CheckResult>>;
 
 /// Ok if the node is ready, otherwise the reason.
 type CheckResult = Result<(), String>;
@@ -34,37 +38,36 @@ impl Readiness {
         Self { node, last_check: Arc::default() }
     }
 
-    /// Returns the result of the current check, or of a new one. Takes at most
-    /// [`HTTP_PROBE_MS_MAX`].
+    /// Checks whether the node is ready, within [`HTTP_PROBE_MS_MAX`]. Joins a running check if
+    /// possible.
     pub async fn check(&self) -> CheckResult {
-        let mut result = self.current_check();
-        match result.wait_for(Option::is_some).await {
+        let mut check = self.join_or_start_check();
+        match check.wait_for(Option::is_some).await {
             Ok(result) => result.clone().expect("wait_for has checked this"),
             Err(_) => Err("the check was interrupted".to_owned()),
         }
     }
 
-    /// Returns the check in progress, or starts a new one. A check runs to its end even if the
-    /// caller goes away, because other callers may wait for it.
-    fn current_check(&self) -> watch::Receiver<Option<CheckResult>> {
-        // Each check asks a majority of the nodes, so probes that arrive meanwhile share its result.
+    /// Returns the running readiness check, or starts a new one.
+    ///
+    /// A check runs to its end even if its caller goes away, because other callers may wait for it.
+    fn join_or_start_check(&self) -> Check {
         let mut last_check = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(result) = last_check.as_ref() {
-            // An error means that the task of this check has ended.
-            let is_running = result.has_changed().is_ok() && result.borrow().is_none();
-            if is_running {
-                return result.clone();
+        if let Some(check) = last_check.as_ref() {
+            let is_task_alive = check.has_changed().is_ok();
+            if is_task_alive && check.borrow().is_none() {
+                return check.clone();
             }
         }
-        let (sender, result) = watch::channel(None);
-        *last_check = Some(result.clone());
+        let (sender, check) = watch::channel(None);
+        *last_check = Some(check.clone());
         let node = self.node.clone();
         tokio::spawn(async move {
             let result = read_from(&node).await;
-            // If all callers have gone away, nobody needs the result.
+            // Sending fails only if all callers have gone away.
             _ = sender.send(Some(result));
         });
-        result
+        check
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::exposition::{self, Exposition};
+use super::exposition::{self, NodeMetrics};
 use super::readiness::Readiness;
 use crate::limits::{
     HTTP_CONNECTION_MS_MAX, HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PROBE_MS_MAX,
@@ -34,7 +34,7 @@ const PATHS: &[&str] = &[METRICS, LIVEZ, READYZ];
 const CONNECTION_TIMEOUT: Duration = Duration::from_millis(HTTP_CONNECTION_MS_MAX);
 /// Time limit for the request line and the headers.
 const HEADER_TIMEOUT: Duration = Duration::from_millis(HTTP_CONNECTION_MS_MAX / 2);
-/// Time limit for each question to the node.
+/// Maximum time to wait for the node's status, or for the size of its files.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(HTTP_PROBE_MS_MAX);
 /// Pause after the operating system could not accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -46,8 +46,8 @@ pub(super) struct Service {
     pub readiness: Readiness,
     /// Folder with the files of the node.
     pub folder: Option<Arc<Path>>,
-    /// Allows one request at a time to read the folder. If the disk hangs, only one thread waits
-    /// for it.
+    /// Lets only one request at a time measure the data folder, so a hanging disk blocks one
+    /// thread.
     pub folder_lock: Arc<Semaphore>,
 }
 
@@ -103,16 +103,16 @@ impl Service {
         }
         Ok(match path {
             METRICS => self.metrics().await,
-            LIVEZ => probe_response(self.figures().await.map(drop)),
+            LIVEZ => probe_response(self.node_status().await.map(drop)),
             _ => probe_response(self.readiness.check().await),
         })
     }
 
     async fn metrics(&self) -> HttpResponse {
-        let figures = self.figures().await.ok();
+        let details = self.node_status().await.ok();
         let folder_bytes = self.folder_bytes().await;
-        let exposition = Exposition { node: self.node.clone(), figures, folder_bytes };
-        let mut response = Response::new(Full::from(exposition.encode()));
+        let metrics = NodeMetrics { node: self.node.clone(), details, folder_bytes };
+        let mut response = Response::new(Full::from(metrics.encode()));
         let content_type = HeaderValue::from_static(exposition::CONTENT_TYPE);
         response.headers_mut().insert(CONTENT_TYPE, content_type);
         response
@@ -130,10 +130,10 @@ impl Service {
         timeout(PROBE_TIMEOUT, size).await.ok()?.ok()?
     }
 
-    /// Returns the state of the node, or the reason why it does not respond.
-    async fn figures(&self) -> Result<DetailedStatus, String> {
+    /// Returns the status of the node, or the reason why the node does not respond.
+    async fn node_status(&self) -> Result<DetailedStatus, String> {
         match timeout(PROBE_TIMEOUT, self.node.detailed_status()).await {
-            Ok(Some(figures)) => Ok(figures),
+            Ok(Some(details)) => Ok(details),
             Ok(None) => Err(format!("the node has stopped: {}", self.node.stopped().await)),
             Err(_) => Err(format!("the node did not respond within {HTTP_PROBE_MS_MAX} ms")),
         }

@@ -11,11 +11,13 @@ use crate::node::Histogram;
 /// Name and value of a label.
 pub(super) type Label<'a> = (&'static str, &'a str);
 
-/// Writer of metrics. Each method writes one metric; the plural ones write a value for each set of
-/// labels.
-pub(super) struct Families<'a>(pub DescriptorEncoder<'a>);
+/// Writes metrics in the OpenMetrics format.
+///
+/// `gauge` and `counter` write a single value. `gauges` and `counters` write a value for each set
+/// of labels.
+pub(super) struct MetricWriter<'a>(pub DescriptorEncoder<'a>);
 
-impl Families<'_> {
+impl MetricWriter<'_> {
     pub fn gauge(
         &mut self,
         name: &str,
