@@ -19,8 +19,8 @@ use clap::ValueEnum as _;
 use tokio::task::JoinSet;
 
 use super::args::{BenchArgs, BenchOperation};
+use super::open_store::OpenStore;
 use super::output::{progress, say, warning};
-use super::session::Session;
 use super::signals::StopSignal;
 use super::{Exit, stdout};
 use crate::entry::{Condition, ListQuery, PutOptions, Version};
@@ -47,7 +47,7 @@ struct Benchmark {
 
 /// Latencies and failures of one client, or of all clients.
 #[derive(Default)]
-struct Measured {
+struct Measurements {
     latencies_us: Vec<u32>,
     failures: u64,
     last_failure: Option<Error>,
@@ -56,26 +56,32 @@ struct Measured {
 
 /// Runs `plimsoll bench`.
 pub async fn bench(args: BenchArgs) -> Result<Exit> {
-    let session = Session::open(&args.location, &args.store).await?;
-    let benchmark = Arc::new(Benchmark::new(session.store.clone(), &args)?);
+    let opened = OpenStore::open(&args.location, &args.store).await?;
+    let benchmark = Arc::new(Benchmark::new(opened.store.clone(), &args)?);
 
     // The measurement ends early after a signal, or if the program that reads the output has ended.
     let mut measuring = std::pin::pin!(measure(&benchmark, &args));
-    let (measured, signal) = tokio::select! {
+    let mut stop_signal = None;
+    let completed = tokio::select! {
         biased;
-        signal = StopSignal::received() => (None, Some(signal)),
-        () = stdout::pipe_closed() => (None, None),
-        measured = &mut measuring => (Some(measured), None),
+        signal = StopSignal::received() => {
+            stop_signal = Some(signal);
+            None
+        }
+        () = stdout::pipe_closed() => None,
+        measured = &mut measuring => Some(measured),
     };
     let finishing = async {
-        if let Some(measured) = measured {
-            return finish(session, &benchmark, &args, measured).await;
-        }
-        progress("stopping");
-        benchmark.is_stopped.store(true, Ordering::Relaxed);
-        // The clients finish their current writes first, because the keys of these writes have to be
-        // removed too.
-        finish(session, &benchmark, &args, measuring.await).await
+        let measured = match completed {
+            Some(measured) => measured,
+            None => {
+                // Let the clients finish their current writes, whose keys must be removed too.
+                progress("stopping");
+                benchmark.is_stopped.store(true, Ordering::Relaxed);
+                measuring.await
+            }
+        };
+        finish(opened, &benchmark, &args, measured).await
     };
 
     // A second signal also interrupts the removal of the keys.
@@ -86,34 +92,35 @@ pub async fn bench(args: BenchArgs) -> Result<Exit> {
             warning(&format!("test keys may be left in {}; remove them with: {command}", args.store));
             Ok(Exit::Stopped(signal))
         }
-        finished = finishing => finished.map(|()| signal.map_or(Exit::Done, Exit::Stopped)),
+        finished = finishing => finished.map(|()| stop_signal.map_or(Exit::Done, Exit::Stopped)),
     }
 }
 
-/// Prints the result of a run, removes its keys and closes the store.
+/// Prints the measurements, removes the benchmark's test keys and closes the store.
 async fn finish(
-    session: Session,
+    opened: OpenStore,
     benchmark: &Arc<Benchmark>,
     args: &BenchArgs,
-    measured: Result<Measured>,
+    measured: Result<Measurements>,
 ) -> Result<()> {
     if let Ok(measured) = &measured {
         report(args, measured);
     }
     let removed = benchmark.remove_keys().await;
     let removed = removed.map_err(|error| not_removed(args, &benchmark.prefix, &error));
-    session.close().await;
-    // If both have failed, the command returns the error of the measurement, and warns about the keys.
-    if let (Err(_), Err(keys_left)) = (&measured, &removed) {
-        warning(keys_left.message());
+    opened.close().await;
+    // Only one error can be returned. If both steps have failed, the removal error is a warning.
+    if let (Err(_), Err(removal_error)) = (&measured, &removed) {
+        warning(removal_error.message());
     }
-    if let Some(error) = measured?.last_failure {
+    let measured = measured?;
+    if let Some(error) = measured.last_failure {
         progress(&format!("the last failure: {error}"));
     }
     removed
 }
 
-async fn measure(benchmark: &Arc<Benchmark>, args: &BenchArgs) -> Result<Measured> {
+async fn measure(benchmark: &Arc<Benchmark>, args: &BenchArgs) -> Result<Measurements> {
     // `get` and `list` measure only reads, so their keys must exist before.
     if matches!(args.operation, BenchOperation::Get | BenchOperation::List) {
         progress(&format!("writing {} keys", args.keys));
@@ -127,7 +134,7 @@ async fn measure(benchmark: &Arc<Benchmark>, args: &BenchArgs) -> Result<Measure
     for client in 0..args.clients {
         clients.spawn(run_client(Arc::clone(benchmark), client, until));
     }
-    let mut all = Measured::default();
+    let mut all = Measurements::default();
     for part in clients.join_all().await {
         all.latencies_us.extend(part.latencies_us);
         all.failures += part.failures;
@@ -138,8 +145,8 @@ async fn measure(benchmark: &Arc<Benchmark>, args: &BenchArgs) -> Result<Measure
     Ok(all)
 }
 
-async fn run_client(benchmark: Arc<Benchmark>, client: u64, until: Instant) -> Measured {
-    let mut measured = Measured::default();
+async fn run_client(benchmark: Arc<Benchmark>, client: u64, until: Instant) -> Measurements {
+    let mut measured = Measurements::default();
     let mut random = client.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut last_version = None;
     while Instant::now() < until && !benchmark.is_stopped() {
@@ -209,22 +216,22 @@ impl Benchmark {
         writers.join_all().await.into_iter().collect()
     }
 
-    /// Runs the measured operation once. `version` is that of the client's last write by `cas`.
+    /// Runs the measured operation once. `cas` expects `version`, and updates it for the next call.
     async fn operate(&self, client: u64, random: u64, version: &mut Option<Version>) -> Result<()> {
-        let key_of_range = self.key(random % self.keys.max(1));
+        let random_key = self.key(random % self.keys.max(1));
         match self.operation {
-            BenchOperation::Put => self.write(&key_of_range, Condition::None).await.map(|_| ()),
+            BenchOperation::Put => self.write(&random_key, Condition::None).await.map(|_| ()),
             BenchOperation::Cas => {
                 // Each client has its own key, so that writes of other clients do not break the condition.
                 let condition = version.map_or(Condition::None, Condition::Version);
                 let written = self.write(&self.key(client), condition).await;
-                *version = written.as_ref().ok().copied().flatten();
+                *version = if let Ok(new_version) = &written { *new_version } else { None };
                 written.map(|_| ())
             }
-            BenchOperation::Get => self.store.get(&key_of_range).await.map(|_| ()),
+            BenchOperation::Get => self.store.get(&random_key).await.map(|_| ()),
             BenchOperation::List => {
                 let query =
-                    ListQuery::new().prefix(self.prefix.as_str()).after(key_of_range).limit(PAGE);
+                    ListQuery::new().prefix(self.prefix.as_str()).after(random_key).limit(PAGE);
                 self.store.list(&query).await.map(|_| ())
             }
         }
@@ -238,9 +245,10 @@ impl Benchmark {
         } else {
             self.store.set(key, self.value.clone(), None).await.map(|()| None)
         };
-        // After a failed write, the key may exist, unless the error excludes this.
-        let error_outcome = written.as_ref().err().and_then(Error::outcome);
-        if error_outcome != Some(Outcome::None) {
+        // Even a failed write may have created the key, which then has to be removed.
+        let had_no_effect =
+            written.as_ref().is_err_and(|error| error.outcome() == Some(Outcome::None));
+        if !had_no_effect {
             self.has_written.store(true, Ordering::Relaxed);
         }
         written
@@ -268,7 +276,8 @@ impl Benchmark {
 
     /// Removes up to one page of keys, and returns their number.
     ///
-    /// If one task fails, the others still remove their keys, so that as few as possible stay in the store.
+    /// Parallel tasks delete the keys. A failed task does not stop the other tasks, so that as few
+    /// keys as possible remain.
     async fn remove_page(&self) -> Result<usize> {
         let query = ListQuery::new().prefix(self.prefix.as_str()).limit(PAGE_ITEMS_MAX);
         let page = self.store.list(&query).await?;
@@ -308,13 +317,13 @@ fn not_removed(args: &BenchArgs, prefix: &str, error: &Error) -> Error {
     Error::new(error.kind(), message)
 }
 
-/// Returns the command that removes the keys of a run.
+/// Returns a shell command with which the user can remove leftover test keys.
 fn removal_command(args: &BenchArgs, prefix: &str) -> String {
     let store = shell_argument(args.store.as_bytes());
     format!("plimsoll delete {store} --prefix {prefix}{}", args.location.command_line())
 }
 
-fn report(args: &BenchArgs, measured: &Measured) {
+fn report(args: &BenchArgs, measured: &Measurements) {
     let count = measured.latencies_us.len();
     let quantile = |of_1000: usize| {
         let position = (count * of_1000 / 1_000).min(count.saturating_sub(1));
@@ -346,7 +355,7 @@ const WRITERS: u64 = 64;
 const PAGE: usize = 100;
 /// Time that a client waits after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
-/// Time without progress after which the run stops removing its keys.
+/// Time without progress after which the benchmark gives up removing its test keys.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(15);
 /// Time between two attempts to remove keys.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(200);

@@ -19,7 +19,8 @@ use crate::history::file as history_file;
 
 pub fn check_history(args: &CheckHistoryArgs) -> Result<Exit, Error> {
     let history = read(args)?;
-    let (calls, deliveries) = (history.calls.len(), history.deliveries.len());
+    let calls = history.calls.len();
+    let deliveries = history.deliveries.len(); // Changes that watches received.
     match judge(&history) {
         Verdict::Linearizable(_) if args.json => {
             say!(r#"{{"verdict":"linearizable","calls":{calls},"deliveries":{deliveries}}}"#);

@@ -15,7 +15,7 @@
 use bytes::Bytes;
 
 use super::args::{CopyArgs, LocationArgs, Target};
-use super::session::{Session, check_cluster, open_store};
+use super::open_store::{OpenStore, check_cluster, open_store};
 use super::{Exit, kv, namespaces, open, output};
 use crate::clock::{Clock, UnixMillis};
 use crate::config::Config;
@@ -31,22 +31,24 @@ use crate::value::{Encoded, Value};
 
 /// Runs `plimsoll copy`.
 pub async fn copy(args: CopyArgs) -> Result<Exit> {
-    // With `--cluster`, stores are in the cluster, but namespaces of `KV` are not.
-    let is_namespace = |endpoint: &&Target| endpoint.namespace().is_some();
-    let namespace_count = [&args.from, &args.to].into_iter().filter(is_namespace).count();
-    let uses_cluster = !args.location.cluster.addresses().is_empty() && namespace_count < 2;
+    let is_namespace = |endpoint: &Target| endpoint.namespace().is_some();
+    let has_namespace = is_namespace(&args.from) || is_namespace(&args.to);
+    let has_store = !is_namespace(&args.from) || !is_namespace(&args.to);
+    // `--cluster` applies only to stores. `KV` namespaces always come from the local engine.
+    let uses_cluster = has_store && !args.location.cluster.addresses().is_empty();
     if uses_cluster {
         check_cluster(&args.location)?;
     }
-    let engine = match uses_cluster && namespace_count == 0 {
+    let engine = match uses_cluster && !has_namespace {
         // Both endpoints are in the cluster, so this engine needs no stores.
         true => Plimsoll::open(Config::builder().build()?).await?,
         false => open(&args.location.config).await?,
     };
     check_endpoints(&engine, &args)?;
     // A copy between two stores does not need the file of `KV`.
-    let namespaces = if namespace_count > 0 { Some(namespaces(&engine)?) } else { None };
-    let mut opened = Opened { location: &args.location, engine, namespaces, sessions: Vec::new() };
+    let namespaces = if has_namespace { Some(namespaces(&engine)?) } else { None };
+    let mut opened =
+        Opened { location: &args.location, engine, namespaces, cluster_stores: Vec::new() };
     let cursor = args.after.as_encoded_bytes().to_vec();
     let mut copy = Copy {
         source: opened.open_endpoint(&args.from).await?,
@@ -68,8 +70,8 @@ struct Opened<'a> {
     location: &'a LocationArgs,
     engine: Plimsoll,
     namespaces: Option<Namespaces>,
-    /// Sessions for the stores of a cluster. In a direct connection, each store needs its own.
-    sessions: Vec<Session>,
+    /// Stores opened with `--cluster`. Each has its own connection to the cluster.
+    cluster_stores: Vec<OpenStore>,
 }
 
 impl Opened<'_> {
@@ -81,12 +83,13 @@ impl Opened<'_> {
                 return Ok(Endpoint::Namespace(namespaces.namespace(name).await?));
             }
         };
-        if self.location.cluster.addresses().is_empty() {
+        let is_local = self.location.cluster.addresses().is_empty();
+        if is_local {
             return open_store(&self.engine, id).await.map(Endpoint::Store);
         }
-        let session = Session::open(self.location, id).await?;
-        let store = session.store.clone();
-        self.sessions.push(session);
+        let opened = OpenStore::open(self.location, id).await?;
+        let store = opened.store.clone();
+        self.cluster_stores.push(opened);
         Ok(Endpoint::Store(store))
     }
 
@@ -94,14 +97,14 @@ impl Opened<'_> {
         if let Some(namespaces) = self.namespaces {
             namespaces.close().await;
         }
-        for session in self.sessions {
-            session.close().await;
+        for opened in self.cluster_stores {
+            opened.close().await;
         }
         self.engine.close().await;
     }
 }
 
-/// Rejects ambiguous names, and a copy whose source is also its target: the copy would read its own writes.
+/// Rejects a copy that would read its own writes, and a `kv:NAME` that is also the id of a store.
 fn check_endpoints(engine: &Plimsoll, args: &CopyArgs) -> Result<()> {
     // The configuration can bind `KV` to a store, which then contains all namespaces.
     let containing_store = |endpoint: &Target| match (endpoint, engine.config().kv()) {
@@ -129,18 +132,18 @@ enum Endpoint {
     Namespace(Namespace),
 }
 
-/// Entry of a store or a namespace.
+/// Entry of a store or of a `KV` namespace.
 struct Item {
     key: Bytes,
-    /// In a namespace, every value is a string.
+    /// The entry's value. Values from a `KV` namespace are always strings.
     value: Value,
-    /// Metadata of an entry in a namespace. Stores have none.
+    /// JSON metadata, which only entries of `KV` namespaces can have.
     metadata: Option<Bytes>,
     expires_at: Option<UnixMillis>,
 }
 
-/// Entry in the form in which the target stores it.
-enum Prepared {
+/// An entry that was converted for the destination of the copy, and is ready to be written.
+enum ConvertedEntry {
     ForStore { key: Key, value: Value },
     ForNamespace { key: Bytes, value: Bytes, options: PutOptions },
 }
@@ -160,9 +163,8 @@ struct Progress {
     expiring: usize,
     replaced: usize,
     cursor: Vec<u8>,
-    /// Cursor after an entry that the target can't store. From `cursor`, the copy would fail at this entry
-    /// again.
-    cursor_after_invalid: Option<Vec<u8>>,
+    /// Cursor that skips the entry at which the copy failed, if the target cannot store that entry.
+    skip_cursor: Option<Vec<u8>>,
 }
 
 impl Copy {
@@ -173,9 +175,10 @@ impl Copy {
                 let copied = self.copy_item(&item).await;
                 let cursor = self.source.cursor_after(&item.key);
                 if let Err(error) = copied {
-                    // The target can't store this entry. The user can skip it and continue with the next one.
+                    // If the target can't store the entry, offer the user a cursor that skips the
+                    // entry.
                     if error.kind() == ErrorKind::Invalid {
-                        self.progress.cursor_after_invalid = Some(cursor);
+                        self.progress.skip_cursor = Some(cursor);
                     }
                     let key = Value::from(&item.key[..]);
                     return Err(error.context(format_args!("key {key:?}")));
@@ -193,12 +196,12 @@ impl Copy {
         if item.expires_at.is_some_and(|deadline| deadline <= self.clock.now()) {
             return Ok(());
         }
-        let prepared = self.target.prepare(item)?;
+        let converted = self.target.convert(item)?;
         // A dry run also reads the entry, because this checks the key by the rules of the target.
-        let replaces = self.target.read(&prepared).await?.is_some();
+        let replaces = self.target.read(&converted).await?.is_some();
         if !self.is_dry_run {
-            self.target.write(&prepared, item.expires_at, self.clock.now()).await?;
-            self.verify(&prepared, item.expires_at).await?;
+            self.target.write(&converted, item.expires_at, self.clock.now()).await?;
+            self.verify(&converted, item.expires_at).await?;
         }
         self.progress.copied += 1;
         self.progress.expiring += usize::from(item.expires_at.is_some());
@@ -207,7 +210,7 @@ impl Copy {
     }
 
     /// Reads back an entry, and returns an error if it differs from the written one.
-    async fn verify(&self, written: &Prepared, expires_at: Option<UnixMillis>) -> Result<()> {
+    async fn verify(&self, written: &ConvertedEntry, expires_at: Option<UnixMillis>) -> Result<()> {
         let Some(found) = self.target.read(written).await? else {
             // The entry may have expired since the write.
             return match expires_at {
@@ -231,8 +234,8 @@ impl Copy {
         let (from, to) = (&args.from, &args.to);
         if let Err(error) = result {
             output::progress(&self.progress.message(self.is_dry_run));
-            // The error, which names the key, is printed after these messages.
-            if let Some(cursor) = &self.progress.cursor_after_invalid {
+            // The caller prints the error with the failed key below this hint.
+            if let Some(cursor) = &self.progress.skip_cursor {
                 let cursor = shell_word(cursor);
                 output::progress(&format!("to skip the key below, use --after {cursor}"));
             }
@@ -274,7 +277,7 @@ impl Endpoint {
         }
     }
 
-    /// Returns the next page of entries, and true if more follow.
+    /// Returns the page of entries after `cursor`, and whether more pages follow.
     async fn page(&self, prefix: &[u8], cursor: &[u8]) -> Result<(Vec<Item>, bool)> {
         match self {
             Self::Store(store) => {
@@ -290,7 +293,7 @@ impl Endpoint {
                 for row in &page.keys {
                     // The key may have been deleted or have expired since it was listed.
                     if let Some(record) = namespace.get(&row.name).await? {
-                        items.push(Item::of_record(&row.name, record));
+                        items.push(Item::from_record(&row.name, record));
                     }
                 }
                 Ok((items, !page.is_complete()))
@@ -307,16 +310,17 @@ impl Endpoint {
     }
 
     /// Returns the entry in the form in which this endpoint stores it, or an error if it can't.
-    fn prepare(&self, item: &Item) -> Result<Prepared> {
+    fn convert(&self, item: &Item) -> Result<ConvertedEntry> {
         match self {
             Self::Store(_) => {
                 if item.metadata.is_some() {
                     return Err(Error::invalid("it has metadata, which a store can't hold"));
                 }
+                // Check that the value is within the limits of a store.
                 Encoded::new(&item.value)?;
                 let key = Key::from_bytes(&item.key)
                     .map_err(|error| error.context("only a namespace of KV can hold it"))?;
-                Ok(Prepared::ForStore { key, value: item.value.clone() })
+                Ok(ConvertedEntry::ForStore { key, value: item.value.clone() })
             }
             Self::Namespace(namespace) => {
                 let value = match &item.value {
@@ -330,41 +334,45 @@ impl Endpoint {
                 };
                 let options = PutOptions { expiry, metadata };
                 namespace.check_put(&item.key, &value, &options)?;
-                Ok(Prepared::ForNamespace { key: item.key.clone(), value, options })
+                Ok(ConvertedEntry::ForNamespace { key: item.key.clone(), value, options })
             }
         }
     }
 
-    /// Returns the entry that this endpoint has now under the key of `prepared`.
-    async fn read(&self, prepared: &Prepared) -> Result<Option<Item>> {
-        match (self, prepared) {
-            (Self::Store(store), Prepared::ForStore { key, .. }) => {
+    /// Reads the entry that is currently stored under the key of `converted`.
+    async fn read(&self, converted: &ConvertedEntry) -> Result<Option<Item>> {
+        match (self, converted) {
+            (Self::Store(store), ConvertedEntry::ForStore { key, .. }) => {
                 Ok(store.entry(key.as_str()).await?.map(Item::from_entry))
             }
-            (Self::Namespace(namespace), Prepared::ForNamespace { key, .. }) => {
-                Ok(namespace.get(key).await?.map(|record| Item::of_record(key, record)))
+            (Self::Namespace(namespace), ConvertedEntry::ForNamespace { key, .. }) => {
+                Ok(namespace.get(key).await?.map(|record| Item::from_record(key, record)))
             }
-            _ => unreachable!("an endpoint reads what it prepared"),
+            _ => unreachable!("the entry was converted for another kind of endpoint"),
         }
     }
 
     async fn write(
         &self,
-        prepared: &Prepared,
+        converted: &ConvertedEntry,
         expires_at: Option<UnixMillis>,
         now: UnixMillis,
     ) -> Result<()> {
-        match (self, prepared) {
-            (Self::Store(store), Prepared::ForStore { key, value }) => {
+        match (self, converted) {
+            (Self::Store(store), ConvertedEntry::ForStore { key, value }) => {
                 // At least 1 ms: with 0, the entry would never expire.
                 let left_ms = expires_at.map(|deadline| deadline.0.saturating_sub(now.0).max(1));
-                let ttl = left_ms.map(Ttl::from_ms).transpose()?.flatten();
+                let ttl = match left_ms {
+                    Some(left_ms) => Ttl::from_ms(left_ms)?,
+                    None => None,
+                };
                 store.set(key.as_str(), value.clone(), ttl).await
             }
-            (Self::Namespace(namespace), Prepared::ForNamespace { key, value, options }) => {
+            (Self::Namespace(namespace), ConvertedEntry::ForNamespace { key, value, options }) => {
+                // `options` already contains the expiry.
                 namespace.put(key, value.clone(), options.clone()).await
             }
-            _ => unreachable!("an endpoint writes what it prepared"),
+            _ => unreachable!("the entry was converted for another kind of endpoint"),
         }
     }
 }
@@ -375,7 +383,7 @@ impl Item {
         Self { key, value: entry.value, metadata: None, expires_at: entry.expires_at }
     }
 
-    fn of_record(key: &Bytes, record: Record) -> Self {
+    fn from_record(key: &Bytes, record: Record) -> Self {
         let expires_at = record
             .expiration
             .map(|seconds| UnixMillis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)));
@@ -384,12 +392,11 @@ impl Item {
     }
 
     /// Returns true if value and metadata equal those of the written entry.
-    fn equals(&self, written: &Prepared) -> bool {
+    fn equals(&self, written: &ConvertedEntry) -> bool {
         match written {
-            Prepared::ForStore { value, .. } => self.value == *value,
-            Prepared::ForNamespace { value, options, .. } => {
-                // Metadata is compared as parsed JSON, because a store that contains namespaces does not keep the
-                // JSON text.
+            ConvertedEntry::ForStore { value, .. } => self.value == *value,
+            ConvertedEntry::ForNamespace { value, options, .. } => {
+                // Compare parsed JSON, because the backend may reformat the metadata.
                 let parse = |text: Option<&[u8]>| text.and_then(|text| json::parse(text).ok()?);
                 let written_metadata = options.metadata.as_deref().map(str::as_bytes);
                 self.value == Value::String(value.clone())
@@ -399,7 +406,7 @@ impl Item {
     }
 }
 
-/// Returns the metadata of a record as JSON text, or an error if another program has stored something else.
+/// Returns the metadata of a record as text, or an error if the metadata is not valid JSON.
 fn text_of_metadata(metadata: &[u8]) -> Result<String> {
     Ok(json::check(metadata).map_err(|error| error.context("its metadata"))?.to_owned())
 }

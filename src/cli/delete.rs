@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::args::{DeleteArgs, Target};
-use super::session::Session;
+use super::open_store::OpenStore;
 use super::{Exit, kv, output};
 use crate::entry::{Key, ListQuery, Operation, OperationResult};
 use crate::error::{Error, Result};
@@ -69,38 +69,38 @@ struct Page {
 
 /// Open store or namespace that contains the keys.
 enum OpenTarget {
-    Store(Session),
-    Namespace(kv::Session),
+    Store(OpenStore),
+    Namespace(kv::OpenNamespace),
 }
 
 impl OpenTarget {
     async fn open(args: &DeleteArgs) -> Result<Self> {
         match &args.store {
             Target::Store(id) => {
-                let session = Session::open(&args.location, id).await?;
-                session.warn_if_in_memory();
-                Ok(Self::Store(session))
+                let opened = OpenStore::open(&args.location, id).await?;
+                opened.warn_if_in_memory();
+                Ok(Self::Store(opened))
             }
             Target::KvNamespace(name) => {
-                kv::Session::open(&args.location.config, name).await.map(Self::Namespace)
+                kv::OpenNamespace::open(&args.location.config, name).await.map(Self::Namespace)
             }
         }
     }
 
-    /// Returns the first page of keys after the key `after`, or the first page of all if `after` is None.
+    /// Returns a page of the keys with a prefix. With `after`, the page starts after that key.
     async fn page(&self, prefix: &[u8], after: Option<&Bytes>) -> Result<Page> {
         match self {
-            Self::Store(session) => {
+            Self::Store(opened) => {
                 let after = after.map(|key| key.to_vec()).unwrap_or_default();
                 let query = ListQuery::new().prefix(prefix).after(after).limit(PAGE_ITEMS_MAX);
-                let page = session.store.list(&query).await?;
+                let page = opened.store.list(&query).await?;
                 let key = |key: &Key| Bytes::copy_from_slice(key.as_str().as_bytes());
                 let keys = page.items.iter().map(|entry| key(&entry.key)).collect();
                 Ok(Page { keys, has_more: page.has_more })
             }
-            Self::Namespace(session) => {
+            Self::Namespace(opened) => {
                 let query = Query::new().prefix(prefix.to_vec()).cursor(after.map(Cursor::after));
-                let page = session.namespace.list(&query).await?;
+                let page = opened.namespace.list(&query).await?;
                 let has_more = !page.is_complete();
                 Ok(Page { keys: page.keys.into_iter().map(|row| row.name).collect(), has_more })
             }
@@ -120,19 +120,19 @@ impl OpenTarget {
     /// Deletes keys in the fastest way that the target supports. Adds their number to `deleted`.
     async fn delete(&self, keys: &[Bytes], deleted: &mut usize) -> Result<()> {
         match self {
-            Self::Store(session) if session.store.info()?.transact => {
-                delete_in_transactions(&session.store, keys, deleted).await
+            Self::Store(opened) if opened.store.info()?.transact => {
+                delete_in_transactions(&opened.store, keys, deleted).await
             }
-            Self::Store(session) => {
+            Self::Store(opened) => {
                 let deletions = keys.iter().map(|key| {
-                    let (store, key) = (session.store.clone(), Key::from_bytes(key));
+                    let (store, key) = (opened.store.clone(), Key::from_bytes(key));
                     async move { store.delete(key?.as_str(), None).await }
                 });
                 run_concurrently(deletions, deleted).await
             }
-            Self::Namespace(session) => {
+            Self::Namespace(opened) => {
                 let deletions = keys.iter().map(|key| {
-                    let (namespace, key) = (session.namespace.clone(), key.clone());
+                    let (namespace, key) = (opened.namespace.clone(), key.clone());
                     async move { namespace.delete(&key).await.map(|()| true) }
                 });
                 run_concurrently(deletions, deleted).await
@@ -142,8 +142,8 @@ impl OpenTarget {
 
     async fn close(self) {
         match self {
-            Self::Store(session) => session.close().await,
-            Self::Namespace(session) => session.close().await,
+            Self::Store(opened) => opened.close().await,
+            Self::Namespace(opened) => opened.close().await,
         }
     }
 }

@@ -11,7 +11,9 @@ static IS_OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 #[cfg(unix)]
 static IS_HANGUP_IGNORED: AtomicBool = AtomicBool::new(false);
 
-/// Reads the state of the standard streams and of the signal SIGHUP. Only the binary calls it, before `main`.
+/// Records which standard streams are closed, and whether SIGHUP is ignored.
+///
+/// The binary calls this before `main`, because Rust's runtime reopens closed streams.
 #[cfg(unix)]
 #[doc(hidden)]
 #[allow(

@@ -32,7 +32,7 @@ pub fn init(args: &InitArgs) -> Result<Exit> {
     // Some file systems have no permissions. Users can then start the script with `sh`.
     #[cfg(unix)]
     let _ = fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o700));
-    tell(folder, &nodes);
+    print_next_steps(folder, &nodes);
     Ok(Exit::Done)
 }
 
@@ -45,6 +45,14 @@ struct Node {
 impl Node {
     fn name(&self) -> String {
         format!("n{}", self.number)
+    }
+
+    const fn client_port(&self) -> u16 {
+        self.port + 1
+    }
+
+    const fn http_port(&self) -> u16 {
+        self.port + 2
     }
 }
 
@@ -114,10 +122,11 @@ fn configuration(node: &Node, nodes: &[Node]) -> String {
         .replace("{count}", &count.to_string())
         .replace("{host}", HOST)
         .replace("{membership}", &node.port.to_string())
-        .replace("{client}", &(node.port + 1).to_string())
-        .replace("{http}", &(node.port + 2).to_string())
+        .replace("{client}", &node.client_port().to_string())
+        .replace("{http}", &node.http_port().to_string())
         .replace("{joins}", &joins.join(", "));
-    if count > RaftOptions::new("").max_voters {
+    let default_max_voters = RaftOptions::new("").max_voters;
+    if count > default_max_voters {
         text.push_str(&format!("    max_voters: {count}\n"));
     }
     text
@@ -129,15 +138,20 @@ fn start_script(nodes: &[Node]) -> String {
 }
 
 /// Prints the created nodes, and the commands to use them.
-fn tell(folder: &Path, nodes: &[Node]) {
+fn print_next_steps(folder: &Path, nodes: &[Node]) {
     let count = nodes.len();
     let s = if count == 1 { "" } else { "s" };
     say!("{} has a cluster of {count} node{s} and its secret:", folder.display());
     for node in nodes {
         let (name, port) = (node.name(), node.port);
-        say!("  {name}  {HOST}, ports {port} (nodes), {} (clients), {} (http)", port + 1, port + 2);
+        say!(
+            "  {name}  {HOST}, ports {port} (nodes), {} (clients), {} (http)",
+            node.client_port(),
+            node.http_port()
+        );
     }
-    let clients: Vec<_> = nodes.iter().map(|node| format!("{HOST}:{}", node.port + 1)).collect();
+    let clients: Vec<_> =
+        nodes.iter().map(|node| format!("{HOST}:{}", node.client_port())).collect();
     let script = shell_path(&folder.join("start.sh"));
     // The path of the secret is absolute, because the other terminal may be in another folder.
     let secret = folder.join("secret");

@@ -7,6 +7,11 @@ use super::args::{FormatArgs, ValueArgs};
 use super::inherited;
 use crate::error::Error;
 
+// Byte order marks.
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+const UTF16_LE_BOM: &[u8] = b"\xff\xfe";
+const UTF16_BE_BOM: &[u8] = b"\xfe\xff";
+
 /// Returns the bytes of the value. If the argument is `-`, they come from standard input.
 ///
 /// For JSON, the function removes the byte order mark that some editors write at the start of a file.
@@ -19,10 +24,10 @@ pub fn value_bytes(args: &ValueArgs, format: &FormatArgs, limit: usize) -> Resul
     } else {
         args.value.as_encoded_bytes().to_vec()
     };
-    if format.json && bytes.starts_with(b"\xef\xbb\xbf") {
-        bytes.drain(..3);
+    if format.json && bytes.starts_with(UTF8_BOM) {
+        bytes.drain(..UTF8_BOM.len());
     }
-    if format.json && (bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff")) {
+    if format.json && (bytes.starts_with(UTF16_LE_BOM) || bytes.starts_with(UTF16_BE_BOM)) {
         return Err(Error::invalid("the value of --json is UTF-16; save it as UTF-8"));
     }
     Ok(bytes)

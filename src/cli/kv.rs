@@ -43,14 +43,14 @@ pub fn is_in_memory(store: &StoreHandle) -> bool {
     store.backend() == Backend::Memory
 }
 
-/// An open namespace, with the engine that the command closes after the operation.
-pub struct Session {
+/// An open `KV` namespace, together with the engine that must be closed after use.
+pub struct OpenNamespace {
     engine: Plimsoll,
     namespaces: Namespaces,
     pub namespace: Namespace,
 }
 
-impl Session {
+impl OpenNamespace {
     pub async fn open(config: &ConfigArgs, name: &[u8]) -> Result<Self, Error> {
         let engine = open(config).await?;
         check_unambiguous(&engine, name)?;
@@ -67,9 +67,9 @@ impl Session {
 
 /// Runs `plimsoll get kv:NAMESPACE`.
 pub async fn get(namespace: &[u8], key: &[u8], args: &GetArgs) -> Result<Exit, Error> {
-    let session = Session::open(&args.common.location.config, namespace).await?;
-    let record = session.namespace.get(key).await?;
-    session.close().await;
+    let opened = OpenNamespace::open(&args.common.location.config, namespace).await?;
+    let record = opened.namespace.get(key).await?;
+    opened.close().await;
     let record = record.ok_or_else(|| absent(key))?;
     if args.common.format.json {
         // A value that is not valid JSON becomes a JSON string, as in the output of `entry --json`.
@@ -85,18 +85,18 @@ pub async fn get(namespace: &[u8], key: &[u8], args: &GetArgs) -> Result<Exit, E
 
 /// Runs `plimsoll entry kv:NAMESPACE`.
 pub async fn entry(namespace: &[u8], key: &[u8], args: &KeyArgs) -> Result<Exit, Error> {
-    let session = Session::open(&args.location.config, namespace).await?;
-    let record = session.namespace.get(key).await?;
-    session.close().await;
+    let opened = OpenNamespace::open(&args.location.config, namespace).await?;
+    let record = opened.namespace.get(key).await?;
+    opened.close().await;
     output::record(key, &record.ok_or_else(|| absent(key))?, &args.format);
     Ok(Exit::Done)
 }
 
 /// Runs `plimsoll has kv:NAMESPACE`.
 pub async fn has(namespace: &[u8], key: &[u8], args: &KeyArgs) -> Result<Exit, Error> {
-    let session = Session::open(&args.location.config, namespace).await?;
-    let record = session.namespace.get(key).await?;
-    session.close().await;
+    let opened = OpenNamespace::open(&args.location.config, namespace).await?;
+    let record = opened.namespace.get(key).await?;
+    opened.close().await;
     Ok(output::answer(record.is_some()))
 }
 
@@ -112,18 +112,18 @@ pub async fn put(
     if common.format.json {
         json::check(&value).map_err(|error| error.context("the value of --json"))?;
     }
-    let session = Session::open(&common.location.config, namespace).await?;
-    warn_if_in_memory(&session.engine).await;
-    session.namespace.put(key, value, options).await?;
-    session.close().await;
+    let opened = OpenNamespace::open(&common.location.config, namespace).await?;
+    warn_if_in_memory(&opened.engine).await;
+    opened.namespace.put(key, value, options).await?;
+    opened.close().await;
     Ok(Exit::Done)
 }
 
 /// Runs `plimsoll delete kv:NAMESPACE`.
 pub async fn delete(namespace: &[u8], key: &[u8], args: &DeleteArgs) -> Result<Exit, Error> {
-    let session = Session::open(&args.location.config, namespace).await?;
-    session.namespace.delete(key).await?;
-    session.close().await;
+    let opened = OpenNamespace::open(&args.location.config, namespace).await?;
+    opened.namespace.delete(key).await?;
+    opened.close().await;
     Ok(Exit::Done)
 }
 
@@ -133,12 +133,12 @@ pub async fn list(namespace: &[u8], args: &ListArgs) -> Result<Exit, Error> {
         .map_err(|_| Error::invalid(CURSOR_EXPECTED))?;
     let prefix = args.prefix()?;
     let mut left = args.entries_max(KV_PAGE_KEYS_DEFAULT);
-    let session = Session::open(&args.location.config, namespace).await?;
-    let mut listing = Listing::of_names(&args.format);
+    let opened = OpenNamespace::open(&args.location.config, namespace).await?;
+    let mut listing = Listing::for_namespace(&args.format);
     loop {
         let limit = left.min(KV_PAGE_KEYS_MAX) as f64;
         let query = Query::new().prefix(prefix.clone()).cursor(cursor).limit(limit)?;
-        let page = session.namespace.list(&query).await?;
+        let page = opened.namespace.list(&query).await?;
         listing.print_names(&page.keys);
         left -= page.keys.len();
         cursor = page.cursor;
@@ -147,7 +147,7 @@ pub async fn list(namespace: &[u8], args: &ListArgs) -> Result<Exit, Error> {
         }
     }
     listing.end_names(cursor.map(|cursor| cursor.to_string()).as_deref());
-    session.close().await;
+    opened.close().await;
     Ok(Exit::Done)
 }
 

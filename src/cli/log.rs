@@ -42,8 +42,8 @@ impl Log {
         Ok(Self(lines))
     }
 
-    /// Appends a text to the log, without a format.
-    pub fn tell(&self, text: &str) {
+    /// Appends text to the log as it is, without a timestamp or level.
+    pub fn write_raw(&self, text: &str) {
         let mut lines = self.0.clone();
         // `Lines` accepts every write, so this can't fail.
         let _ = lines.write_all(text.as_bytes());
@@ -79,7 +79,7 @@ impl Lines {
         let counter = Arc::clone(&dropped);
         let thread = std::thread::Builder::new().name("log".to_owned());
         thread
-            .spawn(move || write_all(&items, &counter, io::stderr()))
+            .spawn(move || write_queued_lines(&items, &counter, io::stderr()))
             .map_err(|error| Error::unavailable(format!("cannot start the log thread: {error}")))?;
         Ok(Self { queue, dropped })
     }
@@ -87,7 +87,7 @@ impl Lines {
 
 /// Writes queued lines until all senders are dropped. Errors are ignored: if standard error is closed, the
 /// lines are lost.
-fn write_all(items: &Receiver<Item>, dropped: &AtomicU64, mut to: impl Write) {
+fn write_queued_lines(items: &Receiver<Item>, dropped: &AtomicU64, mut to: impl Write) {
     while let Ok(item) = items.recv() {
         let count = dropped.swap(0, Ordering::Relaxed);
         if count > 0 {
@@ -118,7 +118,7 @@ impl Write for Lines {
     }
 }
 
-/// Maximum time that dropping the log waits for queued lines.
+/// Maximum time to wait at shutdown until the queued log lines are written.
 const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -135,8 +135,8 @@ mod tests {
         }
         drop(lines);
         let mut written = Vec::new();
-        write_all(&items, &dropped, &mut written);
-        // The thread reports dropped lines before it writes the next one.
+        write_queued_lines(&items, &dropped, &mut written);
+        // The queue held two lines. The count of dropped lines comes first.
         let expected = "3 log lines were dropped: standard error was not read in time\n0\n1\n";
         assert_eq!(String::from_utf8(written).unwrap(), expected);
     }

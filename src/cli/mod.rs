@@ -25,10 +25,10 @@ mod input;
 mod kv;
 mod log;
 mod node;
+mod open_store;
 mod output;
 mod repl;
 mod run;
-mod session;
 mod signals;
 mod stdout;
 mod verbs;
@@ -77,7 +77,7 @@ pub fn main() -> ExitCode {
         }
     };
     let exit = runtime.block_on(async {
-        signals::survive_file_size_limit();
+        signals::ignore_file_size_signal();
         let stops_on_closed_pipe = command.stops_on_closed_pipe();
         tokio::select! {
             exit = execute(command) => exit,
@@ -93,14 +93,14 @@ pub fn main() -> ExitCode {
 enum Exit {
     /// The command succeeded.
     Done,
-    /// The result is negative, such as `false` or a declined question. The command has already printed all
-    /// output.
+    /// The command has printed a negative answer, such as `false`, or the user has declined to
+    /// confirm. The exit code is 1.
     Negative,
     /// The command failed with an error that is not printed yet.
     Failed(Error),
     /// The command failed with an error of this kind, and has already reported it.
     Reported(ErrorKind),
-    /// The command received this signal, cleaned up and ended.
+    /// The command was stopped by this signal, and has cleaned up.
     Stopped(StopSignal),
     /// A script failed with this message, which includes the stack.
     ScriptFailed(String),
@@ -214,10 +214,10 @@ fn check_config(args: &CheckConfigArgs) -> Result<Exit, Error> {
     Ok(Exit::Done)
 }
 
-/// Returns the namespaces of `KV`.
+/// Opens the storage behind the Lua `KV` API.
 ///
-/// The configuration can bind them to a store. Otherwise they are in the file of the project that contains
-/// the working directory.
+/// This is the store that the configuration names for `KV`, or else the SQLite file of the current
+/// project.
 fn namespaces(engine: &Plimsoll) -> Result<Namespaces, Error> {
     if let Some(namespaces) = engine.namespaces() {
         return Ok(namespaces);

@@ -12,14 +12,15 @@ use crate::engine::Plimsoll;
 use crate::error::Error;
 use crate::quote::visible;
 
-/// Runs the node of a configuration until it ends, and the stores that the configuration starts automatically.
+/// Runs `plimsoll node`: starts the configured node and its auto-start stores, and waits until the
+/// node stops.
 ///
 /// An error goes to the log and not directly to standard error. The log never blocks, so a node can end even
 /// if no program reads standard error.
 pub async fn node(args: NodeArgs) -> Result<Exit, Error> {
     let log = Log::start(&args.log)?;
     Ok(run(args).await.unwrap_or_else(|error| {
-        log.tell(&visible(format!("error: {}", error_text(&error)).as_bytes()));
+        log.write_raw(&visible(format!("error: {}", error_text(&error)).as_bytes()));
         Exit::Reported(error.kind())
     }))
 }
@@ -28,15 +29,17 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
     let config = Config::load(&args.config, LoadOptions::default())?;
     let engine = Plimsoll::open(config).await?;
     // A client has access to a cluster, but no node of its own.
-    let Some(node) = engine.node().await?.node() else {
+    let cluster_access = engine.node().await?;
+    let Some(node) = cluster_access.node() else {
         return Err(Error::invalid(
             "this is the configuration of a client; to run a node, set cluster.raft.role: server",
         ));
     };
     let node = node.handle().clone();
     let options = engine.config().cluster().expect("its node was opened");
-    // If standard output is closed or its disk is full, the line is lost. The node runs anyway.
-    let _ = stdout::try_write(visible(introduction(options).as_bytes()).as_bytes());
+    let escaped_line = visible(startup_line(options).as_bytes());
+    // The node runs even if standard output is closed or its disk is full.
+    let _ = stdout::try_write(escaped_line.as_bytes());
     let ended = tokio::select! {
         why = node.stopped() => Some(why),
         signal = StopSignal::received() => {
@@ -54,7 +57,7 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
 }
 
 /// Returns one line with the name, the addresses and the data directory of the node.
-fn introduction(options: &ClusterOptions) -> String {
+fn startup_line(options: &ClusterOptions) -> String {
     let name = &options.name;
     let members = options.membership.socket_addr().map(|address| format!("members at {address}"));
     let clients = options.client.socket_addr().map(|address| format!("clients at {address}"));

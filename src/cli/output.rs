@@ -53,7 +53,7 @@ pub fn entry(entry: &Entry, format: &FormatArgs) {
     if format.json {
         return line(&entry_json(entry));
     }
-    named_bytes("key:     ", &shown_key(entry.key.as_str().as_bytes()));
+    named_bytes("key:     ", &quote_key_on_terminal(entry.key.as_str().as_bytes()));
     match &entry.value {
         Value::String(text) => named_bytes("value:   ", text),
         value => say!("value:   {}", json(value)),
@@ -72,7 +72,7 @@ pub fn record(key: &[u8], record: &Record, format: &FormatArgs) {
         let more = optional_members(record.expiration, record.metadata.as_deref());
         return say!(r#"{{"key":{key},"value":{value}{more}}}"#);
     }
-    named_bytes("key:      ", &shown_key(key));
+    named_bytes("key:      ", &quote_key_on_terminal(key));
     named_bytes("value:    ", &record.value);
     match record.expiration {
         Some(expiration) => say!("expires:  {expiration} (unix seconds)"),
@@ -87,44 +87,46 @@ pub fn record(key: &[u8], record: &Record, format: &FormatArgs) {
 pub struct Listing {
     is_json: bool,
     /// Name of the JSON array that contains the rows.
-    array: &'static str,
-    rows: usize,
+    array_name: &'static str,
+    rows_printed: usize,
 }
 
 impl Listing {
     /// Starts the listing of a store.
-    pub const fn of_entries(format: &FormatArgs) -> Self {
-        Self { is_json: format.json, array: "items", rows: 0 }
+    pub const fn for_store(format: &FormatArgs) -> Self {
+        Self { is_json: format.json, array_name: "items", rows_printed: 0 }
     }
 
     /// Starts the listing of a `KV` namespace.
-    pub const fn of_names(format: &FormatArgs) -> Self {
-        Self { is_json: format.json, array: "keys", rows: 0 }
+    pub const fn for_namespace(format: &FormatArgs) -> Self {
+        Self { is_json: format.json, array_name: "keys", rows_printed: 0 }
     }
 
     /// Prints one line per entry: the key, a tab and the value.
     pub fn print_entries(&mut self, entries: &[Entry]) {
         let line = |entry: &Entry| {
-            let mut line = shown_key(entry.key.as_str().as_bytes());
+            let mut line = quote_key_on_terminal(entry.key.as_str().as_bytes());
             line.push(b'\t');
-            line.extend_from_slice(shown_text(&json(&entry.value)).as_bytes());
+            line.extend_from_slice(escape_text_on_terminal(&json(&entry.value)).as_bytes());
             line
         };
         self.print(entries, entry_json, line);
     }
 
-    /// Prints one line per key: name, expiration and metadata, separated by tabs, with `-` for a missing
-    /// value.
+    /// Prints one line per row: the key's name, expiration and metadata, separated by tabs. A
+    /// missing field is printed as `-`.
     pub fn print_names(&mut self, rows: &[Row]) {
         let json = |row: &Row| {
             let more = optional_members(row.expiration, row.metadata.as_deref());
             format!(r#"{{"name":{}{more}}}"#, json_of_bytes(&row.name))
         };
         let line = |row: &Row| {
-            let mut line = shown_key(&row.name);
+            let mut line = quote_key_on_terminal(&row.name);
             let expiration = row.expiration.map_or_else(|| "-".to_owned(), |at| at.to_string());
             line.extend_from_slice(format!("\t{expiration}\t").as_bytes());
-            line.extend_from_slice(&shown_bytes(row.metadata.as_deref().unwrap_or(b"-")));
+            line.extend_from_slice(&escape_bytes_on_terminal(
+                row.metadata.as_deref().unwrap_or(b"-"),
+            ));
             line
         };
         self.print(rows, json, line);
@@ -133,18 +135,18 @@ impl Listing {
     fn print<T>(&mut self, rows: &[T], json: impl Fn(&T) -> String, line: impl Fn(&T) -> Vec<u8>) {
         let mut text = Vec::new();
         // Only the first page starts the JSON object, which `end_entries` or `end_names` closes.
-        if self.is_json && self.rows == 0 {
-            text.extend_from_slice(format!(r#"{{"{}":["#, self.array).as_bytes());
+        if self.is_json && self.rows_printed == 0 {
+            text.extend_from_slice(format!(r#"{{"{}":["#, self.array_name).as_bytes());
         }
         for row in rows {
             if self.is_json {
-                text.extend_from_slice(if self.rows == 0 { b"" } else { b"," });
-                text.extend_from_slice(shown_text(&json(row)).as_bytes());
+                text.extend_from_slice(if self.rows_printed == 0 { b"" } else { b"," });
+                text.extend_from_slice(escape_text_on_terminal(&json(row)).as_bytes());
             } else {
                 text.extend(line(row));
                 text.push(b'\n');
             }
-            self.rows += 1;
+            self.rows_printed += 1;
         }
         stdout::write(&text);
     }
@@ -158,7 +160,7 @@ impl Listing {
         }
     }
 
-    /// Ends the listing of a `KV` namespace. The cursor is None if the listing is complete.
+    /// Ends the listing of a `KV` namespace. A cursor means that more keys follow.
     pub fn end_names(self, cursor: Option<&str>) {
         match cursor {
             None if self.is_json => line(r#"],"list_complete":true}"#),
@@ -172,36 +174,37 @@ impl Listing {
 }
 
 /// Prints a change of a store, with one line per event: revision, kind of event, key and value.
-pub fn change(change: &Change, format: &FormatArgs) {
+pub fn print_change(change: &Change, format: &FormatArgs) {
     let revision = change.revision;
     if format.json {
-        let event = |event: &Event| {
-            let (kind, key) = (event.kind.as_str(), json(&event.key.as_str().into()));
-            match &event.entry {
-                Some(entry) => {
-                    format!(r#"{{"type":"{kind}","key":{key},"entry":{}}}"#, entry_json(entry))
-                }
-                None => format!(r#"{{"type":"{kind}","key":{key}}}"#),
-            }
-        };
-        let events: Vec<_> = change.events.iter().map(event).collect();
-        return say!(r#"{{"revision":"{revision}","events":[{}]}}"#, events.join(","));
+        let events: Vec<_> = change.events.iter().map(event_json).collect();
+        say!(r#"{{"revision":"{revision}","events":[{}]}}"#, events.join(","));
+        return;
     }
     let mut lines = Vec::new();
     for event in &change.events {
         lines.extend_from_slice(format!("{revision}\t{}\t", event.kind.as_str()).as_bytes());
-        lines.extend(shown_key(event.key.as_str().as_bytes()));
+        lines.extend(quote_key_on_terminal(event.key.as_str().as_bytes()));
         if let Some(entry) = &event.entry {
             lines.push(b'\t');
-            lines.extend_from_slice(shown_text(&json(&entry.value)).as_bytes());
+            lines.extend_from_slice(escape_text_on_terminal(&json(&entry.value)).as_bytes());
         }
         lines.push(b'\n');
     }
     stdout::write(&lines);
 }
 
+fn event_json(event: &Event) -> String {
+    let kind = event.kind.as_str();
+    let key = json(&event.key.as_str().into());
+    match &event.entry {
+        Some(entry) => format!(r#"{{"type":"{kind}","key":{key},"entry":{}}}"#, entry_json(entry)),
+        None => format!(r#"{{"type":"{kind}","key":{key}}}"#),
+    }
+}
+
 pub fn line(text: &str) {
-    stdout::write((shown_text(text).into_owned() + "\n").as_bytes());
+    stdout::write((escape_text_on_terminal(text).into_owned() + "\n").as_bytes());
 }
 
 /// Prints bytes and a newline.
@@ -210,7 +213,7 @@ pub fn bytes(bytes: &[u8]) {
 }
 
 fn named_bytes(name: &str, bytes: &[u8]) {
-    stdout::write(&[name.as_bytes(), &shown_bytes(bytes), b"\n"].concat());
+    stdout::write(&[name.as_bytes(), &escape_bytes_on_terminal(bytes), b"\n"].concat());
 }
 
 /// Prints a message about the progress of a command to standard error.
@@ -227,7 +230,7 @@ pub fn confirm(question: &str) -> bool {
 }
 
 /// Prints the kind and the capabilities of a store, one field per line.
-pub fn info(info: &Info, format: &FormatArgs) {
+pub fn print_info(info: &Info, format: &FormatArgs) {
     let mut rows: Vec<(&str, Value)> = vec![
         ("id", info.id.as_str().into()),
         ("backend", info.backend.as_str().into()),
@@ -236,7 +239,8 @@ pub fn info(info: &Info, format: &FormatArgs) {
     rows.extend(info.capabilities().map(|(name, value)| (name, Value::from(value))));
     rows.extend(info.synchronous.map(|value| ("synchronous", Value::from(value))));
     if format.json {
-        return line(&json(&rows.into_iter().collect::<Table>().into()));
+        let object: Table = rows.into_iter().collect();
+        return line(&json(&object.into()));
     }
     for (name, value) in &rows {
         let text = value.as_str().map_or_else(|| json(value), str::to_owned);
@@ -279,7 +283,7 @@ pub fn print_config(config: &Config) {
     say!("{} entries, no error", config.entries().len());
 }
 
-/// Prints `true` or `false`, and returns the matching exit.
+/// Prints `true` or `false`, and returns the exit status for code 0 or 1 respectively.
 pub fn answer(is_yes: bool) -> Exit {
     say!("{is_yes}");
     if is_yes { Exit::Done } else { Exit::Negative }
@@ -324,25 +328,25 @@ fn report(label: &str, message: &str) {
 }
 
 /// Returns a key for the output. On a terminal, a key with control characters is quoted as a shell word.
-fn shown_key(key: &[u8]) -> Vec<u8> {
+fn quote_key_on_terminal(key: &[u8]) -> Vec<u8> {
     match stdout::is_terminal() && !is_printable(key) {
         true => shell_word(key).into_bytes(),
         false => key.to_vec(),
     }
 }
 
-fn shown_bytes(bytes: &[u8]) -> Cow<'_, [u8]> {
+fn escape_bytes_on_terminal(bytes: &[u8]) -> Cow<'_, [u8]> {
     if stdout::is_terminal() { visible(bytes).into_bytes().into() } else { bytes.into() }
 }
 
-fn shown_text(text: &str) -> Cow<'_, str> {
+fn escape_text_on_terminal(text: &str) -> Cow<'_, str> {
     if stdout::is_terminal() { visible(text.as_bytes()).into() } else { text.into() }
 }
 
 /// Returns an entry as JSON, with the same fields as in Lua.
 ///
-/// The function composes the text itself, because an entry with a value of the maximum size is too large to
-/// be a [`Value`].
+/// The text is built by hand. Converting the entry to a [`Value`] first could exceed the size limit
+/// for values.
 fn entry_json(entry: &Entry) -> String {
     let key = json(&entry.key.as_str().into());
     let (value, version) = (json(&entry.value), entry.version);
@@ -353,9 +357,10 @@ fn entry_json(entry: &Entry) -> String {
     format!(r#"{{"key":{key},"value":{value},"version":"{version}"{expires_at}}}"#)
 }
 
-/// Returns expiration and metadata as members of a JSON object. Invalid JSON in metadata becomes a string.
+/// Returns the text `,"expiration":…,"metadata":…` for the end of a JSON object.
+///
+/// Absent fields are omitted. Metadata that is not valid JSON is written as a string.
 fn optional_members(expiration: Option<i64>, metadata: Option<&[u8]>) -> String {
-    // Each member starts with a comma, because the caller appends it to others.
     let mut members = String::new();
     if let Some(expiration) = expiration {
         members.push_str(&format!(r#","expiration":{expiration}"#));
@@ -370,7 +375,7 @@ fn optional_members(expiration: Option<i64>, metadata: Option<&[u8]>) -> String 
     members
 }
 
-/// Returns bytes as JSON: a string if they are UTF-8, otherwise the escape that `store.sql` uses for bytes.
+/// Returns bytes as JSON: a string if they are UTF-8, otherwise an object with their hex digits.
 pub fn json_of_bytes(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => serde_json::Value::from(text).to_string(),
@@ -381,7 +386,8 @@ pub fn json_of_bytes(bytes: &[u8]) -> String {
     }
 }
 
-/// Returns a value as JSON. Values that JSON lacks use the escape of `store.sql`.
+/// Returns a value as JSON. Data that JSON cannot express, such as binary strings, becomes an
+/// object with a `$plimsoll` tag.
 fn json(value: &Value) -> String {
     let bytes = payload::encode(value).expect("the value was in a store");
     String::from_utf8(bytes).expect("JSON is UTF-8")

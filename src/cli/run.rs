@@ -28,7 +28,7 @@ use crate::lua::mlua::{self, Function, Lua, MultiValue, Value};
 use crate::lua::{Sandbox, SandboxOptions, run_script, source_text};
 use crate::value;
 pub use exit::{ScriptEnd, exit_process};
-pub use finish::{finish, prepare_finish};
+pub use finish::{prepare_finalizers, run_finalizers};
 pub use script_output::ScriptOutput;
 pub use state::open_state;
 
@@ -69,14 +69,18 @@ async fn run_trusted(engine: &Plimsoll, args: &RunArgs, source: &[u8]) -> Result
     let (lua, output) = open_state(engine, &namespaces)
         .map_err(|error| Error::internal(format!("the Lua state could not be made: {error}")))?;
     let end = match load(&lua, args, source) {
-        Ok((chunk, arguments)) => output.exit().run(run_script(&lua, chunk, arguments)).await,
-        Err(error) => ScriptEnd::Returned(Err(with_character(error.to_string(), source))),
+        Ok((chunk, arguments)) => {
+            output.exit_request().run_until_exit(run_script(&lua, chunk, arguments)).await
+        }
+        Err(error) => {
+            ScriptEnd::Returned(Err(explain_non_ascii_character(error.to_string(), source)))
+        }
     };
-    finish(&lua).await;
+    run_finalizers(&lua).await;
     output.flush();
     namespaces.close().await;
     match end {
-        ScriptEnd::Returned(result) => Ok(outcome(result.err())),
+        ScriptEnd::Returned(result) => Ok(script_exit(result.err())),
         ScriptEnd::Exited(code) => {
             engine.close().await;
             exit_process(code)
@@ -84,8 +88,8 @@ async fn run_trusted(engine: &Plimsoll, args: &RunArgs, source: &[u8]) -> Result
     }
 }
 
-/// Returns the exit of a script that has ended, with its error message if it failed.
-fn outcome(failure: Option<String>) -> Exit {
+/// Converts the error message of a script, or None after a success, to the command's exit status.
+fn script_exit(failure: Option<String>) -> Exit {
     let Some(message) = failure else { return Exit::Done };
     // A failed script reports both errors. `Exit::report` would print only the one of the script.
     if let Err(error) = stdout::finish() {
@@ -112,12 +116,14 @@ async fn run_in_sandbox(engine: &Plimsoll, args: &RunArgs, source: &[u8]) -> Res
     let lua = sandbox.lua().expect("nothing has run yet");
     set_arguments(lua, &args.script, &args.arguments)
         .map_err(|error| Error::invalid(format!("the arguments are too large: {error}")))?;
+    // The script gets its arguments both in the global `arg` and as `...`.
     let arguments = args.arguments.iter().map(|argument| argument.as_encoded_bytes().into());
     let ended = sandbox.run(&shown_name(&args.script), source, arguments).await;
     if let Err(error) = io::stdout().flush() {
         stdout::script_write_failed(error);
     }
-    Ok(outcome(ended.err().map(|error| with_stack(&error))))
+    let failure = ended.err().map(|error| with_stack(&error));
+    Ok(script_exit(failure))
 }
 
 fn with_stack(error: &Error) -> String {
@@ -132,32 +138,38 @@ fn shown_name(script: &Path) -> String {
 
 /// Compiles the script, and returns it with its arguments.
 fn load(lua: &Lua, args: &RunArgs, source: &[u8]) -> mlua::Result<(Function, MultiValue)> {
-    modules::search_script_folder(lua, &args.script)?;
+    modules::add_script_folder_to_path(lua, &args.script)?;
     let arguments = set_arguments(lua, &args.script, &args.arguments)?;
     let name = format!("@{}", shown_name(&args.script));
     let chunk = lua.load(source).set_name(name).into_function()?;
     Ok((chunk, arguments))
 }
 
-/// Adds the character to the message of a syntax error about a byte that is not ASCII.
-fn with_character(message: String, source: &[u8]) -> String {
-    // Text that is copied from web pages often contains no-break spaces and curly quotes, which look like
-    // ordinary ones. Lua names only their first byte: `script.lua:7: unexpected symbol near '<\194>'`.
-    let character = || {
-        let (problem, byte) = message.strip_suffix(">'")?.rsplit_once(" near '<\\")?;
-        let (_, line) = problem.rsplit_once(": ")?.0.rsplit_once(':')?;
-        let line = source.split(|byte| *byte == b'\n').nth(line.parse::<usize>().ok()? - 1)?;
-        let byte = byte.parse::<u8>().ok()?;
-        let start = line.iter().position(|other| *other == byte)?;
-        String::from_utf8_lossy(&line[start..]).chars().next()
-    };
-    match character() {
+/// Extends a Lua syntax error about a non-ASCII byte with the character that the byte belongs to.
+///
+/// Text from web pages often contains no-break spaces and curly quotes, which look like ordinary ones.
+fn explain_non_ascii_character(message: String, source: &[u8]) -> String {
+    match rejected_character(&message, source) {
         Some(character) if !character.is_ascii() => format!(
             "{message}: Lua accepts {character:?} (U+{:04X}) only in strings and comments",
             u32::from(character)
         ),
         _ => message,
     }
+}
+
+/// Returns the character in the source whose first byte a syntax error names.
+fn rejected_character(message: &str, source: &[u8]) -> Option<char> {
+    // The message looks like `script.lua:7: unexpected symbol near '<\194>'`.
+    let (located_problem, byte_digits) = message.strip_suffix(">'")?.rsplit_once(" near '<\\")?;
+    let (location, _problem) = located_problem.rsplit_once(": ")?;
+    let (_file, line_digits) = location.rsplit_once(':')?;
+    let line_number: usize = line_digits.parse().ok()?;
+    let first_byte: u8 = byte_digits.parse().ok()?;
+
+    let line = source.split(|byte| *byte == b'\n').nth(line_number - 1)?;
+    let start = line.iter().position(|byte| *byte == first_byte)?;
+    String::from_utf8_lossy(&line[start..]).chars().next()
 }
 
 /// Sets the global `arg`, and returns the arguments to call the script with.

@@ -17,8 +17,8 @@ pub enum StopSignal {
 impl StopSignal {
     /// Waits for the next signal.
     ///
-    /// After the first poll, signals no longer end the process by themselves. If the parent process has
-    /// switched off hangups, as `nohup` does, this function ignores them.
+    /// Polling this future installs signal handlers, so the signals no longer kill the process.
+    /// Under `nohup`, SIGHUP stays ignored.
     pub async fn received() -> Self {
         #[cfg(unix)]
         {
@@ -47,7 +47,7 @@ impl StopSignal {
         Self::Interrupt
     }
 
-    /// Waits for a second signal, which ends the cleanup after the first one.
+    /// Waits for a second stop signal, with which the user aborts a running cleanup.
     ///
     /// Hangups do not count, because a closed terminal may send several.
     pub async fn received_again() -> Self {
@@ -82,7 +82,7 @@ impl StopSignal {
 /// Makes writes beyond the file size limit (`ulimit -f`) fail, as on a full disk.
 ///
 /// By default, the signal SIGXFSZ ends the process.
-pub fn survive_file_size_limit() {
+pub fn ignore_file_size_signal() {
     #[cfg(unix)]
     {
         use tokio::signal::unix::{SignalKind, signal};

@@ -29,8 +29,9 @@ pub fn write_styled(text: &str) {
     }
 }
 
-/// Writes bytes unchanged, and returns the error. Unlike Rust's own functions, it also fails if standard
-/// output is closed.
+/// Writes bytes to standard output, and leaves errors to the caller.
+///
+/// Unlike `std::io::Stdout`, this fails if standard output is closed.
 pub fn try_write(bytes: &[u8]) -> io::Result<()> {
     if bytes.is_empty() {
         return Ok(());
@@ -62,7 +63,7 @@ pub fn has_failed() -> bool {
     failure().is_some()
 }
 
-/// Writes the buffered output, and returns the first error of this process.
+/// Flushes standard output. Fails with the first error of any earlier write.
 pub fn finish() -> io::Result<()> {
     if !has_failed() {
         record(retry(|| io::stdout().flush()));
@@ -91,11 +92,11 @@ pub async fn pipe_closed() {
                     return;
                 }
                 // A pipe with free space is ready at once, so the loop needs a pause.
-                tokio::time::sleep(READER_PERIOD).await;
+                tokio::time::sleep(PIPE_CHECK_INTERVAL).await;
             }
         }
     }
-    // A file or a terminal has no reader that could end.
+    // Standard output is not a pipe, so wait forever.
     std::future::pending().await
 }
 
@@ -131,6 +132,6 @@ fn retry<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
 }
 
 /// Time between two checks whether the reader of a pipe has ended.
-const READER_PERIOD: Duration = Duration::from_millis(100);
+const PIPE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time to wait before a write that would block is repeated.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(5);

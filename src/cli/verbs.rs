@@ -11,8 +11,8 @@ use super::args::{
     ValueArgs, WatchArgs,
 };
 use super::input::value_bytes;
+use super::open_store::OpenStore;
 use super::output::Listing;
-use super::session::Session;
 use super::{Exit, absent, delete, kv, output, stdout};
 use crate::entry::{Condition, ListQuery, PutOptions, Ttl, Version};
 use crate::error::Error;
@@ -29,9 +29,9 @@ pub async fn get(args: GetArgs) -> Result<Exit, Error> {
         Target::KvNamespace(name) => return kv::get(name, &key, &args).await,
         Target::Store(id) => id,
     };
-    let session = Session::open(&args.common.location, id).await?;
-    let value = session.store.get(text_of(&key)?).await?;
-    session.close().await;
+    let opened = OpenStore::open(&args.common.location, id).await?;
+    let value = opened.store.get(text_of(&key)?).await?;
+    opened.close().await;
     match value {
         None => return Err(absent(&key)),
         Some(value) if args.raw => output::raw_value(&value),
@@ -47,9 +47,9 @@ pub async fn entry(args: KeyArgs) -> Result<Exit, Error> {
         Target::KvNamespace(name) => return kv::entry(name, &key, &args).await,
         Target::Store(id) => id,
     };
-    let session = Session::open(&args.location, id).await?;
-    let entry = session.store.entry(text_of(&key)?).await?;
-    session.close().await;
+    let opened = OpenStore::open(&args.location, id).await?;
+    let entry = opened.store.entry(text_of(&key)?).await?;
+    opened.close().await;
     match entry {
         Some(entry) => output::entry(&entry, &args.format),
         None => return Err(absent(&key)),
@@ -60,16 +60,16 @@ pub async fn entry(args: KeyArgs) -> Result<Exit, Error> {
 /// Runs `plimsoll set`.
 pub async fn set(args: SetArgs) -> Result<Exit, Error> {
     let key = args.common.key()?;
-    warn_about_line_end(&key);
+    warn_if_key_ends_with_cr(&key);
     let id = match &args.common.store {
         Target::KvNamespace(name) => return kv::put(name, &key, &args.common, &args.value).await,
         Target::Store(id) => id,
     };
     let (value, ttl) = parse_value(&args.value, &args.common.format)?;
-    let session = Session::open(&args.common.location, id).await?;
-    session.warn_if_in_memory();
-    session.store.set(text_of(&key)?, value, ttl).await?;
-    session.close().await;
+    let opened = OpenStore::open(&args.common.location, id).await?;
+    opened.warn_if_in_memory();
+    opened.store.set(text_of(&key)?, value, ttl).await?;
+    opened.close().await;
     // As in Lua, a successful `set` returns true.
     Ok(output::answer(true))
 }
@@ -77,7 +77,7 @@ pub async fn set(args: SetArgs) -> Result<Exit, Error> {
 /// Runs `plimsoll put`.
 pub async fn put(args: PutArgs) -> Result<Exit, Error> {
     let key = args.common.key()?;
-    warn_about_line_end(&key);
+    warn_if_key_ends_with_cr(&key);
     let id = match &args.common.store {
         Target::KvNamespace(_) if args.if_absent || args.if_version.is_some() => {
             return Err(kv::conditions_unsupported());
@@ -94,11 +94,11 @@ pub async fn put(args: PutArgs) -> Result<Exit, Error> {
         (false, Some(version)) => Condition::Version(Version::parse(version)?),
         (false, None) => Condition::None,
     };
-    let session = Session::open(&args.common.location, id).await?;
-    session.warn_if_in_memory();
+    let opened = OpenStore::open(&args.common.location, id).await?;
+    opened.warn_if_in_memory();
     let options = PutOptions { ttl, condition };
-    let entry = session.store.put(text_of(&key)?, value, options).await?;
-    session.close().await;
+    let entry = opened.store.put(text_of(&key)?, value, options).await?;
+    opened.close().await;
     output::entry(&entry, &args.common.format);
     Ok(Exit::Done)
 }
@@ -110,9 +110,9 @@ pub async fn has(args: KeyArgs) -> Result<Exit, Error> {
         Target::KvNamespace(name) => return kv::has(name, &key, &args).await,
         Target::Store(id) => id,
     };
-    let session = Session::open(&args.location, id).await?;
-    let is_present = session.store.has(text_of(&key)?).await?;
-    session.close().await;
+    let opened = OpenStore::open(&args.location, id).await?;
+    let is_present = opened.store.has(text_of(&key)?).await?;
+    opened.close().await;
     Ok(output::answer(is_present))
 }
 
@@ -130,10 +130,10 @@ pub async fn delete(args: DeleteArgs) -> Result<Exit, Error> {
         Target::Store(id) => id,
     };
     let if_version = args.if_version.as_deref().map(Version::parse).transpose()?;
-    let session = Session::open(&args.location, id).await?;
-    session.warn_if_in_memory();
-    let was_present = session.store.delete(text_of(&key)?, if_version).await?;
-    session.close().await;
+    let opened = OpenStore::open(&args.location, id).await?;
+    opened.warn_if_in_memory();
+    let was_present = opened.store.delete(text_of(&key)?, if_version).await?;
+    opened.close().await;
     Ok(output::answer(was_present))
 }
 
@@ -145,11 +145,11 @@ pub async fn list(args: ListArgs) -> Result<Exit, Error> {
     };
     let mut query = ListQuery::new().prefix(args.prefix()?).after(args.after.as_encoded_bytes());
     let mut left = args.entries_max(PAGE_ITEMS_DEFAULT);
-    let session = Session::open(&args.location, id).await?;
-    let mut listing = Listing::of_entries(&args.format);
+    let opened = OpenStore::open(&args.location, id).await?;
+    let mut listing = Listing::for_store(&args.format);
     loop {
         query = query.limit(left.min(PAGE_ITEMS_MAX));
-        let page = session.store.list(&query).await?;
+        let page = opened.store.list(&query).await?;
         listing.print_entries(&page.items);
         left -= page.items.len();
         if !page.has_more || left == 0 || stdout::has_failed() {
@@ -158,7 +158,7 @@ pub async fn list(args: ListArgs) -> Result<Exit, Error> {
         }
         query = query.after(page.cursor);
     }
-    session.close().await;
+    opened.close().await;
     Ok(Exit::Done)
 }
 
@@ -168,9 +168,9 @@ pub async fn watch(args: WatchArgs) -> Result<Exit, Error> {
         return Err(Error::invalid("watch needs a store; a namespace of KV can't be watched"));
     };
     let after = args.after.as_deref().map(Version::parse).transpose()?;
-    let session = Session::open(&args.location, id).await?;
+    let opened = OpenStore::open(&args.location, id).await?;
     let query = WatchQuery { prefix: args.prefix.into_encoded_bytes(), after };
-    let mut watch = session.store.watch(&query).await?;
+    let mut watch = opened.store.watch(&query).await?;
     output::progress("watching; Ctrl-C ends it");
     let mut pipe_closed = pin!(stdout::pipe_closed());
     let mut changes_left = args.count.unwrap_or(u64::MAX);
@@ -182,10 +182,10 @@ pub async fn watch(args: WatchArgs) -> Result<Exit, Error> {
             () = &mut pipe_closed => None,
         };
         let Some(change) = next else { break };
-        output::change(&change, &args.format);
+        output::print_change(&change, &args.format);
         changes_left -= 1;
     }
-    session.close().await;
+    opened.close().await;
     Ok(Exit::Done)
 }
 
@@ -194,16 +194,16 @@ pub async fn info(args: InfoArgs) -> Result<Exit, Error> {
     let Target::Store(id) = &args.store else {
         return Err(Error::invalid("info needs a store; a namespace of KV has no info"));
     };
-    let session = Session::open(&args.location, id).await?;
-    let info = session.store.info()?;
-    session.close().await;
-    output::info(&info, &args.format);
+    let opened = OpenStore::open(&args.location, id).await?;
+    let info = opened.store.info()?;
+    opened.close().await;
+    output::print_info(&info, &args.format);
     Ok(Exit::Done)
 }
 
 /// Warns about a key with a carriage return at its end. A script has probably read it from a Windows text
 /// file.
-fn warn_about_line_end(key: &[u8]) {
+fn warn_if_key_ends_with_cr(key: &[u8]) {
     if key.ends_with(b"\r") {
         output::warning(
             "the key ends with a carriage return, as each line of a file from Windows does",
@@ -228,7 +228,7 @@ fn parse_value(args: &ValueArgs, format: &FormatArgs) -> Result<(Value, Option<T
             "--expiration and --metadata are for namespaces of KV: write kv:NAMESPACE for the store",
         ));
     }
-    // As JSON text, a value may be longer: a control character takes six bytes, and there may be blanks.
+    // JSON can be much longer than its value: up to 6 bytes per character, plus whitespace.
     let bytes = value_bytes(args, format, 8 * VALUE_BYTES_MAX)?;
     let value = if format.json { value_of_json(&bytes)? } else { Value::from(bytes) };
     let ttl = args.ttl.map(Ttl::from_seconds).transpose()?.flatten();

@@ -34,8 +34,9 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
             failed => return Ok(failed),
         },
     }
-    // The backup is complete, even if the node does not respond to this request.
-    if client.status(TIMEOUT).await.is_ok_and(|status| holds_replicas(&status)) {
+    // Backups omit CRDT data, so warn if the node has any. A failed status request is harmless.
+    let status = client.status(TIMEOUT).await;
+    if status.is_ok_and(|status| has_crdt_entries(&status)) {
         warning(
             "the backup has no data of store.kv.crdt; to include a namespace, copy it to store.kv.raft \
              first: plimsoll copy crdt:NAMESPACE SAVED, or crdt-durable:NAMESPACE if it is durable",
@@ -88,7 +89,7 @@ async fn write_backup(client: &Client, args: &BackupArgs) -> Result<Exit> {
 /// Writes the header, the chunks and the checksum, and returns the number of bytes.
 fn write_chunks(mut file: File, queue: &Receiver<Option<Bytes>>) -> io::Result<usize> {
     let mut digest = Xxh3::new();
-    let mut bytes = BACKUP_HEAD.len() + 8;
+    let mut bytes = BACKUP_HEAD.len();
     digest.update(BACKUP_HEAD);
     write_all(&mut file, BACKUP_HEAD)?;
     // None marks the end of the backup. If the queue is closed without it, the backup has failed.
@@ -97,7 +98,9 @@ fn write_chunks(mut file: File, queue: &Receiver<Option<Bytes>>) -> io::Result<u
         bytes += chunk.len();
         write_all(&mut file, &chunk)?;
     }
-    write_all(&mut file, &digest.digest().to_be_bytes())?;
+    let checksum = digest.digest().to_be_bytes();
+    bytes += checksum.len();
+    write_all(&mut file, &checksum)?;
     if file.metadata()?.is_file() {
         file.sync_all()?;
     }
@@ -105,7 +108,7 @@ fn write_chunks(mut file: File, queue: &Receiver<Option<Bytes>>) -> io::Result<u
 }
 
 /// Returns true if the CRDT replicas of a node contain any entry.
-fn holds_replicas(status: &NodeStatus) -> bool {
+fn has_crdt_entries(status: &NodeStatus) -> bool {
     let mut spaces = status.crdt.iter().flat_map(|crdt| crdt.spaces.values());
     spaces.any(|space| space.status.registers > space.status.tombstones)
 }

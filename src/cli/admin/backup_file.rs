@@ -23,7 +23,8 @@ pub(super) struct BackupFile {
 
 enum Kind {
     StandardOutput,
-    /// A pipe, a device, or a file that is already open in a process, such as `/dev/fd/3`.
+    /// A target that can only be appended to: a pipe, a device, or a descriptor such as
+    /// `/dev/fd/3`.
     Stream,
     /// A new file in the folder of the target. It replaces the target when the backup is complete.
     Replacement {
@@ -109,8 +110,9 @@ fn open_standard_output() -> Result<(File, Kind)> {
     Ok((file, Kind::StandardOutput))
 }
 
-/// Resolves symbolic links, also if their target is missing. Stops at a path that names an open file of a
-/// process.
+/// Follows symbolic links to the final path, which need not exist.
+///
+/// Does not follow file descriptors such as `/dev/fd/3`, although they look like links.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -166,13 +168,14 @@ fn is_standard_output(_: &Metadata) -> bool {
 
 /// Gives a new backup the owner and the group of the old one.
 ///
-/// The group keeps its access only if other users had no access to the old backup. If everybody could read
-/// the old backup, the new one becomes private.
+/// The new backup is never world-readable. If the old backup was closed to other users, its group
+/// keeps its access. Otherwise only the owner can read the new backup.
 #[cfg(unix)]
 fn keep_owner(new: &File, old: &Metadata) {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
     let is_owned = fchown(new, Some(old.uid()), Some(old.gid())).is_ok();
-    if is_owned && old.mode() & 0o007 == 0 {
+    let was_closed_to_others = old.mode() & 0o007 == 0;
+    if is_owned && was_closed_to_others {
         // If this fails, the new backup stays private, which is safe.
         let _ = new.set_permissions(fs::Permissions::from_mode(0o600 | old.mode() & 0o060));
     }

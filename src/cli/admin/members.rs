@@ -46,16 +46,17 @@ pub async fn member(args: MemberArgs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Returns a message if a command would change nothing.
+/// Returns a message such as "n1 is a voter already" if a command has nothing to change.
+///
+/// The client checks this first, because the leader's rejection would be ambiguous: an earlier
+/// attempt of the same request may have made the change.
 fn no_change_message(status: &MemberStatus, command: &MemberCommand) -> Result<Option<String>> {
-    // The leader rejects a command that changes nothing. From a rejection alone, the client could not tell
-    // whether its own earlier attempt had already made the change.
-    let votes = |member: &str| find(status, member).map(|id| status.raft.voters.contains(&id));
+    let is_voter = |member: &str| find(status, member).map(|id| status.raft.voters.contains(&id));
     Ok(match command {
-        MemberCommand::Promote { member } if votes(member)? => {
+        MemberCommand::Promote { member } if is_voter(member)? => {
             Some(format!("{member} is a voter already"))
         }
-        MemberCommand::Demote { member } if !votes(member)? => {
+        MemberCommand::Demote { member } if !is_voter(member)? => {
             Some(format!("{member} is not a voter"))
         }
         MemberCommand::Add { id, name, address } => match status.members.get(&parse_id(id)?) {
@@ -75,12 +76,11 @@ fn no_change_message(status: &MemberStatus, command: &MemberCommand) -> Result<O
 
 /// Returns the table row of a member, as the responding node sees it.
 fn member_row(status: &MemberStatus, member: &Member) -> Vec<String> {
-    // Role, failure domain and reachability of the member, as the responding node knows them.
-    let standing = status.standings.get(&member.id);
-    let assigned_role = standing.map_or("learner", |standing| standing.part.as_str());
+    let state = status.standings.get(&member.id);
+    let assigned_role = state.map_or("learner", |state| state.part.as_str());
     let role = if status.raft.leader == Some(member.id) { "leader" } else { assigned_role };
-    let failure_domain = standing.and_then(|standing| standing.failure_domain.clone());
-    let unreachable_ms = standing.and_then(|standing| standing.away_ms);
+    let failure_domain = state.and_then(|state| state.failure_domain.clone());
+    let unreachable_ms = state.and_then(|state| state.away_ms);
     vec![
         member.id.to_string(),
         member.name.clone(),

@@ -25,11 +25,12 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit> {
     };
     let snapshot = read_backup(&read(&args.file)?)?;
     // With random ids, no old member and no client mistakes the new cluster for the old one.
-    let random_ids = RandomNumbers::from_system();
+    let RandomNumbers { id: member_id, cluster: cluster_id, epoch, .. } =
+        RandomNumbers::from_system();
     let address = cluster.membership.advertised().map(|it| it.to_string()).unwrap_or_default();
-    let own = Member { id: random_ids.id, name: cluster.name.clone(), address };
+    let member = Member { id: member_id, name: cluster.name.clone(), address };
     let folder = raft_folder(&cluster.raft.data_dir);
-    restore_to(open_disk(&folder)?, own, snapshot, random_ids.cluster, random_ids.epoch)
+    restore_to(open_disk(&folder)?, member, snapshot, cluster_id, epoch)
         .map_err(|error| error.context(cluster.raft.data_dir.display()))?;
     say!("{}: {} is the only member of a new cluster", folder.display(), cluster.name);
     progress("start this node first; the others join it with empty data directories");
@@ -61,9 +62,9 @@ pub fn recover(args: &RecoverArgs) -> Result<Exit> {
         return Err(Error::invalid(format!("{} is no data directory", args.data_dir.display())));
     }
     // The data stays. With new random ids, no other member mistakes the new cluster for the old one.
-    let random_ids = RandomNumbers::from_system();
-    let own = recover_alone(open_disk(&folder)?, random_ids.cluster, random_ids.epoch)?;
-    say!("{}: {} is the only member of a new cluster", folder.display(), own.name);
+    let RandomNumbers { cluster: cluster_id, epoch, .. } = RandomNumbers::from_system();
+    let member = recover_alone(open_disk(&folder)?, cluster_id, epoch)?;
+    say!("{}: {} is the only member of a new cluster", folder.display(), member.name);
     progress("start this node first; the others join it with empty data directories");
     Ok(Exit::Done)
 }

@@ -8,10 +8,13 @@ use crate::cli::output::{say, table};
 use crate::clock::{Clock as _, UnixMillis};
 use crate::crdt::{MemberId, Status as ReplicaStatus};
 use crate::error::{Error, Result};
-use crate::gossip::SUMMARY_INTERVAL_MS;
+use crate::gossip::{Lag, SUMMARY_INTERVAL_MS};
 use crate::protocol::{DurabilityConflict, MemberStatus, NodeStatus, Phase};
 use crate::raft::RaftId;
 use crate::store::SystemClock;
+
+/// Number of leading digits of a digest that the tables show.
+const DIGEST_DIGITS: usize = 8;
 
 /// Runs `plimsoll status`. The exit code is 0 if any node knows a leader, and 3 otherwise.
 pub async fn status(args: StatusArgs) -> Result<Exit> {
@@ -23,45 +26,61 @@ pub async fn status(args: StatusArgs) -> Result<Exit> {
         let nodes = nodes.iter().map(|node| status_json(&node.address, &node.status));
         say!("{}", nodes.collect::<serde_json::Value>());
     } else {
-        let head = [
-            "ADDRESS",
-            "NAME",
-            "ROLE",
-            "TERM",
-            "APPLIED",
-            "LAG",
-            "ENTRIES",
-            "DIGEST",
-            "CLOCK",
-            "REPLICAS",
-            "OTHERS UP",
-        ];
-        table(&head, nodes.iter().map(|node| status_row(node, newest_commit)).collect());
-        let replicas: Vec<_> = nodes.iter().flat_map(|node| replica_rows(&node.status)).collect();
-        if !replicas.is_empty() {
-            say!();
-            table(&["NODE", "REPLICA", "KEYS", "TOMBSTONES", "DIGEST", "WAITS FOR"], replicas);
-        }
-        let late: Vec<_> = nodes.iter().flat_map(|node| late_replica_rows(&node.status)).collect();
-        if !late.is_empty() {
-            say!();
-            let head =
-                ["NODE", "REPLICA", "MEMBER", "MISSING", "UNCONFIRMED", "OUT OF SYNC", "REPORTED"];
-            table(&head, late);
-        }
-        for NodeResponse { address, status, .. } in &nodes {
-            if let Some(why) = member_of(status).and_then(|member| member.waits_for.as_ref()) {
-                say!("{address} waits: {why}");
-            }
-            if let Ok(status) = status {
-                if let Some(refused) = clock_refusals_of(status) {
-                    say!("{refused}");
-                }
-                disputes_of(status).iter().for_each(|dispute| say!("{dispute}"));
-            }
-        }
+        print_tables(&nodes, newest_commit);
+        nodes.iter().for_each(print_problems);
     }
     if has_leader { Ok(Exit::Done) } else { Err(Error::unavailable("no node has a leader")) }
+}
+
+/// Prints the nodes, their CRDT replicas, and the replicas that lag behind.
+fn print_tables(nodes: &[NodeResponse], newest_commit: u64) {
+    let head = [
+        "ADDRESS",
+        "NAME",
+        "ROLE",
+        "TERM",
+        "APPLIED",
+        "LAG",
+        "ENTRIES",
+        "DIGEST",
+        "CLOCK",
+        "REPLICAS",
+        "OTHERS UP",
+    ];
+    table(&head, nodes.iter().map(|node| status_row(node, newest_commit)).collect());
+
+    let replicas: Vec<_> = nodes.iter().flat_map(|node| replica_rows(&node.status)).collect();
+    if !replicas.is_empty() {
+        say!();
+        table(&["NODE", "REPLICA", "KEYS", "TOMBSTONES", "DIGEST", "WAITS FOR"], replicas);
+    }
+
+    let lagging: Vec<_> = nodes.iter().flat_map(|node| lag_rows(&node.status)).collect();
+    if !lagging.is_empty() {
+        say!();
+        let head =
+            ["NODE", "REPLICA", "MEMBER", "MISSING", "UNCONFIRMED", "OUT OF SYNC", "REPORTED"];
+        table(&head, lagging);
+    }
+}
+
+/// Prints one sentence for each problem that a node has reported.
+fn print_problems(response: &NodeResponse) {
+    let Ok(node) = &response.status else { return };
+    let member = member_of(&response.status);
+    if let Some(reason) = member.and_then(|member| member.waits_for.as_ref()) {
+        say!("{} waits: {reason}", response.address);
+    }
+    let Some(crdt) = &node.crdt else { return };
+    let refused = crdt.clock_refusals;
+    if refused > 0 {
+        let writes = if refused == 1 { "write" } else { "writes" };
+        say!("{} has refused {refused} {writes}: clocks are too far apart", node.name);
+    }
+    let Some(member) = member else { return };
+    for conflict in &crdt.disputes {
+        say!("{}", describe_conflict(&node.name, member, conflict));
+    }
 }
 
 /// Response of one node.
@@ -122,7 +141,7 @@ fn status_row(response: &NodeResponse, newest_commit: u64) -> Vec<String> {
         member.raft.applied.to_string(),
         log_lag.to_string(),
         member.entries.to_string(),
-        member.digest.chars().take(8).collect(),
+        member.digest.chars().take(DIGEST_DIGITS).collect(),
         clock_difference(member, response.received_at),
         replica_state(node),
         other_nodes_up(node),
@@ -141,39 +160,45 @@ fn clock_difference(status: &MemberStatus, local_time: UnixMillis) -> String {
 fn replica_state(status: &NodeStatus) -> String {
     let replicas = status.crdt.iter().flat_map(|crdt| crdt.spaces.values());
     let replicas: Vec<_> = replicas.map(|replica| &replica.status).collect();
-    let delaying = replicas.iter().map(|replica| delaying_members(replica).len());
-    match delaying.max() {
-        None => "none".to_owned(),
-        // Replicas with the same writes have different values, which indicates a bug or faulty memory.
-        _ if replicas.iter().any(|replica| replica.divergences + replica.faults > 0) => {
-            "differ".to_owned()
-        }
-        _ if replicas.iter().any(|replica| !replica.has_joined) => "joining".to_owned(),
-        Some(0) => "whole".to_owned(),
-        Some(count) => format!("wait for {count}"),
+    if replicas.is_empty() {
+        return "none".to_owned();
+    }
+    // Replicas with the same writes but different values indicate a bug or faulty memory.
+    if replicas.iter().any(|replica| replica.divergences + replica.faults > 0) {
+        return "differ".to_owned();
+    }
+    if replicas.iter().any(|replica| !replica.has_joined) {
+        return "joining".to_owned();
+    }
+    let blocker_counts = replicas.iter().map(|replica| tombstone_blockers(replica).len());
+    match blocker_counts.max().unwrap_or(0) {
+        0 => "whole".to_owned(), // The healthy state.
+        count => format!("wait for {count}"),
     }
 }
 
-/// Returns the members that may have missed a delete, so that the replica must keep its tombstones.
-fn delaying_members(replica: &ReplicaStatus) -> &[MemberId] {
+/// Returns the members that block the removal of a replica's tombstones.
+///
+/// A tombstone must stay while any member may have missed the delete.
+fn tombstone_blockers(replica: &ReplicaStatus) -> &[MemberId] {
     if replica.tombstones == 0 { &[] } else { &replica.blocking }
 }
 
-/// Returns one row for each replica of a node: its contents, and the members that delay the removal of
-/// tombstones.
+/// Returns one table row for each CRDT replica of a node.
 fn replica_rows(status: &Result<NodeStatus>) -> Vec<Vec<String>> {
     let (Ok(node), Some(member)) = (status, member_of(status)) else { return Vec::new() };
     let mut rows = Vec::new();
-    for (space, replica) in node.crdt.iter().flat_map(|crdt| &crdt.spaces) {
-        let delaying = delaying_members(&replica.status).iter().map(|id| name_of(member, *id));
+    for (kind, replica) in node.crdt.iter().flat_map(|crdt| &crdt.spaces) {
+        let blockers = tombstone_blockers(&replica.status).iter().map(|id| name_of(member, *id));
+        let live_keys = replica.status.registers - replica.status.tombstones;
         let digest = format!("{:032x}", replica.digest);
         rows.push(vec![
             node.name.clone(),
-            space.as_str().to_owned(),
-            (replica.status.registers - replica.status.tombstones).to_string(),
+            kind.as_str().to_owned(),
+            live_keys.to_string(),
             replica.status.tombstones.to_string(),
-            digest.chars().take(8).collect(),
-            delaying.collect::<Vec<_>>().join(", "),
+            digest.chars().take(DIGEST_DIGITS).collect(),
+            blockers.collect::<Vec<_>>().join(", "),
         ]);
     }
     rows
@@ -184,60 +209,48 @@ fn name_of(status: &MemberStatus, id: MemberId) -> String {
     member.map_or_else(|| format!("{:016x}", id.0), |member| member.name.clone())
 }
 
-/// Returns a sentence about the writes that a node has rejected because of wrong clocks since it started, or
-/// None.
-fn clock_refusals_of(status: &NodeStatus) -> Option<String> {
-    let refused = status.crdt.as_ref().map_or(0, |crdt| crdt.clock_refusals);
-    let writes = if refused == 1 { "write" } else { "writes" };
-    let name = &status.name;
-    (refused > 0)
-        .then(|| format!("{name} has refused {refused} {writes}: clocks are too far apart"))
-}
-
-/// Returns one row for each member whose replica has differed for longer than a normal exchange takes.
-fn late_replica_rows(status: &Result<NodeStatus>) -> Vec<Vec<String>> {
+/// Returns one table row for each member that has been out of sync with this node for unusually long.
+fn lag_rows(status: &Result<NodeStatus>) -> Vec<Vec<String>> {
     let (Ok(node), Some(member)) = (status, member_of(status)) else { return Vec::new() };
-    // Each member reports to the others in turn, so its last report may be older than the latest write.
-    let usual_ms = 2 * SUMMARY_INTERVAL_MS * member.members.len() as u64;
+    // A member reports to one peer per interval, so a lag of up to two full rounds is normal.
+    let round_ms = SUMMARY_INTERVAL_MS * member.members.len() as u64;
     let mut rows = Vec::new();
-    for (space, replica) in node.crdt.iter().flat_map(|crdt| &crdt.spaces) {
-        for (id, lag) in replica.lags.iter().filter(|(_, lag)| lag.apart_ms > usual_ms) {
+    for (kind, replica) in node.crdt.iter().flat_map(|crdt| &crdt.spaces) {
+        for (id, lag) in &replica.lags {
+            let Lag { apart_ms: out_of_sync_ms, told_ms: report_age_ms, .. } = lag;
+            if *out_of_sync_ms <= 2 * round_ms {
+                continue;
+            }
             rows.push(vec![
                 node.name.clone(),
-                space.as_str().to_owned(),
+                kind.as_str().to_owned(),
                 name_of(member, *id),
                 lag.missing.to_string(),
                 lag.unconfirmed.to_string(),
-                format!("{}s", lag.apart_ms / 1_000),
-                format!("{}s ago", lag.told_ms / 1_000),
+                format!("{}s", out_of_sync_ms / 1_000),
+                format!("{}s ago", report_age_ms / 1_000),
             ]);
         }
     }
     rows
 }
 
-/// Returns one sentence for each namespace for which the nodes have different values of `durable`.
-fn disputes_of(status: &NodeStatus) -> Vec<String> {
-    let Phase::Member(member) = &status.phase else { return Vec::new() };
-    let name = |id: &MemberId| member.members.get(&RaftId(id.0)).map(|member| &*member.name);
-    let sentence = |dispute: &DurabilityConflict| {
-        let DurabilityConflict { keyspace, durable, others, is_refused } = dispute;
-        let names: Vec<_> = others.iter().filter_map(name).collect();
-        // A node that has been cut off since it started knows the cluster's value, but no member that
-        // reported it.
-        let names = if names.is_empty() { "other nodes".to_owned() } else { names.join(", ") };
-        let node = &status.name;
-        let end = if *is_refused { "rejects requests for it" } else { "still serves it" };
-        format!(
-            "namespace {keyspace}: durable is {durable} on {node}, but {} on {names}; {node} \
-             {end}; configure the same value on all nodes",
-            !durable
-        )
-    };
-    status.crdt.iter().flat_map(|crdt| &crdt.disputes).map(sentence).collect()
+/// Describes a namespace whose `durable` setting differs between `node` and other members.
+fn describe_conflict(node: &str, status: &MemberStatus, conflict: &DurabilityConflict) -> String {
+    let DurabilityConflict { keyspace, durable, others, is_refused } = conflict;
+    let name = |id: &MemberId| status.members.get(&RaftId(id.0)).map(|member| &*member.name);
+    let names: Vec<_> = others.iter().filter_map(name).collect();
+    // A node that has been cut off since its start does not know which members disagree.
+    let names = if names.is_empty() { "other nodes".to_owned() } else { names.join(", ") };
+    let consequence = if *is_refused { "rejects requests for it" } else { "still serves it" };
+    format!(
+        "namespace {keyspace}: durable is {durable} on {node}, but {} on {names}; {node} \
+         {consequence}; configure the same value on all nodes",
+        !durable
+    )
 }
 
-/// Returns how many of the nodes that gossip knows are up, for example `2 of 3`.
+/// Returns how many of a node's gossip peers are up, for example `2 of 3`.
 fn other_nodes_up(status: &NodeStatus) -> String {
     let nodes = || status.crdt.iter().flat_map(|crdt| &crdt.sights);
     format!("{} of {}", nodes().filter(|node| node.is_up).count(), nodes().count())

@@ -4,7 +4,10 @@ use serde_json::{Value, json};
 
 use crate::crdt::MemberId;
 use crate::error::Result;
-use crate::protocol::{MemberStatus, NodeStatus, Phase, ReplicaStatus};
+use crate::gossip::Lag;
+use crate::protocol::{
+    DurabilityConflict, MemberStatus, NodeStatus, PeerStatus, Phase, ReplicaStatus,
+};
 use crate::raft::Role;
 
 /// Returns the status of one node as a JSON object.
@@ -16,6 +19,7 @@ pub(super) fn status_json(address: &str, status: &Result<NodeStatus>) -> Value {
         }
     };
     let mut object = match &node.phase {
+        // The node has not bootstrapped or joined a cluster yet.
         Phase::Founding(_) => json!({"address": address, "name": node.name, "role": "founding"}),
         Phase::Member(member) => member_json(address, &node.name, member),
     };
@@ -56,7 +60,9 @@ pub(super) fn role_of(status: &MemberStatus) -> &'static str {
         Role::Leader => "leader",
         Role::PreCandidate | Role::Candidate => "candidate",
         Role::Follower if raft.learners.contains(&raft.id) => {
-            status.standings.get(&raft.id).map_or("learner", |standing| standing.part.as_str())
+            // A non-voter is either a standby or a plain learner.
+            let assigned_role = status.standings.get(&raft.id).map(|state| state.part);
+            assigned_role.map_or("learner", |role| role.as_str())
         }
         Role::Follower if raft.voters.contains(&raft.id) => "follower",
         Role::Follower => "waiting to be added",
@@ -66,16 +72,17 @@ pub(super) fn role_of(status: &MemberStatus) -> &'static str {
 fn members_json(status: &MemberStatus) -> Vec<Value> {
     let mut members = Vec::new();
     for member in status.members.values() {
-        // Role, failure domain and reachability of the member, as the responding node knows them.
-        let standing = status.standings.get(&member.id);
+        let state = status.standings.get(&member.id);
+        let role = state.map(|state| state.part.as_str());
+        let unreachable_ms = state.and_then(|state| state.away_ms);
         members.push(json!({
             "id": member.id.to_string(),
             "name": member.name,
             "address": member.address,
             "votes": status.raft.voters.contains(&member.id),
-            "part": standing.map(|standing| standing.part.as_str()),
-            "failure_domain": standing.and_then(|standing| standing.failure_domain.as_deref()),
-            "away_ms": standing.and_then(|standing| standing.away_ms),
+            "part": role,
+            "failure_domain": state.and_then(|state| state.failure_domain.as_deref()),
+            "away_ms": unreachable_ms,
         }));
     }
     members
@@ -92,41 +99,44 @@ fn add_crdt(object: &mut Value, node: &NodeStatus) {
     let replicas = replicas.map(|(space, replica)| (space.as_str(), replica_json(replica)));
     object["replicas"] = replicas.collect();
 
-    // Conflicts between configurations: this node and `others` differ in whether a namespace is durable.
-    // If most nodes contradict this one, it refuses calls on the namespace.
-    let conflicts = crdt.disputes.iter().map(|conflict| {
-        json!({
-            "namespace": conflict.keyspace.as_str(), "durable": conflict.durable,
-            "others": conflict.others.iter().map(id_json).collect::<Value>(),
-            "refused": conflict.is_refused,
-        })
-    });
-    object["disputes"] = conflicts.collect();
-
-    // Writes get unique timestamps. To keep them unique after a restart, the node saves an upper limit on
-    // disk (`reserved`) and continues there. It rejects writes if the clocks of the nodes differ too much.
+    object["disputes"] = crdt.disputes.iter().map(durability_conflict_json).collect();
+    // The persisted upper bound of this node's timestamps.
     object["reserved_ms"] = crdt.reserved.0.into();
     object["clock_refusals"] = crdt.clock_refusals.into();
+    object["seen"] = crdt.sights.iter().map(gossip_peer_json).collect();
+}
 
-    // Other nodes that gossip has found: whether they respond, and since when.
-    let other_nodes = crdt.sights.iter().map(|node| {
-        json!({
-            "id": id_json(&node.member), "address": node.address,
-            "up": node.is_up, "for_ms": node.for_ms,
-        })
-    });
-    object["seen"] = other_nodes.collect();
+fn durability_conflict_json(conflict: &DurabilityConflict) -> Value {
+    json!({
+        "namespace": conflict.keyspace.as_str(),
+        "durable": conflict.durable,
+        "others": conflict.others.iter().map(id_json).collect::<Value>(),
+        "refused": conflict.is_refused,
+    })
+}
+
+fn gossip_peer_json(peer: &PeerStatus) -> Value {
+    json!({
+        "id": id_json(&peer.member),
+        "address": peer.address,
+        "up": peer.is_up,
+        "for_ms": peer.for_ms,
+    })
+}
+
+fn lag_json(member: &MemberId, lag: &Lag) -> Value {
+    json!({
+        "id": id_json(member),
+        "missing": lag.missing,         // Writes that this replica lacks.
+        "unconfirmed": lag.unconfirmed, // Writes that the member may lack.
+        "apart_ms": lag.apart_ms,       // Time since both were in sync.
+        "told_ms": lag.told_ms,         // Age of the member's last report.
+    })
 }
 
 fn replica_json(replica: &ReplicaStatus) -> Value {
     let status = &replica.status;
-    // Writes that this replica or another member lacks, since when, and the age of the member's last report.
-    let lags = replica.lags.iter().map(|(member, lag)| {
-        json!({
-            "id": id_json(member), "missing": lag.missing, "unconfirmed": lag.unconfirmed,
-            "apart_ms": lag.apart_ms, "told_ms": lag.told_ms,
-        })
-    });
+    let lags = replica.lags.iter().map(|(member, lag)| lag_json(member, lag));
     json!({
         "incarnation": status.author.incarnation.0,
         "epoch": status.epoch,

@@ -6,15 +6,15 @@ use clap::builder::{EnumValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-use super::values::{Trimmed, items, parse_path};
+use super::values::{Trimmed, parse_path, split_list};
 use super::{ClusterArgs, LocationArgs};
 use crate::limits::RAFT_FOUNDERS_MAX;
 
-/// `plimsoll init`.
+/// Arguments of `plimsoll init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
     /// Number of nodes, from 1 to 16
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = Trimmed(clap::value_parser!(u16).range(1..=FOUNDERS_MAX)))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = Trimmed(clap::value_parser!(u16).range(1..=INIT_NODES_MAX)))]
     pub nodes: u16,
     /// First port of the first node. Each node uses three ports, and the next one starts 10 higher
     #[arg(long, value_name = "PORT", default_value_t = 7946, value_parser = Trimmed(clap::value_parser!(u16).range(1..)))]
@@ -24,7 +24,7 @@ pub struct InitArgs {
     pub folder: PathBuf,
 }
 
-/// `plimsoll status`.
+/// Arguments of `plimsoll status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
     /// Print JSON
@@ -34,7 +34,7 @@ pub struct StatusArgs {
     pub cluster: ClusterArgs,
 }
 
-/// `plimsoll member`.
+/// Arguments of `plimsoll member`.
 #[derive(Debug, Args)]
 pub struct MemberArgs {
     #[command(subcommand)]
@@ -79,7 +79,7 @@ pub enum MemberCommand {
     },
 }
 
-/// `plimsoll backup`.
+/// Arguments of `plimsoll backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     /// The new backup file, readable only by its owner; `-` is standard output. An existing file is
@@ -90,7 +90,7 @@ pub struct BackupArgs {
     pub cluster: ClusterArgs,
 }
 
-/// `plimsoll restore`.
+/// Arguments of `plimsoll restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// The backup; `-` reads it from standard input
@@ -101,7 +101,7 @@ pub struct RestoreArgs {
     pub config: PathBuf,
 }
 
-/// `plimsoll recover`.
+/// Arguments of `plimsoll recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
     /// The data directory of the remaining member, as in raft.data_dir
@@ -112,7 +112,7 @@ pub struct RecoverArgs {
     pub force_new_cluster: bool,
 }
 
-/// `plimsoll bench`.
+/// Arguments of `plimsoll bench`.
 #[derive(Debug, Args)]
 pub struct BenchArgs {
     /// The operation that each client repeats
@@ -153,7 +153,7 @@ pub enum BenchOperation {
     List,
 }
 
-/// `plimsoll node`.
+/// Arguments of `plimsoll node`.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     /// The configuration, with a section `cluster`
@@ -187,9 +187,8 @@ pub enum LogFormat {
 
 /// Parses the filter of the log: a level, or levels for single targets.
 fn parse_log(argument: &str) -> Result<Targets, String> {
-    let parts: Vec<_> = items(argument).map(with_short_level).collect();
-    // A part without `=` must be a level. `Targets` would read any other word as a target, and log all events
-    // of this target.
+    let parts: Vec<_> = split_list(argument).map(replace_warning_by_warn).collect();
+    // Require a bare word to be a level. `Targets` would take a mistyped level for a target's name.
     let is_valid = |part: &String| part.contains('=') || part.parse::<LevelFilter>().is_ok();
     let are_valid = !parts.is_empty() && parts.iter().all(is_valid);
     if are_valid && let Ok(targets) = parts.join(",").parse::<Targets>() {
@@ -200,15 +199,15 @@ fn parse_log(argument: &str) -> Result<Targets, String> {
     Err(usage.to_owned())
 }
 
-/// Shortens the level `warning`, which is its name in other programs, to `warn`.
-fn with_short_level(part: &str) -> String {
+/// Rewrites the log level `warning`, a common spelling in other programs, to `warn`.
+fn replace_warning_by_warn(part: &str) -> String {
     let level = part.rsplit('=').next().unwrap_or(part);
     let end = if level.eq_ignore_ascii_case("warning") { "ing".len() } else { 0 };
     part[..part.len() - end].to_owned()
 }
 
-/// Maximum number of nodes of `plimsoll init`. All of them take part in the bootstrap of the cluster.
-const FOUNDERS_MAX: i64 = RAFT_FOUNDERS_MAX as i64;
+/// Maximum of `plimsoll init --nodes`. All created nodes bootstrap the cluster together.
+const INIT_NODES_MAX: i64 = RAFT_FOUNDERS_MAX as i64;
 
 pub(super) const INIT_EXAMPLES: &str = "\
 Examples:

@@ -26,14 +26,15 @@ pub fn is_set(variable: impl AsRef<OsStr>) -> bool {
     !trim_quotes(&value.to_string_lossy()).is_empty()
 }
 
-/// Returns the option whose environment variable must be ignored, or None.
-pub(super) fn option_with_ignored_variable(matches: &ArgMatches) -> Option<&'static str> {
-    // `--config` and `--cluster` exclude each other. If the command line contains one of them, the variable of
-    // the other one has no effect.
+/// Returns the id of the option whose environment variable the command line overrides, or None.
+///
+/// `--config` and `--cluster` exclude each other, so each overrides the other's variable.
+pub(super) fn overridden_option(matches: &ArgMatches) -> Option<&'static str> {
     let (_, options) = matches.subcommand()?;
     let config_source = source_of(options, CONFIG)?;
     let cluster_source = source_of(options, CLUSTER)?;
     match (config_source, cluster_source) {
+        // An explicit `--config` overrides PLIMSOLL_CLUSTER, and `--cluster` overrides PLIMSOLL_CONFIG.
         (ValueSource::CommandLine, ValueSource::EnvVariable) => Some(CLUSTER),
         (ValueSource::EnvVariable, ValueSource::CommandLine) => Some(CONFIG),
         _ => None,
@@ -56,7 +57,7 @@ pub(super) fn without_variable(cli: Command, option: &str) -> Command {
     cli.mut_subcommands(|command| command.mut_args(without))
 }
 
-/// Id of the option `--config`.
+/// clap's id of `--config`, which is the name of the field in `ConfigArgs`.
 const CONFIG: &str = "config";
-/// Id of the option `--cluster`.
+/// clap's id of `--cluster`, which is the name of the field in `ClusterArgs`.
 const CLUSTER: &str = "address_lists";

@@ -34,9 +34,9 @@ pub use stores::{
     WatchArgs,
 };
 pub use values::Target;
-use values::{items, parse_addresses, parse_path};
+use values::{parse_addresses, parse_path, split_list};
 
-/// A formally tested key-value engine.
+/// The parsed command line of `plimsoll`.
 #[derive(Debug, Parser)]
 #[command(name = "plimsoll", version = version(), about, after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Cli {
@@ -48,8 +48,8 @@ impl Cli {
     /// Parses the arguments of this process.
     ///
     /// # Errors
-    /// The usage is wrong, or the user has asked for the help or the version. `use_stderr` returns true only
-    /// for wrong usage.
+    /// The usage is wrong, or the user has asked for the help or the version.
+    /// [`clap::Error::use_stderr`] distinguishes wrong usage from the other two.
     pub fn parse_process() -> Result<Self, clap::Error> {
         Self::parse_words(std::env::args_os().collect())
     }
@@ -57,31 +57,30 @@ impl Cli {
     fn parse_words(words: Vec<OsString>) -> Result<Self, clap::Error> {
         let definition = environment::without_empty_variables(Self::command());
         let words = words::in_clap_order(&definition, words);
-        let parse = |definition: &clap::Command| {
-            let mut command = definition.clone();
-            let mut matches = command.try_get_matches_from_mut(&words)?;
-            // An option on the command line can override the environment variable of another option. Only a
-            // first attempt with all variables shows which options come from the command line.
-            if let Some(option) = environment::option_with_ignored_variable(&matches) {
-                command = environment::without_variable(definition.clone(), option);
-                matches = command.try_get_matches_from_mut(&words)?;
-            }
-            Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
-        };
-        let parsed = match parse(&definition) {
-            // Values may start with a dash only in this second attempt. Otherwise a mistyped option would
-            // become the value.
-            Err(error) if usage::may_concern_value(&error) => {
-                parse(&stores::with_dashes_in_values(definition.clone()))
+        let parsed = match Self::parse_with(&definition, &words) {
+            // Allow values such as `-5` only on a retry, or a mistyped option would become the value.
+            Err(error) if usage::may_be_caused_by_dashed_value(&error) => {
+                Self::parse_with(&stores::with_dashes_in_values(definition.clone()), &words)
             }
             parsed => parsed,
         };
         let mut cli = parsed.map_err(|error| usage::explain(error, &definition, &words))?;
         if let Command::Run(run) = &mut cli.command {
-            // A `--config` after the script may be meant for the script. Errors then explain this.
             run.config.is_after_script = words::has_config_after_script(&definition, &words);
         }
         Ok(cli)
+    }
+
+    /// Parses the arguments with a clap definition. Ignores overridden environment variables.
+    fn parse_with(definition: &clap::Command, words: &[OsString]) -> Result<Self, clap::Error> {
+        let mut command = definition.clone();
+        let mut matches = command.try_get_matches_from_mut(words)?;
+        // If an explicit option overrides an environment variable, parse again without the variable.
+        if let Some(option) = environment::overridden_option(&matches) {
+            command = environment::without_variable(definition.clone(), option);
+            matches = command.try_get_matches_from_mut(words)?;
+        }
+        Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
     }
 }
 
@@ -161,10 +160,10 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns true if the command may stop at any point after the reader of its output has ended.
+    /// Returns true if the command can simply be aborted when its output pipe closes.
+    ///
+    /// Other commands must end in an orderly way: `watch` closes its store, and a write completes.
     pub const fn stops_on_closed_pipe(&self) -> bool {
-        // All other commands end in an orderly way. For example, `watch` closes its store, and a command that
-        // writes finishes its work.
         matches!(
             self,
             Self::Demo(_)
@@ -186,7 +185,9 @@ pub struct ConfigArgs {
     #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
 
-    /// Whether `--config` stands after the script of `run`, which may have an option of the same name.
+    /// True for `plimsoll run SCRIPT --config PATH`.
+    ///
+    /// The user may have meant the option for the script, so errors get a hint.
     #[arg(skip)]
     pub is_after_script: bool,
 
@@ -205,9 +206,9 @@ pub struct LocationArgs {
 }
 
 impl LocationArgs {
-    /// Returns these arguments as text for another command line, with a blank before each word.
+    /// Formats these options for a command that a message suggests. Each option starts with a
+    /// space.
     pub fn command_line(&self) -> String {
-        // Messages contain commands for the user to copy. These must find the same store.
         let mut words = String::new();
         let mut push = |name: &str, value: String| words += &format!(" {name} {value}");
         if let Some(config) = &self.config.config {
@@ -238,7 +239,7 @@ impl LocationArgs {
 /// Cluster to which the command connects directly, without a configuration. The options may stand
 /// before and after a subcommand.
 #[derive(Clone, Debug, Args)]
-// As a group, error messages could show these two options as alternatives.
+// Without `skip`, clap's error messages could present the two options as alternatives.
 #[group(skip)]
 pub struct ClusterArgs {
     /// Client addresses of the nodes of a cluster, HOST:PORT, separated by commas. A store is then
@@ -253,13 +254,13 @@ pub struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// Returns the addresses of all options `--cluster`.
+    /// Returns the addresses from every occurrence of `--cluster`.
     pub fn addresses(&self) -> Vec<String> {
-        self.address_lists.iter().flat_map(|list| items(list)).map(str::to_owned).collect()
+        self.address_lists.iter().flat_map(|list| split_list(list)).map(str::to_owned).collect()
     }
 }
 
-/// User whose rights the policies of the configuration check.
+/// The user on whose behalf the command runs. Access policies check this user's permissions.
 #[derive(Debug, Args)]
 pub struct ActorArgs {
     /// If the configuration has policies: the user whose rights they check. Without this option,
@@ -296,7 +297,8 @@ fn parse_meta(argument: &str) -> Result<(String, Value), String> {
         Some((name, text)) if !name.is_empty() => {
             let value = match json::parse(text.as_bytes()) {
                 Ok(value) => {
-                    // A rounded number could satisfy another condition of a policy.
+                    // Reject numbers that parsing would round, because access policies compare
+                    // them.
                     json::check_numbers(text)
                         .map_err(|error| visible(error.message().as_bytes()))?;
                     value.ok_or("null is no value; leave the argument out")?
@@ -327,7 +329,7 @@ pub struct FormatArgs {
     pub json: bool,
 }
 
-/// `plimsoll check-config`.
+/// Arguments of `plimsoll check-config`.
 #[derive(Debug, Args)]
 pub struct CheckConfigArgs {
     /// A YAML file, or a folder of _index.yaml files
@@ -338,7 +340,7 @@ pub struct CheckConfigArgs {
     pub skip_foreign_kinds: bool,
 }
 
-/// `plimsoll demo`.
+/// Arguments of `plimsoll demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
     /// Save the recorded history to this file, for `plimsoll check-history`
@@ -346,7 +348,7 @@ pub struct DemoArgs {
     pub history: Option<PathBuf>,
 }
 
-/// `plimsoll check-history`.
+/// Arguments of `plimsoll check-history`.
 #[derive(Debug, Args)]
 pub struct CheckHistoryArgs {
     /// The history, one JSON object per line; `-` reads it from standard input
@@ -403,15 +405,15 @@ mod tests {
         let parse = |options: &[&str]| {
             Cli::try_parse_from([&["plimsoll", "node", "--config", "node.yaml"], options].concat())
         };
-        // A variable from a file with Windows line ends may end with `\r`.
-        let typed = parse(&["--log", " info , plimsoll::net=debug,", "--log-format", "JSON\r"]);
-        let Command::Node(typed) = typed.unwrap().command else { panic!("another command") };
-        let Command::Node(clean) = parse(&["--log=info,plimsoll::net=debug"]).unwrap().command
-        else {
-            panic!("another command")
+        let log_args = |options: &[&str]| match parse(options).unwrap().command {
+            Command::Node(node) => node.log,
+            other => panic!("expected the node command, got {other:?}"),
         };
-        assert_eq!(typed.log.log, clean.log.log);
-        assert_eq!(typed.log.log_format, LogFormat::Json);
+        // The `\r` is what a file with Windows line ends leaves in a value.
+        let messy = log_args(&["--log", " info , plimsoll::net=debug,", "--log-format", "JSON\r"]);
+        let clean = log_args(&["--log=info,plimsoll::net=debug"]);
+        assert_eq!(messy.log, clean.log);
+        assert_eq!(messy.log_format, LogFormat::Json);
         assert!(parse(&["--log", "WARNING,a=warning"]).is_ok());
         assert!(parse(&["--log", ","]).is_err());
     }

@@ -10,7 +10,7 @@ use super::ConfigArgs;
 use crate::config::parse_duration;
 use crate::quote::visible;
 
-/// `plimsoll run`.
+/// Arguments of `plimsoll run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub struct RunArgs {
     pub arguments: Vec<OsString>,
 }
 
-/// `plimsoll repl`.
+/// Arguments of `plimsoll repl`.
 #[derive(Debug, Args)]
 pub struct ReplArgs {
     #[command(flatten)]

@@ -28,13 +28,13 @@ impl KeyArgs {
     /// Returns the bytes of the key.
     ///
     /// # Errors
-    /// `INVALID` if the key must be hexadecimal and is not.
+    /// `INVALID` if `--key-hex` is set and the key is not hexadecimal.
     pub fn key(&self) -> Result<Vec<u8>> {
         self.hex.decode(&self.key)
     }
 }
 
-/// Option for keys that a shell can't pass as they are.
+/// The `--key-hex` flag, for keys with bytes that a shell cannot pass.
 #[derive(Debug, Args)]
 pub struct HexArgs {
     /// The key, or the prefix, is given in hexadecimal digits: 6100 for an a and a NUL
@@ -59,7 +59,7 @@ impl HexArgs {
     }
 }
 
-/// `plimsoll get`.
+/// Arguments of `plimsoll get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
     #[command(flatten)]
@@ -100,7 +100,7 @@ pub(super) fn with_dashes_in_values(cli: Command) -> Command {
 /// Id of the argument that contains the value for `set` and `put`.
 const VALUE: &str = "value";
 
-/// `plimsoll set`.
+/// Arguments of `plimsoll set`.
 #[derive(Debug, Args)]
 pub struct SetArgs {
     #[command(flatten)]
@@ -109,7 +109,7 @@ pub struct SetArgs {
     pub value: ValueArgs,
 }
 
-/// `plimsoll put`.
+/// Arguments of `plimsoll put`.
 #[derive(Debug, Args)]
 pub struct PutArgs {
     #[command(flatten)]
@@ -124,7 +124,7 @@ pub struct PutArgs {
     pub if_version: Option<String>,
 }
 
-/// `plimsoll delete`.
+/// Arguments of `plimsoll delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
     #[command(flatten)]
@@ -154,7 +154,7 @@ impl DeleteArgs {
     /// Returns the prefix of the keys to delete, or None if the command deletes one key.
     ///
     /// # Errors
-    /// `INVALID` if the prefix must be hexadecimal and is not.
+    /// `INVALID` if `--key-hex` is set and the prefix is not hexadecimal.
     pub fn prefix(&self) -> Result<Option<Vec<u8>>> {
         self.prefix.as_ref().map(|prefix| self.hex.decode(prefix)).transpose()
     }
@@ -162,13 +162,13 @@ impl DeleteArgs {
     /// Returns the key to delete. Call this only if there is no prefix.
     ///
     /// # Errors
-    /// `INVALID` if the key must be hexadecimal and is not.
+    /// `INVALID` if `--key-hex` is set and the key is not hexadecimal.
     pub fn key(&self) -> Result<Vec<u8>> {
         self.hex.decode(self.key.as_ref().expect("the parser requires a key or a prefix"))
     }
 }
 
-/// `plimsoll list`.
+/// Arguments of `plimsoll list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     #[command(flatten)]
@@ -198,7 +198,7 @@ impl ListArgs {
     /// Returns the prefix of the keys to list.
     ///
     /// # Errors
-    /// `INVALID` if the prefix must be hexadecimal and is not.
+    /// `INVALID` if `--key-hex` is set and the prefix is not hexadecimal.
     pub fn prefix(&self) -> Result<Vec<u8>> {
         self.hex.decode(&self.prefix)
     }
@@ -213,7 +213,7 @@ impl ListArgs {
     }
 }
 
-/// `plimsoll watch`.
+/// Arguments of `plimsoll watch`.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
     #[command(flatten)]
@@ -234,7 +234,7 @@ pub struct WatchArgs {
     pub count: Option<u64>,
 }
 
-/// `plimsoll copy`.
+/// Arguments of `plimsoll copy`.
 #[derive(Debug, Args)]
 pub struct CopyArgs {
     #[command(flatten)]
@@ -256,7 +256,7 @@ pub struct CopyArgs {
     pub dry_run: bool,
 }
 
-/// `plimsoll info`.
+/// Arguments of `plimsoll info`.
 #[derive(Debug, Args)]
 pub struct InfoArgs {
     #[command(flatten)]

@@ -7,9 +7,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::quote::{shell_word, visible};
 
-/// Returns true if clap may have read a value as short options. It rejects `-5`, and prints the help for
-/// `-hello`.
-pub(super) fn may_concern_value(error: &clap::Error) -> bool {
+/// Returns true if clap may have mistaken a value with a leading dash for short options.
+///
+/// For example, clap rejects `-5` as unknown, and reads `-hello` as `-h`.
+pub(super) fn may_be_caused_by_dashed_value(error: &clap::Error) -> bool {
     match error.kind() {
         ErrorKind::DisplayHelp => true,
         ErrorKind::UnknownArgument => {
@@ -19,15 +20,14 @@ pub(super) fn may_concern_value(error: &clap::Error) -> bool {
     }
 }
 
-/// Escapes the user's text in an error message, and adds how to pass an unknown option as a value.
+/// Improves a usage error: suggests `--` before an unknown option, and escapes control characters.
 pub(super) fn explain(mut error: clap::Error, cli: &Command, words: &[OsString]) -> clap::Error {
     let is_unknown = error.kind() == ErrorKind::UnknownArgument;
-    if is_unknown && let Some(argument) = invalid_argument(&error) {
-        // clap reads a word with one dash as a list of short options, and its error contains only the first
-        // of them. The message should contain the whole word.
-        let matches = |word: &&OsString| word.as_encoded_bytes().starts_with(argument.as_bytes());
-        let word = words.iter().skip(1).find(matches);
-        let word = word.map_or(argument.as_bytes(), |word| word.as_encoded_bytes());
+    if is_unknown && let Some(rejected) = invalid_argument(&error) {
+        // For `-draft`, clap reports only `-d`. Find the whole word that the user typed.
+        let mut typed_words = words.iter().skip(1).map(|word| word.as_encoded_bytes());
+        let word = typed_words.find(|word| word.starts_with(rejected.as_bytes()));
+        let word = word.unwrap_or(rejected.as_bytes());
         let command = words.get(1).and_then(|name| cli.find_subcommand(name));
         let takes_values =
             command.is_some_and(|command| command.get_positionals().next().is_some());
@@ -36,6 +36,7 @@ pub(super) fn explain(mut error: clap::Error, cli: &Command, words: &[OsString])
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
             error.insert(ContextKind::InvalidArg, ContextValue::String(visible(word)));
         } else {
+            // `--` would not help here, so drop clap's own tip about it.
             error.remove(ContextKind::Suggested);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
@@ -11,7 +11,7 @@ use clap::{Arg, Command};
 use crate::config::{parse_duration, trim_quotes};
 use crate::quote::visible;
 
-/// Store or namespace of `KV` that a command uses.
+/// The data that a command works on: either a store, or a namespace of the Lua `KV` API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// Id of a store.
@@ -32,7 +32,7 @@ impl Target {
         }
     }
 
-    /// Returns the name of the namespace, or None for a store.
+    /// Returns the name of the `KV` namespace, or None if the target is a store.
     pub fn namespace(&self) -> Option<&[u8]> {
         match self {
             Self::Store(_) => None,
@@ -53,16 +53,17 @@ impl fmt::Display for Target {
 
 /// Checks a list of addresses.
 ///
-/// An empty list is an error. Without addresses, the command would use the stores of the working folder.
+/// An empty list is an error, because the command would otherwise silently use local stores instead
+/// of the cluster.
 pub(super) fn parse_addresses(list: &str) -> Result<String, &'static str> {
-    match items(list).next() {
+    match split_list(list).next() {
         Some(_) => Ok(list.to_owned()),
         None => Err("the list is empty; is a variable unset?"),
     }
 }
 
 /// Returns the items of a list that is separated by commas or blanks. Empty items are left out.
-pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+pub(super) fn split_list(list: &str) -> impl Iterator<Item = &str> {
     let items = trim_quotes(list).split(|c: char| c == ',' || c.is_whitespace());
     items.map(trim_quotes).filter(|item| !item.is_empty())
 }
@@ -77,20 +78,24 @@ pub(super) fn parse_path() -> impl TypedValueParser<Value = PathBuf> {
             return Err("the path is empty; is a variable unset?");
         }
         let path = PathBuf::from(argument);
-        // In a file of environment variables, a path may have quotes, and no shell replaces its `~`.
-        let cleaned =
-            path.to_str().map(trim_quotes).and_then(|text| match text.strip_prefix("~/") {
-                Some(in_home) => Some(std::env::home_dir()?.join(in_home)),
-                None => Some(PathBuf::from(text)),
-            });
-        match cleaned {
+        // Prefer the path as it was given, and fall back to the cleaned one.
+        match unquote_and_expand_home(&path) {
             Some(cleaned) if !path.exists() && cleaned.exists() => Ok(cleaned),
             _ => Ok(path),
         }
     })
 }
 
-/// Parser that ignores the characters around a value that [`trim_quotes`] removes.
+/// Removes quotes and expands a leading `~/`, which no shell does for a file of environment variables.
+fn unquote_and_expand_home(path: &Path) -> Option<PathBuf> {
+    let text = trim_quotes(path.to_str()?);
+    match text.strip_prefix("~/") {
+        Some(in_home) => Some(std::env::home_dir()?.join(in_home)),
+        None => Some(PathBuf::from(text)),
+    }
+}
+
+/// Wraps a value parser, and first trims spaces and quotes from the value.
 #[derive(Clone)]
 pub(super) struct Trimmed<P>(pub P);
 
@@ -112,7 +117,7 @@ impl<P: TypedValueParser> TypedValueParser for Trimmed<P> {
     }
 }
 
-/// Parses a number. Blanks around it are allowed, because programs such as `wc` print them.
+/// Parses a number. Ignores surrounding quotes and spaces, such as those that `wc` prints.
 pub(super) fn parse_number<T: FromStr>(argument: &str) -> Result<T, T::Err> {
     trim_quotes(argument).parse()
 }

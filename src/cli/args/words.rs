@@ -10,7 +10,8 @@ use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, ArgAction, Command};
 
-/// Returns the words with the command first, and with `--` before the arguments of a script.
+/// Reorders command-line arguments for clap: the subcommand first, and `--` before the arguments of
+/// a script.
 pub(super) fn in_clap_order(cli: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
     // `plimsoll --json get` becomes `plimsoll get --json`, because clap expects the command first.
     if let Some(command) = command_position(cli, &words) {
@@ -19,27 +20,28 @@ pub(super) fn in_clap_order(cli: &Command, mut words: Vec<OsString>) -> Vec<OsSt
     // The words after the script of `run` belong to the script. After `--`, clap leaves them unchanged.
     if words.get(1).is_some_and(|name| name == RUN)
         && let Some(run) = cli.find_subcommand(RUN)
-        && let Some(Script { end_of_options, .. }) = Script::find(run, &words)
-        && words.get(end_of_options).is_some_and(|word| word != "--")
+        && let Some(ScriptPosition { arguments_start, .. }) = ScriptPosition::find(run, &words)
+        && words.get(arguments_start).is_some_and(|word| word != "--")
     {
-        words.insert(end_of_options, "--".into());
+        words.insert(arguments_start, "--".into());
     }
     words
 }
 
-/// Returns true if `run` takes its option `--config` from the words after the script.
+/// Returns true if `--config` follows the script, as in `plimsoll run s.lua --config c`.
 pub(super) fn has_config_after_script(cli: &Command, words: &[OsString]) -> bool {
-    let script = cli.find_subcommand(RUN).and_then(|run| Script::find(run, words));
+    let script = cli.find_subcommand(RUN).and_then(|run| ScriptPosition::find(run, words));
     script.is_some_and(|script| {
-        let mut options = words[script.position + 1..script.end_of_options].iter();
-        options.any(|word| name_of(word).is_some_and(|name| name == "config"))
+        let mut options = words[script.position + 1..script.arguments_start].iter();
+        options.any(|word| long_option_name(word).is_some_and(|name| name == "config"))
     })
 }
 
-/// Returns the position of the command, or None if a word before it is not an option of any command.
+/// Returns the index of the subcommand among the arguments. Returns None if the subcommand is
+/// missing, or follows an unknown option.
 fn command_position(cli: &Command, words: &[OsString]) -> Option<usize> {
     let mut position = 1;
-    while name_of(words.get(position)?).is_some() {
+    while long_option_name(words.get(position)?).is_some() {
         let word = &words[position];
         let option = cli.get_subcommands().find_map(|command| option_of(command, word))?;
         position += word_count(option, words, position)?;
@@ -47,20 +49,20 @@ fn command_position(cli: &Command, words: &[OsString]) -> Option<usize> {
     cli.find_subcommand(words.get(position)?).map(|_| position)
 }
 
-/// Position of the script, and of its arguments, in the words of `plimsoll run`.
-struct Script {
+/// Indexes of the script and of its arguments in the command line of `plimsoll run`.
+struct ScriptPosition {
     position: usize,
-    /// Position after the options of `run` that follow the script.
-    end_of_options: usize,
+    /// Index at which the script's own arguments start.
+    arguments_start: usize,
 }
 
-impl Script {
+impl ScriptPosition {
     /// Finds the script. Returns None if the words contain no script, or if `--` already stands before it.
     fn find(run: &Command, words: &[OsString]) -> Option<Self> {
         // The script is the first word after `plimsoll run` that belongs to no option.
         let mut position = 2;
         let mut options = Vec::new();
-        while name_of(words.get(position)?).is_some() {
+        while long_option_name(words.get(position)?).is_some() {
             let option = option_of(run, &words[position])?;
             options.push(option);
             position += word_count(option, words, position)?;
@@ -68,43 +70,54 @@ impl Script {
         if words[position] == "--" {
             return None;
         }
-
-        // Options that directly follow the script belong to `run`, if `run` can use them: no value is missing, and
-        // only repeatable ones occur before the script as well.
-        let count_before = options.len();
-        let mut next = position + 1;
-        let mut end_of_options = next;
-        while let Some(option) = words.get(next).and_then(|word| option_of(run, word))
-            && let Some(count) = word_count(option, words, next)
-            && (count == 1 || name_of(&words[next + 1]).is_none())
-            && (is_repeatable(option) || !options[..count_before].contains(&option))
-        {
-            options.push(option);
-            next += count;
-            // Some options need another one, such as `--time` and `--sandbox`, which may still follow.
-            if options[count_before..].iter().all(|option| has_required_option(option, &options)) {
-                end_of_options = next;
-            }
-        }
-        Some(Self { position, end_of_options })
+        let arguments_start = skip_run_options(run, words, position + 1, &options);
+        Some(Self { position, arguments_start })
     }
 }
 
-/// Returns false if `run` accepts an option only together with another one, which `options` lacks.
-fn has_required_option(option: &Arg, options: &[&Arg]) -> bool {
+/// Skips the options directly after the script that `run` can use itself. Returns the next index.
+fn skip_run_options(
+    run: &Command,
+    words: &[OsString],
+    start: usize,
+    before_script: &[&Arg],
+) -> usize {
+    let mut options = before_script.to_vec();
+    let mut next = start;
+    let mut accepted_end = start;
+    while let Some(option) = words.get(next).and_then(|word| option_of(run, word)) {
+        let Some(count) = word_count(option, words, next) else { break };
+        let is_value_an_option = count > 1 && long_option_name(&words[next + 1]).is_some();
+        let is_duplicate = !is_repeatable(option) && before_script.contains(&option);
+        if is_value_an_option || is_duplicate {
+            break;
+        }
+        options.push(option);
+        next += count;
+        // An option such as `--time` counts only once the required `--sandbox` has appeared.
+        let after_script = &options[before_script.len()..];
+        if after_script.iter().all(|option| is_requirement_met(option, &options)) {
+            accepted_end = next;
+        }
+    }
+    accepted_end
+}
+
+/// Returns true if `options` contains the option that `option` requires, or if it requires none.
+fn is_requirement_met(option: &Arg, options: &[&Arg]) -> bool {
     let rule = REQUIRED_OPTIONS.iter().find(|(name, _)| option.get_long() == Some(name));
     rule.is_none_or(|(_, required)| options.iter().any(|given| given.get_long() == Some(required)))
 }
 
-/// Returns the name of a long option, or None if the word is something else.
-fn name_of(word: &OsStr) -> Option<String> {
+/// Returns `name` for the argument `--name` or `--name=value`, and None for any other argument.
+fn long_option_name(word: &OsStr) -> Option<String> {
     let word = word.to_string_lossy();
     let name = word.strip_prefix("--").filter(|name| !name.is_empty())?;
     Some(name.split('=').next().unwrap_or(name).to_owned())
 }
 
 fn option_of<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Arg> {
-    let name = name_of(word)?;
+    let name = long_option_name(word)?;
     command.get_arguments().find(|argument| argument.get_long() == Some(&name))
 }
 
@@ -114,7 +127,7 @@ fn word_count(option: &Arg, words: &[OsString], position: usize) -> Option<usize
         return Some(1);
     }
     let value = words.get(position + 1)?;
-    let is_value = option.is_allow_hyphen_values_set() || name_of(value).is_none();
+    let is_value = option.is_allow_hyphen_values_set() || long_option_name(value).is_none();
     is_value.then_some(2)
 }
 
@@ -143,24 +156,23 @@ mod tests {
 
     #[test]
     fn words_after_a_script_belong_to_it() {
-        // The number is the position at which `--` is inserted.
-        for (line, position) in [
-            ("plimsoll run s.lua --help", 3),
-            ("plimsoll run s.lua -h --config c", 3),
-            ("plimsoll run s.lua a --config c", 3),
-            ("plimsoll run s.lua --unknown --config c", 3),
-            ("plimsoll run s.lua --config", 3),
-            ("plimsoll run s.lua --time 5", 3),
-            ("plimsoll run --config c s.lua --config d", 5),
-            // Here, options of `run` directly follow the script.
-            ("plimsoll run s.lua --config c a --actor b", 5),
-            ("plimsoll run s.lua --config=c --help", 4),
-            ("plimsoll run s.lua --time 5s --sandbox --version", 6),
-            ("plimsoll run --actor ann s.lua --actor-group a --actor-group b c", 9),
+        // Each line is the expected result. The input is the same line without the `--`.
+        for expected in [
+            "plimsoll run s.lua -- --help",
+            "plimsoll run s.lua -- -h --config c",
+            "plimsoll run s.lua -- a --config c",
+            "plimsoll run s.lua -- --unknown --config c",
+            // `run` can't use these options: no value, no `--sandbox`, or given twice.
+            "plimsoll run s.lua -- --config",
+            "plimsoll run s.lua -- --time 5",
+            "plimsoll run --config c s.lua -- --config d",
+            // `run` keeps its own options if they directly follow the script.
+            "plimsoll run s.lua --config c -- a --actor b",
+            "plimsoll run s.lua --config=c -- --help",
+            "plimsoll run s.lua --time 5s --sandbox -- --version",
+            "plimsoll run --actor ann s.lua --actor-group a --actor-group b -- c",
         ] {
-            let mut words: Vec<_> = line.split(' ').collect();
-            words.insert(position, "--");
-            assert_eq!(reorder(line), words.join(" "));
+            assert_eq!(reorder(&expected.replace(" -- ", " ")), expected);
         }
         for line in [
             "plimsoll run",

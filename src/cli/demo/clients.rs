@@ -49,8 +49,8 @@ impl Clients {
         Self { tasks, is_over }
     }
 
-    /// Stops each client after its current call. Returns the number of writes whose outcome was unknown for a
-    /// while.
+    /// Stops each client after its current call. Returns the number of writes that the clients had
+    /// to retry because the outcome was unknown.
     pub async fn finish(self) -> DemoResult<u64> {
         self.is_over.store(true, Ordering::Relaxed);
         self.tasks.join_all().await.into_iter().sum()
@@ -65,9 +65,9 @@ struct Client {
     session: ClientSession,
     random: Random,
     keyspace: Keyspace,
-    /// Version that the client has received last, of any key.
+    /// Version in the client's most recent response. Conditional puts use it as their condition.
     last_version: Option<Version>,
-    /// Number of writes whose outcome was unknown for a while.
+    /// Number of writes that were retried because their outcome was unknown.
     unknown_writes: u64,
 }
 
@@ -111,30 +111,30 @@ impl Client {
     async fn read(&mut self, request: history::Request) {
         let call = self.record_call(request.clone());
         let Some(node) = self.current_node().await else { return };
-        // The response only confirms that the node has applied all earlier writes. Its published data then
-        // contains the result.
+        // The read request only waits until the node is up to date. The result comes from its
+        // state.
         match node.request(Request::Read, REQUEST_TIMEOUT).await {
             Ok(_) => {
-                let published = node.published().borrow().clone();
-                let outcome = answers::read(&published.machine, &self.keyspace, &request);
-                // The label tells the checker at which position in the log the read took place.
-                let label = answers::label(&published.machine, published.applied);
-                self.record_answer(call, outcome, Some(label));
+                let state = node.published().borrow().clone();
+                let outcome = answers::read(&state.machine, &self.keyspace, &request);
+                let log_position = answers::label(&state.machine, state.applied);
+                self.record_answer(call, outcome, Some(log_position));
             }
-            Err(failure) => self.record_failure(call, &failure),
+            Err(failure) => self.record_failure_and_switch_node(call, &failure),
         }
     }
 
-    /// Sends a write until its outcome is known.
+    /// Sends a write, and retries it until its outcome is known.
     async fn write(&mut self, request: history::Request, write: Write) -> DemoResult<()> {
         let action = Action::Write { write, make_room: false };
         self.open_session().await?;
         let call = self.record_call(request.clone());
+        // The stamp numbers the write within the session, so the cluster applies it at most once.
         let stamp = self.session.begin().map_err(|error| error.to_string())?;
         self.shared.recording().recorder.stamp(call, stamp);
 
-        // A lost response leaves the outcome unknown. The client then sends the write to the next node. The
-        // stamp identifies the write, so the cluster applies it at most once.
+        // A lost response leaves the outcome unknown. Retry on the next node until the outcome is
+        // known.
         let until = Instant::now() + OUTCOME_TIMEOUT;
         let mut is_unknown = false;
         loop {
@@ -147,7 +147,7 @@ impl Client {
                 }
                 Ok(other) => return Err(format!("unexpected response to a write: {other:?}")),
                 Err(failure) if failure.outcome == Outcome::None && !is_unknown => {
-                    self.record_failure(call, &failure);
+                    self.record_failure_and_switch_node(call, &failure);
                     break;
                 }
                 Err(_) => {
@@ -164,8 +164,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a write once. Each attempt uses the same number, by which the cluster recognizes a repeated
-    /// write.
+    /// Makes one attempt to send a write. The cluster recognizes retries by their `stamp`.
     async fn send(&mut self, stamp: SessionStamp, action: &Action) -> Result<Success, Failure> {
         let session = self.session.stamp_for_retry(stamp);
         let command = Command { session, action: action.clone() };
@@ -205,9 +204,9 @@ impl Client {
         &mut self,
         call: u32,
         outcome: history::CallResult,
-        label: Option<LogPosition>,
+        log_position: Option<LogPosition>,
     ) {
-        // Some later writes succeed only if their key still has this version.
+        // Remember the returned version as the condition for later conditional puts.
         match &outcome {
             history::CallResult::Ok(history::ReturnValue::Entry(entry)) => {
                 self.last_version = Some(entry.version);
@@ -218,12 +217,12 @@ impl Client {
             _ => {}
         }
         let mut recording = self.shared.recording();
-        recording.recorder.end(call, outcome, label);
+        recording.recorder.end(call, outcome, log_position);
         recording.answered += 1;
     }
 
-    /// Records a call that has failed without an effect, and switches to the next node.
-    fn record_failure(&mut self, call: u32, failure: &Failure) {
+    /// Records in the history that a call failed without any effect, and moves on to the next node.
+    fn record_failure_and_switch_node(&mut self, call: u32, failure: &Failure) {
         let outcome = answers::failed(failure.to_error().kind());
         self.shared.recording().recorder.end(call, outcome, None);
         self.use_next_node();

@@ -32,8 +32,8 @@ pub(super) const NODES: usize = 3;
 pub(super) struct Cluster {
     folder: PathBuf,
     secret: Secret,
-    /// Epoch of the replicated data. All nodes get the same one, so it does not matter which node bootstraps
-    /// the cluster.
+    /// Random tag in the versions of the cluster's entries. All nodes get the same tag, so it is
+    /// known in advance whichever node bootstraps the cluster.
     epoch: u64,
     nodes: Vec<DemoNode>,
     shared: Shared,
@@ -46,7 +46,7 @@ struct DemoNode {
     running: Option<ClusterNode>,
 }
 
-/// State that the nodes share with their clients: handles of the running nodes, and the recording.
+/// State that the demo's nodes and clients share: the running nodes, and the recorded history.
 #[derive(Clone)]
 pub(super) struct Shared {
     handles: Arc<Mutex<Vec<Option<NodeHandle>>>>,
@@ -79,7 +79,9 @@ impl Cluster {
             let (member_address, client_address) = (next_address()?, next_address()?);
             nodes.push(DemoNode { member_address, client_address, running: None });
         }
-        let recording = Recording { recorder: Recorder::with_others(), applied: 0, answered: 0 };
+        // The Lua scripts do not report their calls, so record the writes of other clients too.
+        let recorder = Recorder::with_others();
+        let recording = Recording { recorder, applied: 0, answered: 0 };
         let shared = Shared {
             handles: Arc::new(Mutex::new(vec![None; NODES])),
             cut_off: Arc::default(),
@@ -97,9 +99,14 @@ impl Cluster {
         self.folder.join(SECRET_FILE)
     }
 
-    /// Returns the addresses on which a node listens for members and for clients.
-    pub fn addresses(&self, index: usize) -> (&str, &str) {
-        (&self.nodes[index].member_address, &self.nodes[index].client_address)
+    /// Returns the address on which a node listens for other members.
+    pub fn member_address(&self, index: usize) -> &str {
+        &self.nodes[index].member_address
+    }
+
+    /// Returns the address on which a node listens for clients.
+    pub fn client_address(&self, index: usize) -> &str {
+        &self.nodes[index].client_address
     }
 
     /// Returns the state that the nodes share with clients.
@@ -142,23 +149,24 @@ impl Cluster {
             disk.map_err(|error| storage_error(&error))
         };
         let disks = Disks { raft: disk("raft")?, crdt: Some(disk("kvcrdt")?) };
-        let own = &self.nodes[index];
+        let node = &self.nodes[index];
         let members: Vec<_> = self.nodes.iter().map(|node| node.member_address.clone()).collect();
         let network = NetworkOptions {
             secret: self.secret.clone(),
-            listen: own.member_address.clone(),
-            listen_clients: Some(own.client_address.clone()),
-            advertise: own.member_address.clone(),
+            listen: node.member_address.clone(),
+            listen_clients: Some(node.client_address.clone()),
+            advertise: node.member_address.clone(),
             join: members.clone(),
         };
-        // The probe records what the node applies, and can cut the node off from the others.
-        let probe = DemoProbe { shared: self.shared.clone(), epoch: self.epoch, index, members };
+        let observer =
+            DemoObserver { shared: self.shared.clone(), epoch: self.epoch, index, members };
+        let defaults = NodeOptions::alone(Self::name(index), Arc::new(RawWallClock));
         let options = NodeOptions {
             network: Some(network),
             bootstrap_expect: NODES,
             raft: Options { tick_ms: TICK_MS, ..Options::default() },
-            probe: Some(Arc::new(probe)),
-            ..NodeOptions::alone(Self::name(index), Arc::new(RawWallClock))
+            probe: Some(Arc::new(observer)),
+            ..defaults
         };
         let random_ids = RandomNumbers { epoch: self.epoch, ..RandomNumbers::from_system() };
         ClusterNode::open_on(disks, options, random_ids).await
@@ -185,7 +193,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a majority follows a leader, and returns the index of this node.
+    /// Waits until a majority follows a leader, and returns the leader's index.
     pub async fn leader(&self) -> DemoResult<usize> {
         let until = Instant::now() + TIMEOUT;
         while Instant::now() < until {
@@ -222,11 +230,11 @@ impl Cluster {
         // The log may grow meanwhile. The node only has to apply the entries that any node has applied by now.
         let newest_applied = self.shared.recording().applied;
         let handle = self.handle(index).ok_or("the node is not running")?;
-        let mut published = handle.published();
-        let caught_up = published.wait_for(|published| published.applied >= newest_applied);
-        let caught_up = tokio::time::timeout(TIMEOUT, caught_up).await;
-        match caught_up {
-            Ok(Ok(published)) => Ok(published.applied),
+        let mut states = handle.published();
+        let caught_up = states.wait_for(|state| state.applied >= newest_applied);
+        let result = tokio::time::timeout(TIMEOUT, caught_up).await;
+        match result {
+            Ok(Ok(state)) => Ok(state.applied),
             _ => Err(format!("{} does not catch up", Self::name(index))),
         }
     }
@@ -252,7 +260,8 @@ impl Cluster {
 
     /// Returns the recorded history. All nodes and clients must have ended.
     ///
-    /// A thread of a closed node may still hold the recording for a moment, so this takes the history out of it.
+    /// A thread of a closed node may still hold a clone of the `Arc`, so the history is moved out
+    /// through the mutex.
     pub fn into_history(self) -> History {
         std::mem::take(&mut self.shared.recording().recorder.history)
     }
@@ -264,7 +273,7 @@ impl Shared {
         self.handles()[index].clone()
     }
 
-    /// Locks and returns the recording.
+    /// Locks the record of client calls and applied log entries.
     pub fn recording(&self) -> MutexGuard<'_, Recording> {
         self.recording.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -282,10 +291,10 @@ async fn member_status(handle: &NodeHandle) -> Option<MemberStatus> {
     }
 }
 
-/// Probe of one node, which records applied log entries and simulates a broken network.
+/// Hooks into one node, to record the log entries that it applies and to simulate a partition.
 ///
 /// All nodes apply the same entries, so only the first node that applies an entry records it.
-struct DemoProbe {
+struct DemoObserver {
     shared: Shared,
     epoch: u64,
     /// Index of the node.
@@ -294,7 +303,7 @@ struct DemoProbe {
     members: Vec<String>,
 }
 
-impl NodeObserver for DemoProbe {
+impl NodeObserver for DemoObserver {
     fn progress(&self, progress: &StateChange) {
         let StateChange::Applied(applied) = progress else { return };
         let mut recording = self.shared.recording();
@@ -320,7 +329,7 @@ impl NodeObserver for DemoProbe {
 /// All ports are below the range from which the system assigns ports to connections. Otherwise, a connection could
 /// take the port of a killed node before the node starts again.
 fn free_addresses() -> impl Iterator<Item = String> {
-    // Demos that start together have close process ids, and so begin with ports that are far apart.
+    // Spread consecutive process ids 64 ports apart, so that concurrent demos do not collide.
     let first = std::process::id() * 64 % PORTS;
     let ports = (0..PORTS).map(move |offset| 10_000 + (first + offset) % PORTS);
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
@@ -331,8 +340,8 @@ fn free_addresses() -> impl Iterator<Item = String> {
 const PORTS: u32 = 20_000;
 
 const SECRET_FILE: &str = "cluster.secret";
-/// Length of a Raft tick in milliseconds. It is short, because the nodes are close: an election takes half a
-/// second.
+/// Length of a Raft tick in milliseconds. Loopback allows short ticks, with which an election takes
+/// about half a second.
 const TICK_MS: u64 = 25;
 /// Maximum time to wait for any change in the cluster.
 const TIMEOUT: Duration = Duration::from_secs(15);

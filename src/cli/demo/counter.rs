@@ -11,14 +11,14 @@ use crate::lua::mlua::{Lua, MultiValue};
 use crate::lua::{install, run_script};
 use crate::value::Value;
 
-/// The running scripts.
-pub(super) struct Counters {
+/// Running Lua scripts that all increment the same counter.
+pub(super) struct CounterScripts {
     tasks: JoinSet<DemoResult<i64>>,
     is_over: Arc<AtomicBool>,
 }
 
-impl Counters {
-    /// Starts the scripts, each in its own Lua state.
+impl CounterScripts {
+    /// Starts [`SCRIPTS`] copies of `counter.lua`, each in its own Lua state.
     pub fn start(engine: &Plimsoll) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
@@ -57,5 +57,5 @@ async fn run_counter(engine: Plimsoll, is_over: Arc<AtomicBool>) -> DemoResult<i
 }
 
 const SCRIPT: &str = include_str!("counter.lua");
-/// Number of scripts.
+/// Number of Lua scripts that increment the counter concurrently.
 const SCRIPTS: usize = 2;

@@ -13,7 +13,7 @@
 mod clients;
 mod cluster;
 mod counter;
-mod sides;
+mod partition;
 mod text;
 mod tour;
 mod verdict;
@@ -38,7 +38,7 @@ use crate::sql::{Identifier, SqliteFile, SqliteOptions};
 use crate::store::{MemoryOptions, SqlOptions};
 use clients::Clients;
 use cluster::{Cluster, NODES};
-use counter::Counters;
+use counter::CounterScripts;
 
 /// Result of a step of the demo. The error is a message that explains what went wrong.
 type DemoResult<T> = Result<T, String>;
@@ -95,26 +95,20 @@ fn folder() -> Result<tempfile::TempDir, Error> {
     })
 }
 
-/// Runs all parts. Each part is also a test, and fails if the stores do not behave as its text says.
+/// Runs the five parts of the demo. Fails if the stores do not behave as the printed text claims.
 async fn run_parts(folder: &Path, history_file: Option<&File>) -> DemoResult<()> {
     let mut cluster = start_cluster(folder).await?;
     let config = config(folder, &cluster).map_err(|error| error.to_string())?;
     let engine = Plimsoll::open(config).await.map_err(|error| error.to_string())?;
-    text::title("Part 2: the stores, from Lua");
-    text::paragraph(
-        "app:cache is in memory, and app:records in SQLite. The three nodes hold app:deployments, which \
-         they replicate by consensus (Raft), and app:sessions, which they replicate by gossip (CRDT).",
-    );
-    text::gap();
-    tour::run(&engine).await?;
+    tour_stores(&engine).await?;
     kill_nodes_under_load(&mut cluster, &engine).await?;
-    sides::write_during_partition(&cluster).await?;
+    partition::write_during_partition(&cluster).await?;
     engine.close().await;
     cluster.close().await;
     verdict::check_history(cluster.into_history(), history_file)
 }
 
-/// Plays part 1: starts the nodes, and waits until they have elected a leader.
+/// Part 1 of the demo: starts the nodes, and waits until they have elected a leader.
 async fn start_cluster(folder: &Path) -> DemoResult<Cluster> {
     text::title("Part 1: three nodes form a cluster");
     text::paragraph(
@@ -125,7 +119,8 @@ async fn start_cluster(folder: &Path) -> DemoResult<Cluster> {
     let mut cluster = Cluster::new(folder.to_owned()).map_err(|error| error.to_string())?;
     for node in 0..NODES {
         cluster.start(node).await?;
-        let (members, clients) = cluster.addresses(node);
+        let members = cluster.member_address(node);
+        let clients = cluster.client_address(node);
         text::event(&format!("{} on {members}, clients on {clients}", Cluster::name(node)));
     }
     let leader = cluster.leader().await?;
@@ -136,7 +131,18 @@ async fn start_cluster(folder: &Path) -> DemoResult<Cluster> {
     Ok(cluster)
 }
 
-/// Plays part 3: kills nodes while clients and scripts write.
+/// Part 2 of the demo: shows each kind of store from Lua.
+async fn tour_stores(engine: &Plimsoll) -> DemoResult<()> {
+    text::title("Part 2: the stores, from Lua");
+    text::paragraph(
+        "app:cache is in memory, and app:records in SQLite. The three nodes hold app:deployments, which \
+         they replicate by consensus (Raft), and app:sessions, which they replicate by gossip (CRDT).",
+    );
+    text::gap();
+    tour::run(engine).await
+}
+
+/// Part 3 of the demo: kills nodes while clients and scripts write.
 async fn kill_nodes_under_load(cluster: &mut Cluster, engine: &Plimsoll) -> DemoResult<()> {
     text::title("Part 3: nodes are killed under load");
     text::paragraph(&format!(
@@ -144,7 +150,7 @@ async fn kill_nodes_under_load(cluster: &mut Cluster, engine: &Plimsoll) -> Demo
          counter, each by compare and set."
     ));
     let load = Clients::start(cluster, CLIENTS);
-    let counters = Counters::start(engine);
+    let counters = CounterScripts::start(engine);
     tokio::time::sleep(LOAD_TIME).await;
     text::event(&format!("{} calls were answered so far", cluster.calls()));
     kill_leader(cluster).await?;
@@ -215,14 +221,15 @@ async fn kill_majority(cluster: &mut Cluster) -> DemoResult<()> {
     Ok(())
 }
 
-/// Returns a configuration with the stores of the built-in one. Its Raft and CRDT stores are on the nodes of
-/// the demo.
+/// Returns the configuration of the demo's engine: one store of each kind, with the Raft and CRDT
+/// stores on the demo's cluster.
 fn config(folder: &Path, cluster: &Cluster) -> Result<Config, Error> {
     let mut options = ClusterOptions::new("demo", folder.join("client"));
     options.secret_file = Some(cluster.secret_file());
     options.raft.role = RaftRole::Client;
-    // The address for clients contains its port, so the default port has no effect.
-    let addresses = (0..NODES).map(|node| HostAddress::parse(cluster.addresses(node).1, 1));
+    let unused_default_port = 1; // Each address contains its port.
+    let addresses = (0..NODES)
+        .map(|node| HostAddress::parse(cluster.client_address(node), unused_default_port));
     options.membership.join_addrs = addresses.collect::<Result<_, _>>()?;
     let table = SqlOptions { create_table: true, ..SqlOptions::new(Identifier::new("records")?) };
     let keyspace = Keyspace::new("deployments")?;
@@ -238,9 +245,9 @@ fn config(folder: &Path, cluster: &Cluster) -> Result<Config, Error> {
         .build()
 }
 
-/// Number of clients that produce the load.
+/// Number of clients that read and write while nodes are killed.
 const CLIENTS: u8 = 6;
-/// Time during which the load runs without an event.
+/// Time for which the clients run undisturbed before the demo's next step.
 const LOAD_TIME: Duration = Duration::from_millis(1_500);
-/// Time limit of a read that a node without a majority can't answer.
+/// Time to wait for a read that is expected to fail, because its node has lost the majority.
 const READ_TIMEOUT: Duration = Duration::from_millis(1_500);

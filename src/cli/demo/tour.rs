@@ -10,7 +10,7 @@ use crate::engine::Plimsoll;
 use crate::lua::mlua::{self, Function, Lua, LuaString, MultiValue, Value, Variadic};
 use crate::lua::{install, run_script};
 
-/// Step of the tour.
+/// One step of the demo's Lua tutorial, `tour.lua`.
 #[derive(Debug, PartialEq, Eq)]
 struct Step<'a> {
     title: &'a str,
@@ -40,7 +40,7 @@ pub(super) async fn run(engine: &Plimsoll) -> DemoResult<()> {
     Ok(())
 }
 
-/// Adds the modules of the engine, and a `print` whose output looks different from the code.
+/// Installs the engine's Lua modules, and replaces `print` by a version with colored output.
 fn prepare(lua: &Lua, engine: &Plimsoll) -> mlua::Result<()> {
     install(lua, engine)?;
     let tostring: Function = lua.globals().get("tostring")?;

@@ -13,7 +13,8 @@ use crate::check::verdict::{Verdict, judge};
 use crate::entry::Key;
 use crate::history::file as history_file;
 
-/// Plays part 5. Writes the history to `file`, if there is one.
+/// Part 5 of the demo: checks that the recorded history is linearizable. Also saves the history to
+/// `file`, if given.
 pub(super) fn check_history(mut history: History, file: Option<&File>) -> DemoResult<()> {
     text::title("Part 5: were all answers right?");
     text::paragraph(
@@ -36,13 +37,14 @@ pub(super) fn check_history(mut history: History, file: Option<&File>) -> DemoRe
     text::event(&format!("linearizable: {calls} calls, checked in {seconds:.1} s"));
 
     // A checker that accepts every history is useless, so this one must also reject a falsified history.
-    let change = make_stale(&mut history)
+    inject_stale_read(&mut history)
         .ok_or("the key of the last read was never read with another version")?;
     let Verdict::Violated(why) = judge(&history) else {
         return Err("the checker accepted a stale answer".to_owned());
     };
     text::event(&format!(
-        "as a test of the checker, {change}; the checker finds {} calls that contradict each other",
+        "as a test of the checker, one answer is now replaced by an older one; \
+         the checker finds {} calls that contradict each other",
         why.calls.len()
     ));
     text::gap();
@@ -60,22 +62,22 @@ fn save(history: &History, file: &File) -> std::io::Result<()> {
 
 /// Replaces the result of the last successful read by an older result for the same key.
 ///
-/// Returns a description of the change, or None if the history contains no suitable reads.
-fn make_stale(history: &mut History) -> Option<&'static str> {
+/// Returns None if the history contains no suitable reads.
+fn inject_stale_read(history: &mut History) -> Option<()> {
     let calls = &mut history.calls;
     let last_read = calls.iter().rposition(|call| entry_read(call).is_some())?;
     let (key, latest) = entry_read(&calls[last_read])?;
 
-    // A stale answer is an error that the checker must find.
+    // Give the last read the result of an earlier read that saw another version of the key.
     let mut earlier_reads = calls[..last_read].iter().rev().filter_map(entry_read);
     let (_, stale) = earlier_reads
         .find(|(read_key, entry)| *read_key == key && entry.version != latest.version)?;
     let stale = Arc::clone(stale);
     calls[last_read].outcome = CallResult::Ok(ReturnValue::Entry(stale));
-    Some("one answer is now replaced by an older one")
+    Some(())
 }
 
-/// Returns the key and the entry of a read, or None if the call is not a read that found an entry.
+/// Returns the key and the observed entry if the call is a successful single-key read.
 const fn entry_read(call: &Call) -> Option<(&Key, &Arc<Observation>)> {
     match (&call.request, &call.outcome) {
         (Request::Entry(key), CallResult::Ok(ReturnValue::Entry(entry))) => Some((key, entry)),

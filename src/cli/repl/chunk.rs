@@ -8,13 +8,15 @@ use super::variables::possible_locals;
 use crate::lua::mlua::chunk::ChunkMode;
 use crate::lua::mlua::{Error, Function, Lua, Table};
 
-/// Result of parsing a chunk.
+/// Result of compiling the Lua source that the user has entered so far.
 #[derive(Debug)]
 pub enum Chunk {
-    /// A complete chunk, with the names that may be its locals. If there are any, the chunk ends by returning
-    /// [`LOCALS_MARK`] and a closure, which returns the values of these names.
+    /// The compiled source, and the names of the locals that it may declare.
+    ///
+    /// To keep its locals for later inputs, the function returns [`LOCALS_MARK`] and a closure that
+    /// returns their values. Without locals, it returns the results of the source.
     Complete(Function, Vec<String>),
-    /// An incomplete chunk, with Lua's message in case no more lines follow.
+    /// The source needs more lines. Contains the syntax error to report if the input ends here.
     Incomplete(String),
     /// An invalid chunk, with Lua's message.
     Invalid(String),
@@ -25,66 +27,74 @@ pub enum Chunk {
 /// The source must include the newline of each line. Lua then reports an error for a quoted string without an
 /// end, instead of waiting for more lines.
 pub fn parse(lua: &Lua, variables: &Table, source: &[u8]) -> Chunk {
-    let compile = |source| compile(lua, variables, source);
-    // The `lua` command accepts `= 1 + 1` too.
+    // Try the source as an expression. Like the `lua` command, accept a leading `=`.
     let expression = source.strip_prefix(b"=").unwrap_or(source);
-    let expression = match compile([b"return ", expression].concat()) {
+    let expression_error = match compile(lua, variables, [b"return ", expression].concat()) {
         Ok(function) => return Chunk::Complete(function, Vec::new()),
-        Err(fault) => fault,
+        Err(error) => error,
     };
-    let statements = match compile(source.to_vec()) {
+
+    // Try the source as statements.
+    let statement_error = match compile(lua, variables, source.to_vec()) {
         Ok(function) => {
-            // The chunk also returns its locals, so that later chunks can use them.
-            let names = possible_locals(source);
-            let end =
-                format!("\nreturn '{LOCALS_MARK}', function() return {} end", names.join(","));
-            // If the source ends with `return`, this does not compile. The chunk then keeps no locals.
-            return match compile([source, end.as_bytes()].concat()) {
-                Ok(with_locals) if !names.is_empty() => Chunk::Complete(with_locals, names),
-                _ => Chunk::Complete(function, Vec::new()),
-            };
+            let exporting = compile_exporting_locals(lua, variables, source);
+            return exporting.unwrap_or(Chunk::Complete(function, Vec::new()));
         }
-        Err(fault) => fault,
+        Err(error) => error,
     };
-    if statements.ended_early {
-        return Chunk::Incomplete(statements.message);
+
+    if statement_error.ended_early {
+        return Chunk::Incomplete(statement_error.message);
     }
-    if expression.ended_early {
-        return Chunk::Incomplete(expression.message);
+    if expression_error.ended_early {
+        return Chunk::Incomplete(expression_error.message);
     }
-    // Both attempts have failed. The message comes from the attempt that got past the first word.
-    let first = source.trim_ascii_start();
-    let got_further = statements.is_about(first) && !expression.is_about(first);
-    Chunk::Invalid(if got_further { expression.message } else { statements.message })
+    // Report the statement error, unless only the expression got past the first token.
+    let is_expression =
+        statement_error.is_at_first_token(source) && !expression_error.is_at_first_token(source);
+    Chunk::Invalid(if is_expression { expression_error.message } else { statement_error.message })
+}
+
+/// Compiles statements with an added `return` that exports their locals to later inputs.
+///
+/// Returns None if the source declares no locals, or already ends with a `return`.
+fn compile_exporting_locals(lua: &Lua, variables: &Table, source: &[u8]) -> Option<Chunk> {
+    let names = possible_locals(source);
+    if names.is_empty() {
+        return None;
+    }
+    let export = format!("\nreturn '{LOCALS_MARK}', function() return {} end", names.join(","));
+    let function = compile(lua, variables, [source, export.as_bytes()].concat()).ok()?;
+    Some(Chunk::Complete(function, names))
 }
 
 /// Error of the Lua compiler.
-struct Fault {
+struct CompileError {
     message: String,
     ended_early: bool,
 }
 
-impl Fault {
-    /// Returns true if the error is about the first word of the source.
-    fn is_about(&self, beginning: &[u8]) -> bool {
+impl CompileError {
+    /// Returns true if the compiler failed at the very first token of the source.
+    fn is_at_first_token(&self, source: &[u8]) -> bool {
         let Some((_, token)) = self.message.rsplit_once(" near '") else { return false };
-        beginning.starts_with(token.trim_end_matches('\'').as_bytes())
+        source.trim_ascii_start().starts_with(token.trim_end_matches('\'').as_bytes())
     }
 }
 
-fn compile(lua: &Lua, variables: &Table, source: Vec<u8>) -> Result<Function, Fault> {
+fn compile(lua: &Lua, variables: &Table, source: Vec<u8>) -> Result<Function, CompileError> {
     // Bytecode is not accepted, because Lua runs it without checks.
     let chunk = lua.load(source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
     let chunk = chunk.set_environment(variables.clone());
     chunk.into_function().map_err(|error| match error {
         Error::SyntaxError { message, incomplete_input } => {
-            Fault { message, ended_early: incomplete_input }
+            CompileError { message, ended_early: incomplete_input }
         }
-        error => Fault { message: error.to_string(), ended_early: false },
+        error => CompileError { message: error.to_string(), ended_early: false },
     })
 }
 
-/// First result of a chunk that returns its locals.
+/// Marker that a chunk returns first, to signal that it exports its locals instead of results.
 pub const LOCALS_MARK: &str = "plimsoll.locals";
 
 /// Name of a chunk in error messages.
@@ -140,9 +150,10 @@ mod tests {
 
     #[test]
     fn syntax_error_is_from_the_parse_that_got_further() {
-        // Lua fails to parse each source as an expression, and also as statements.
         for (source, expected) in [
+            // As a statement, this fails at `{`. As an expression, it gets as far as `b`.
             ("{a b}", "repl:1: '}' expected near 'b'"),
+            // The remaining sources get at least as far as statements.
             ("for i in 3", "repl:1: 'do' expected near <eof>"),
             ("x = )", "repl:1: unexpected symbol near ')'"),
             ("local 1", "repl:1: <name> expected near '1'"),

@@ -15,29 +15,29 @@ use crate::lua::handle_value;
 use crate::lua::mlua::{self, Lua, LuaString, MetaMethod, Table, Value};
 use crate::store::{MemoryOptions, MemoryStore, StoreHandle};
 
-/// Byte position at which the completed word starts, and its possible completions.
+/// Byte position at which the word under the cursor starts, and the candidates to replace it.
 type Completions = (usize, Vec<Pair>);
 
 /// Whether a variable or a field is a function.
 type IsFunction = bool;
 
-/// Completes words in the source of a chunk.
+/// Tab completion for the Lua code that the user types.
 pub struct Completer {
     lua: Lua,
-    /// Table in which chunks look up names.
+    /// The REPL's variables: the globals, and the locals of earlier inputs.
     variables: Table,
     store_ids: Vec<String>,
-    /// Store handle that provides the names of the methods. Its store is not used.
-    handle: Value,
+    /// A dummy store handle, used only to list the methods of `store.get(...)`.
+    dummy_store: Value,
 }
 
 impl Completer {
-    /// Creates the completion for a Lua state with the stores of an engine.
+    /// Creates a completer that suggests Lua variables, and the ids of the engine's stores.
     pub fn new(lua: &Lua, variables: &Table, engine: &Plimsoll) -> mlua::Result<Self> {
         let some_store = MemoryStore::open(MemoryOptions { max_size: 0, cleanup_interval: None });
-        let handle = handle_value(lua, StoreHandle::new("some:store", some_store))?;
+        let dummy_store = handle_value(lua, StoreHandle::new("some:store", some_store))?;
         let store_ids = engine.store_ids().map(str::to_owned).collect();
-        Ok(Self { lua: lua.clone(), variables: variables.clone(), store_ids, handle })
+        Ok(Self { lua: lua.clone(), variables: variables.clone(), store_ids, dummy_store })
     }
 
     /// Completes the word that ends at a byte position of the line.
@@ -53,16 +53,16 @@ impl Completer {
     }
 
     /// Completes the text inside a string: ids of stores for `store.get`, and names of modules for `require`.
-    fn complete_argument(&self, before: &str, quote: usize, after: &str) -> Completions {
+    fn complete_argument(&self, before: &str, quote_position: usize, after: &str) -> Completions {
         // The text before the cursor ends with a call such as `store.get("app:` or `require "js`.
-        let (call, argument) = before.split_at(quote);
-        let (quote, word) = argument.split_at(1);
+        let (call, argument) = before.split_at(quote_position);
+        let (quote, typed) = argument.split_at(1);
         let call = call.trim_end();
         let (function, parenthesis) = match call.strip_suffix('(') {
             Some(function) => (function.trim_end(), ")"),
             None => (call, ""),
         };
-        let known = if function.ends_with("store.get") {
+        let candidates = if function.ends_with("store.get") {
             self.store_ids.clone()
         } else if function.ends_with("require") {
             self.modules()
@@ -71,9 +71,10 @@ impl Completer {
         };
         // At the end of the line, the completion also closes the string and the call.
         let end = if after.is_empty() { format!("{quote}{parenthesis}") } else { String::new() };
-        let words = known.into_iter().filter(|known| known.starts_with(word));
-        let words = words.map(|word| Pair { replacement: format!("{word}{end}"), display: word });
-        (before.len() - word.len(), words.collect())
+        let matching = candidates.into_iter().filter(|word| word.starts_with(typed));
+        let pairs =
+            matching.map(|word| Pair { replacement: format!("{word}{end}"), display: word });
+        (before.len() - typed.len(), pairs.collect())
     }
 
     /// Completes a word outside of strings: a global, a keyword, a field or a method.
@@ -81,20 +82,24 @@ impl Completer {
         let is_name_character = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let word_start = before.trim_end_matches(is_name_character).len();
         let (rest, word) = before.split_at(word_start);
+        let is_after_concatenation = rest.ends_with("..");
         // The character before the word shows whether it names a method, a field or a variable.
         let mut names = if let Some(object) = rest.strip_suffix(':') {
-            let object = self.evaluate(object);
-            let mut methods = object.map(|object| self.methods(&object)).unwrap_or_default();
+            let object = self.look_up_trailing_expression(object);
+            let mut methods = object.map(|object| self.members_of(&object)).unwrap_or_default();
             methods.retain(|_, is_function| *is_function);
             methods
-        } else if let Some(table) = rest.strip_suffix('.').filter(|table| !table.ends_with('.')) {
-            match self.evaluate(table) {
+        } else if let Some(table) = rest.strip_suffix('.')
+            && !is_after_concatenation
+        {
+            match self.look_up_trailing_expression(table) {
                 Some(Value::Table(table)) => members(&table),
                 _ => BTreeMap::new(),
             }
         } else {
             let mut globals = members(&self.variables);
-            globals.extend(KEYWORDS.map(|keyword| (keyword.to_owned(), false)));
+            let is_function = false;
+            globals.extend(KEYWORDS.map(|keyword| (keyword.to_owned(), is_function)));
             globals
         };
         names.retain(|name, _| name.starts_with(word));
@@ -106,12 +111,15 @@ impl Completer {
         (word_start, words.collect())
     }
 
-    /// Returns the value at the end of a text, or None if only running code could determine it.
-    fn evaluate(&self, text: &str) -> Option<Value> {
-        // The names after a `.` or `:` are members of this value. Calls are unknown, except for `store.get`.
+    /// Looks up the value of the expression at the end of `text`, such as `config.server`. Returns
+    /// None if that would require running Lua code.
+    fn look_up_trailing_expression(&self, text: &str) -> Option<Value> {
+        // The result of a call is unknown, except that `store.get("...")` returns a store.
         if text.ends_with([')', '"', '\'']) {
-            return is_store_get(text).then(|| self.handle.clone());
+            return is_store_get(text).then(|| self.dummy_store.clone());
         }
+
+        // Follow a dotted path such as `a.b.c`, starting from the variables.
         let is_path_character = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '.';
         let path = &text[text.trim_end_matches(is_path_character).len()..];
         let mut value = Value::Table(self.variables.clone());
@@ -122,7 +130,7 @@ impl Completer {
         Some(value)
     }
 
-    fn methods(&self, value: &Value) -> BTreeMap<String, IsFunction> {
+    fn members_of(&self, value: &Value) -> BTreeMap<String, IsFunction> {
         let table: Option<Table> = match value {
             Value::Table(table) => Some(table.clone()),
             Value::UserData(userdata) => {
@@ -138,7 +146,9 @@ impl Completer {
     }
 
     fn modules(&self) -> Vec<String> {
-        let Some(Value::Table(loaded)) = self.evaluate("package.loaded") else { return Vec::new() };
+        let Some(Value::Table(loaded)) = self.look_up_trailing_expression("package.loaded") else {
+            return Vec::new();
+        };
         let names = loaded.pairs::<String, Value>().filter_map(|pair| Some(pair.ok()?.0));
         let mut names: Vec<_> = names.collect();
         names.sort_unstable();
@@ -146,7 +156,7 @@ impl Completer {
     }
 }
 
-/// Syntax that surrounds the cursor.
+/// The kind of Lua text that the cursor is in: code, a comment or a string.
 #[derive(Debug, PartialEq, Eq)]
 enum Syntax {
     Code,
@@ -173,7 +183,7 @@ fn syntax_at_end(text: &str) -> Syntax {
     syntax
 }
 
-/// Returns true if the text ends with a call of `store.get` with a string.
+/// Returns true if the text ends with a call such as `store.get("app:cache")`.
 fn is_store_get(text: &str) -> bool {
     let text = text.strip_suffix(')').map_or(text, str::trim_end);
     let Some(quote) = text.chars().next_back().filter(|quote| matches!(quote, '"' | '\'')) else {
@@ -231,7 +241,8 @@ mod tests {
     use crate::store::WallClock;
     use std::sync::Arc;
 
-    /// Returns the completer of a Lua state with stores, in which the code `setup` has run.
+    /// Runs `setup` in a Lua state with the built-in stores, and returns a completer for that
+    /// state.
     async fn completer(setup: &str) -> Completer {
         let folder = tempfile::tempdir().unwrap();
         let engine = Plimsoll::open(Config::builtin(folder.path())).await.unwrap();

@@ -53,9 +53,10 @@ impl LineEditor {
 
     /// Moves the cursor to a new line if the current line contains text, for example from `io.write`.
     ///
-    /// The editor would otherwise overwrite this text. The function does not ask the terminal for the cursor
-    /// position, because the response would arrive among the typed keys. Instead it prints one space less
-    /// than a line holds. These spaces reach the next line only if the current line contains text.
+    /// The editor would otherwise overwrite this text. The function prints `columns - 1` spaces and
+    /// a carriage return: the spaces wrap to a new line only if the cursor was not in the first
+    /// column. Asking the terminal for the cursor position would mix its response with the typed
+    /// keys.
     pub fn start_line(&mut self) {
         let columns = self.editor.dimensions().map_or(0, |(columns, _)| usize::from(columns));
         let mut stdout = std::io::stdout().lock();

@@ -3,7 +3,7 @@
 use crate::lua::mlua::{self, Function, Lua, Table, Value};
 
 /// Sets the globals `exit` and `quit` to `os.exit`, so that `exit(3)` works.
-pub fn install(lua: &Lua) -> mlua::Result<()> {
+pub fn define_exit_and_quit(lua: &Lua) -> mlua::Result<()> {
     let globals = lua.globals();
     let exit: Function = globals.raw_get::<Table>("os")?.raw_get("exit")?;
     lua.set_named_registry_value(EXIT, &exit)?;
@@ -21,23 +21,21 @@ pub fn is_requested(lua: &Lua, variables: &Table, line: &[u8]) -> bool {
     }
     let name = line.strip_suffix("()").unwrap_or(line).trim_end();
     let is_name = NAMES.iter().any(|known| known.eq_ignore_ascii_case(name));
-    is_name && !has_other_value(lua, variables, name).unwrap_or(true)
+    is_name && !is_user_variable(lua, variables, name).unwrap_or(true)
 }
 
-/// Returns true if the user has assigned another value to a name.
-///
-/// Spellings such as `EXIT` have no value unless the user assigns one.
-fn has_other_value(lua: &Lua, variables: &Table, name: &str) -> mlua::Result<bool> {
+/// Returns true if the user has defined `name` as a variable: it is neither nil nor `os.exit`.
+fn is_user_variable(lua: &Lua, variables: &Table, name: &str) -> mlua::Result<bool> {
     let exit: Value = lua.named_registry_value(EXIT)?;
     let value: Value = variables.get(name)?;
     Ok(!value.is_nil() && value != exit)
 }
 
-/// Names that end sessions of Lua, Python and shells.
+/// Words that end the REPL, as they do in Python and in shells.
 const NAMES: &[&str] = &["exit", "quit"];
 
 /// Commands that end sessions of `psql`, `sqlite3`, `node` and `vi`. None of them is valid Lua.
 const COMMANDS: &[&str] = &["\\q", ".exit", ".quit", ".q", ":q", ":quit"];
 
-/// Name in Lua's registry of the original value of [`NAMES`].
+/// Key under which Lua's registry keeps the original `os.exit` function.
 const EXIT: &str = "plimsoll.exit";

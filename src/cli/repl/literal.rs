@@ -15,7 +15,7 @@ use crate::lua::mlua::{AnyUserData, Lua, MultiValue, Table, Value};
 use crate::lua::{describe, is_error};
 use crate::store::StoreHandle;
 
-/// Returns a value as a literal.
+/// Formats a value as Lua source text, such as `{name = "Ann"}`.
 pub fn literal(lua: &Lua, value: &Value) -> String {
     let mut reader = Reader { lua, ancestors: Vec::new(), fields_left: REPL_SHOWN_FIELDS_MAX };
     let mut text = String::new();
@@ -23,7 +23,7 @@ pub fn literal(lua: &Lua, value: &Value) -> String {
     text
 }
 
-/// Returns true if Lua accepts the text as a name, without brackets and quotes.
+/// Returns true if the text is a valid Lua identifier.
 pub fn is_name(text: &str) -> bool {
     let mut bytes = text.bytes();
     bytes.next().is_some_and(|byte| byte.is_ascii_alphabetic() || byte == b'_')
@@ -31,13 +31,14 @@ pub fn is_name(text: &str) -> bool {
         && !KEYWORDS.contains(&text)
 }
 
-/// Literal that is not divided into lines yet.
+/// A Lua value as a tree of text pieces, before line breaks are chosen.
 enum Literal {
     Text(String),
-    /// Fields of a table, each with a label such as `name = `, and a note about omitted fields.
+    /// A table. Each field has a label such as `name = `.
     Table {
         fields: Vec<(String, Literal)>,
-        omitted: Option<String>,
+        /// Text such as `3 more` if some fields are not shown.
+        omission_note: Option<String>,
     },
 }
 
@@ -70,8 +71,8 @@ impl Reader<'_> {
         }
         let fields = if has("__pairs") { self.call_pairs(table) } else { raw_fields(table) };
         if !fields.is_empty() && self.ancestors.len() == REPL_SHOWN_DEPTH_MAX {
-            let omitted = Some("more levels".to_owned());
-            return Literal::Table { fields: Vec::new(), omitted };
+            let omission_note = Some("more levels".to_owned());
+            return Literal::Table { fields: Vec::new(), omission_note };
         }
         self.ancestors.push(table.clone());
         let literal = self.read_fields(fields);
@@ -89,8 +90,8 @@ impl Reader<'_> {
         for (key, value) in &fields {
             // All tables of the value together show a limited number of fields.
             if self.fields_left == 0 {
-                let omitted = Some(format!("{} more", fields.len() - literals.len()));
-                return Literal::Table { fields: literals, omitted };
+                let omission_note = Some(format!("{} more", fields.len() - literals.len()));
+                return Literal::Table { fields: literals, omission_note };
             }
             self.fields_left -= 1;
             // As in Lua source, the values of a list need no keys.
@@ -107,14 +108,15 @@ impl Reader<'_> {
             };
             literals.push((label, self.read(value)));
         }
-        Literal::Table { fields: literals, omitted: None }
+        Literal::Table { fields: literals, omission_note: None }
     }
 
     /// Returns the fields that `__pairs` provides. If this fails, returns the table's own fields.
     fn call_pairs(&self, table: &Table) -> Vec<(Value, Value)> {
-        // The chunk returns each key followed by its value. One field too many shows that others are omitted.
+        // Fetch one field more than can be shown, to detect whether fields are omitted.
+        let fetch_limit = REPL_SHOWN_FIELDS_MAX + 1;
         let chunk = self.lua.load(include_str!("pairs.lua")).set_name("=[plimsoll]");
-        let result = chunk.call::<MultiValue>((table, REPL_SHOWN_FIELDS_MAX + 1));
+        let result = chunk.call::<MultiValue>((table, fetch_limit));
         let Ok(keys_and_values) = result else { return raw_fields(table) };
         let mut keys_and_values = keys_and_values.into_iter();
         let mut fields = Vec::new();
@@ -147,7 +149,7 @@ fn scalar_literal(value: &Value) -> String {
 }
 
 fn user_data_literal(value: &Value, userdata: &AnyUserData) -> String {
-    // A released handle can't be used any more, so the text must not look like a handle.
+    // Show a store handle as the call that opens it, unless the handle was released.
     if let Ok(handle) = userdata.borrow::<StoreHandle>()
         && !handle.is_released()
     {
@@ -239,9 +241,9 @@ fn is_text(value: &Value, text: &str) -> bool {
 
 impl Literal {
     fn write(&self, text: &mut String, indent: usize) {
-        let (fields, omitted) = match self {
+        let (fields, omission_note) = match self {
             Self::Text(literal) => return text.push_str(literal),
-            Self::Table { fields, omitted } => (fields, omitted),
+            Self::Table { fields, omission_note } => (fields, omission_note),
         };
         let line_start = text.rfind('\n').map_or(0, |newline| newline + 1);
         let columns_left = COLUMNS.saturating_sub(text.len() - line_start);
@@ -250,45 +252,47 @@ impl Literal {
         }
 
         // The table is too long for the rest of this line, so each field gets its own line.
-        let inner = indent + INDENT;
+        let field_indent = indent + INDENT;
+        let new_line = |indent: usize| format!("\n{}", " ".repeat(indent));
         text.push('{');
         for (label, value) in fields {
-            text.push_str(&format!("\n{:inner$}{label}", ""));
-            value.write(text, inner);
+            text.push_str(&new_line(field_indent));
+            text.push_str(label);
+            value.write(text, field_indent);
             text.push(',');
         }
-        if let Some(omitted) = omitted {
-            text.push_str(&format!("\n{:inner$}-- {omitted}", ""));
+        if let Some(note) = omission_note {
+            text.push_str(&new_line(field_indent));
+            text.push_str(&format!("-- {note}"));
         }
-        text.push_str(&format!("\n{:indent$}}}", ""));
+        text.push_str(&new_line(indent));
+        text.push('}');
     }
 
     /// Returns the text on one line, or None if the line has not enough columns left.
     fn on_one_line(&self, columns_left: usize) -> Option<String> {
-        let (fields, omitted) = match self {
+        let (fields, omission_note) = match self {
             Self::Text(literal) => {
                 let fits = literal.len() <= columns_left && !literal.contains('\n');
                 return fits.then(|| literal.clone());
             }
-            Self::Table { fields, omitted } => (fields, omitted),
+            Self::Table { fields, omission_note } => (fields, omission_note),
         };
         let mut parts = Vec::new();
-        let mut columns_left = columns_left.checked_sub(BRACES)?;
+        let mut columns_left = columns_left.checked_sub("{}".len())?;
         for (label, value) in fields {
             let part = format!("{label}{}", value.on_one_line(columns_left)?);
-            columns_left = columns_left.checked_sub(part.len() + SEPARATOR)?;
+            columns_left = columns_left.checked_sub(part.len() + ", ".len())?;
             parts.push(part);
         }
-        // As a comment, the note does not change the value if the user pastes the text back.
-        parts.extend(omitted.iter().map(|omitted| format!("--[[ {omitted} ]]")));
+        // Write the omission note as a Lua comment, so that the text can still be pasted back.
+        parts.extend(omission_note.iter().map(|omission_note| format!("--[[ {omission_note} ]]")));
         Some(format!("{{{}}}", parts.join(", ")))
     }
 }
 
 const COLUMNS: usize = 80;
 const INDENT: usize = 2;
-const BRACES: usize = 2;
-const SEPARATOR: usize = 2;
 
 const ENTRY_FIELDS: [&str; 4] = ["key", "value", "version", "expires_at"];
 
@@ -302,8 +306,8 @@ pub const KEYWORDS: [&str; 22] = [
 mod tests {
     use super::*;
 
-    /// Returns the literal for the value of an expression.
-    fn shown(expression: &str) -> String {
+    /// Evaluates a Lua expression, and returns the text that the REPL prints for it.
+    fn printed(expression: &str) -> String {
         let lua = Lua::new();
         let value: Value = lua.load(expression).eval().unwrap();
         literal(&lua, &value)
@@ -329,7 +333,7 @@ mod tests {
             // A function has no literal.
             ("print", "<function>"),
         ] {
-            assert_eq!(shown(expression), text, "{expression}");
+            assert_eq!(printed(expression), text, "{expression}");
         }
     }
 
@@ -339,10 +343,13 @@ mod tests {
             "{3, 1, b = {}, a = 'x', ['end'] = 1, ['a b'] = 2, [10] = 4, [1.5] = 5, [true] = 6}";
         let text = "{\n  3,\n  1,\n  [10] = 4,\n  [1.5] = 5,\n  a = \"x\",\n  [\"a b\"] = 2,\n  \
                     b = {},\n  [\"end\"] = 1,\n  [true] = 6,\n}";
-        assert_eq!(shown(table), text);
-        assert_eq!(shown("{1, 2, {x = {y = 3}}}"), "{1, 2, {x = {y = 3}}}");
+        assert_eq!(printed(table), text);
+        assert_eq!(printed("{1, 2, {x = {y = 3}}}"), "{1, 2, {x = {y = 3}}}");
         let entry = "{version = '1-1', value = {1}, key = 'k', expires_at = 5.5}";
-        assert_eq!(shown(entry), "{key = \"k\", value = {1}, version = \"1-1\", expires_at = 5.5}");
+        assert_eq!(
+            printed(entry),
+            "{key = \"k\", value = {1}, version = \"1-1\", expires_at = 5.5}"
+        );
     }
 
     #[test]
@@ -363,25 +370,29 @@ mod tests {
     #[test]
     fn printed_data_over_the_limits_is_shortened_with_a_note() {
         let deep = "local t = {} for _ = 1, 20 do t = {t} end return t";
-        assert_eq!(shown(deep).matches('{').count(), REPL_SHOWN_DEPTH_MAX + 1);
-        assert!(shown(deep).contains("--[[ more levels ]]"));
-        let many = shown("local t = {} for i = 1, 1003 do t[i] = i end return t");
+        assert_eq!(printed(deep).matches('{').count(), REPL_SHOWN_DEPTH_MAX + 1);
+        assert!(printed(deep).contains("--[[ more levels ]]"));
+
+        // Only the first 1000 fields are shown.
+        let many = printed("local t = {} for i = 1, 1003 do t[i] = i end return t");
         assert!(many.contains("  1000,\n") && !many.contains("1001"), "{many}");
         assert!(many.ends_with("  -- 3 more\n}"), "{many}");
-        let long = shown("('é'):rep(10000)");
-        let omitted = 10_000 * 'é'.len_utf8() - REPL_SHOWN_STRING_BYTES_MAX;
-        let end = format!("é\" --[[ {omitted} more bytes ]]");
+
+        // A long string is cut between two characters.
+        let long = printed("('é'):rep(10000)");
+        let omitted_bytes = 10_000 * 'é'.len_utf8() - REPL_SHOWN_STRING_BYTES_MAX;
+        let end = format!("é\" --[[ {omitted_bytes} more bytes ]]");
         assert!(long.ends_with(&end), "{}", &long[long.len() - 60..]);
-        assert_eq!(shown("local t = {} t.t = t return t"), "{t = <the table it is in>}");
+        assert_eq!(printed("local t = {} t.t = t return t"), "{t = <the table it is in>}");
     }
 
     #[test]
     fn printed_tables_use_their_metamethods() {
-        assert_eq!(shown("setmetatable({}, {__tostring = function() return 'me' end})"), "me");
+        assert_eq!(printed("setmetatable({}, {__tostring = function() return 'me' end})"), "me");
         let view = "setmetatable({}, {__pairs = function() return next, {a = 1}, nil end})";
-        assert_eq!(shown(view), "{a = 1}");
+        assert_eq!(printed(view), "{a = 1}");
         let broken = "setmetatable({1}, {__pairs = error})";
-        assert_eq!(shown(broken), "{1}");
+        assert_eq!(printed(broken), "{1}");
     }
 
     const DEEP_EQUAL: &str = "

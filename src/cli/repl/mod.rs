@@ -34,7 +34,7 @@ use crate::limits::REPL_CHUNK_BYTES_MAX;
 use crate::lua::source_text;
 use chunk::Chunk;
 use editor::{LineEditor, Typed};
-use session::Session;
+use session::Repl;
 
 /// Runs `plimsoll repl`.
 pub async fn repl(args: ReplArgs) -> Exit {
@@ -55,16 +55,16 @@ pub async fn repl(args: ReplArgs) -> Exit {
 }
 
 async fn run_session(engine: &Plimsoll, namespaces: &Namespaces) -> Result<Exit, Error> {
-    let session = Session::open(engine, namespaces).map_err(lua_failed)?;
+    let repl = Repl::open(engine, namespaces).map_err(lua_failed)?;
     if !stdin().is_terminal() || !stdout::is_terminal() {
-        return Ok(run_without_terminal(&session).await);
+        return Ok(run_without_terminal(&repl).await);
     }
-    let completer = session.completer(engine).map_err(lua_failed)?;
-    session.listen_to_ctrl_c().map_err(|error| no_terminal(&error))?;
+    let completer = repl.completer(engine).map_err(lua_failed)?;
+    repl.listen_to_ctrl_c().map_err(|error| no_terminal(&error))?;
     let editor = LineEditor::open(completer).map_err(|error| no_terminal(&error))?;
     greet(engine);
-    run_on_terminal(&session, editor).await;
-    session.finish().await;
+    run_on_terminal(&repl, editor).await;
+    repl.finish().await;
     // On a terminal, the user sees which output is missing, so a failed write is no error of the session.
     let _ = stdout::finish();
     Ok(Exit::Done)
@@ -89,7 +89,7 @@ fn greet(engine: &Plimsoll) {
 }
 
 /// Runs the chunks that the user types or pastes.
-async fn run_on_terminal(session: &Session, mut editor: LineEditor) {
+async fn run_on_terminal(repl: &Repl, mut editor: LineEditor) {
     let mut pending = PendingLines::default();
     // Pasted lines are one item of the history, even if they contain several chunks.
     let mut history_item = String::new();
@@ -104,7 +104,7 @@ async fn run_on_terminal(session: &Session, mut editor: LineEditor) {
             }
             Typed::End => return,
         };
-        if session.is_leave_requested(lines.as_bytes()) {
+        if repl.is_leave_requested(lines.as_bytes()) {
             return;
         }
         history_item.push_str(&lines);
@@ -112,17 +112,17 @@ async fn run_on_terminal(session: &Session, mut editor: LineEditor) {
         let mut has_run = false;
         let mut rest = lines.as_bytes();
         while let Some(newline) = rest.iter().position(|byte| *byte == b'\n') {
-            let (line, next_lines) = rest.split_at(newline + 1);
-            rest = next_lines;
-            match pending.add(session, line, next_lines) {
-                Added::Leave => return,
+            let (line, lookahead) = rest.split_at(newline + 1);
+            rest = lookahead;
+            match pending.add(repl, line, lookahead) {
+                Added::ExitCommand => return,
                 Added::Incomplete => continue,
                 Added::Chunk(chunk) => {
                     if !has_run {
                         editor.remember(history_item.trim_end());
                     }
                     has_run = true;
-                    if !run(session, chunk).await && !rest.trim_ascii().is_empty() {
+                    if !run(repl, chunk).await && !rest.trim_ascii().is_empty() {
                         output::progress(REST_SKIPPED);
                         rest = b"";
                     }
@@ -149,19 +149,19 @@ enum Added {
     Incomplete,
     Chunk(Chunk),
     /// The line is a command to end the session.
-    Leave,
+    ExitCommand,
 }
 
 impl PendingLines {
-    /// Adds a line. `next_lines` is the input after this line, as far as it is already known.
-    fn add(&mut self, session: &Session, line: &[u8], next_lines: &[u8]) -> Added {
+    /// Adds a line. `lookahead` is the input after this line, as far as it is already known.
+    fn add(&mut self, repl: &Repl, line: &[u8], lookahead: &[u8]) -> Added {
         self.source.extend_from_slice(line);
-        if session.is_leave_requested(&self.source) {
-            return Added::Leave;
+        if repl.is_leave_requested(&self.source) {
+            return Added::ExitCommand;
         }
-        // A chunk ends when Lua needs no further line, unless the next line continues the statement.
-        let chunk = parse(session, &self.source);
-        if matches!(chunk, Chunk::Incomplete(_)) || self.is_continued(session, next_lines) {
+        // Wait for more input if the chunk is incomplete, or if the next line extends it.
+        let chunk = parse(repl, &self.source);
+        if matches!(chunk, Chunk::Incomplete(_)) || self.next_line_continues(repl, lookahead) {
             return Added::Incomplete;
         }
         self.source.clear();
@@ -170,36 +170,38 @@ impl PendingLines {
 
     /// Returns true if the next line continues the statement, as `:method()` and `.. "text"` do.
     ///
-    /// Such a line can't be a statement of its own, because no statement starts with an operator.
-    fn is_continued(&self, session: &Session, next_lines: &[u8]) -> bool {
-        let mut next_lines = next_lines.split_inclusive(|byte| *byte == b'\n');
-        let next_line = next_lines.next().unwrap_or_default();
+    /// A line that starts with an operator can't be a Lua statement of its own.
+    fn next_line_continues(&self, repl: &Repl, lookahead: &[u8]) -> bool {
+        let next_line = lookahead.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         let text = next_line.trim_ascii_start();
-        let is_operator = text.first().is_some_and(|byte| b".:,+*/%^&|<>=".contains(byte))
-            || [&b"and "[..], b"or "].iter().any(|word| text.starts_with(word));
-        is_operator
-            && !text.starts_with(b"::")
-            && !session.is_leave_requested(next_line)
-            && !matches!(parse(session, &[&self.source, next_line].concat()), Chunk::Invalid(_))
+        let starts_with_operator = text.first().is_some_and(|byte| b".:,+*/%^&|<>=".contains(byte))
+            || text.starts_with(b"and ")
+            || text.starts_with(b"or ");
+        // A `::label::`, and an exit command such as `:q`, only look like operators.
+        if !starts_with_operator || text.starts_with(b"::") || repl.is_leave_requested(next_line) {
+            return false;
+        }
+        let combined = [&self.source, next_line].concat();
+        !matches!(parse(repl, &combined), Chunk::Invalid(_))
     }
 }
 
-/// Runs the chunks that come from another program or a file.
-async fn run_without_terminal(session: &Session) -> Exit {
-    let has_failed = match run_stdin(session).await {
+/// Runs Lua code that is piped or redirected to standard input.
+async fn run_without_terminal(repl: &Repl) -> Exit {
+    let has_failed = match run_stdin(repl).await {
         Ok(has_failed) => has_failed,
         Err(error) => {
             output::script_error(&format!("standard input can't be read: {error}"));
             true
         }
     };
-    session.finish().await;
+    repl.finish().await;
     if has_failed { Exit::Negative } else { Exit::Done }
 }
 
 /// Runs chunks from standard input until its end, or until a command ends the session. Returns true if a
 /// chunk failed.
-async fn run_stdin(session: &Session) -> io::Result<bool> {
+async fn run_stdin(repl: &Repl) -> io::Result<bool> {
     let mut reader = BufReader::with_capacity(PIPE_BYTES, stdin());
     let mut pending = PendingLines::default();
     let mut is_first_line = true;
@@ -213,13 +215,14 @@ async fn run_stdin(session: &Session) -> io::Result<bool> {
             is_first_line = false;
         }
         // The buffer of the reader contains the next lines, if the input already has some.
-        let chunk = match pending.add(session, &line, reader.buffer()) {
-            Added::Leave => return Ok(has_failed),
+        let chunk = match pending.add(repl, &line, reader.buffer()) {
+            Added::ExitCommand => return Ok(has_failed),
             Added::Incomplete if !is_end => continue,
-            Added::Incomplete => parse(session, &pending.source),
+            // The input has ended within a chunk. Parse it again to get the syntax error.
+            Added::Incomplete => parse(repl, &pending.source),
             Added::Chunk(chunk) => chunk,
         };
-        has_failed |= !run(session, chunk).await;
+        has_failed |= !run(repl, chunk).await;
         if is_end {
             return Ok(has_failed);
         }
@@ -231,19 +234,19 @@ fn read_line(reader: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<usize>
     reader.take(REPL_CHUNK_BYTES_MAX as u64 + 1).read_until(b'\n', line)
 }
 
-fn parse(session: &Session, source: &[u8]) -> Chunk {
+fn parse(repl: &Repl, source: &[u8]) -> Chunk {
     if source.len() > REPL_CHUNK_BYTES_MAX {
         return Chunk::Invalid(format!(
             "the chunk has more than {REPL_CHUNK_BYTES_MAX} bytes: put it in a file, and use dofile"
         ));
     }
-    session.parse(source)
+    repl.parse(source)
 }
 
 /// Runs a chunk. Returns true if it succeeded.
-async fn run(session: &Session, chunk: Chunk) -> bool {
+async fn run(repl: &Repl, chunk: Chunk) -> bool {
     match chunk {
-        Chunk::Complete(function, names) => session.run(function, &names).await,
+        Chunk::Complete(function, names) => repl.run(function, &names).await,
         Chunk::Incomplete(message) | Chunk::Invalid(message) => {
             output::script_error(&message);
             false
@@ -256,7 +259,7 @@ const PROMPT_WITHIN: &str = ">> ";
 
 const REST_SKIPPED: &str = "(the rest of the pasted lines did not run)";
 
-/// Size of the input buffer in bytes. A pipe on Linux has the same capacity.
+/// Size of the input buffer in bytes, equal to the capacity of a Linux pipe.
 ///
-/// The session therefore sees the following lines too, if they were written together with the current one.
+/// One read thus fetches all lines that were written together, so the REPL can look ahead.
 const PIPE_BYTES: usize = 64 << 10;

@@ -5,10 +5,10 @@ use crate::lua::{describe, is_error};
 
 use super::literal::literal;
 
-/// Result of a chunk in printable form.
+/// Printable result of one REPL input.
 #[derive(Default)]
 pub struct Report {
-    /// Text of each value. A text may have several lines.
+    /// Text of each value that the input returned. A text may have several lines.
     pub values: Vec<String>,
     /// Text of the error, or None if the chunk succeeded.
     pub failure: Option<String>,
@@ -17,29 +17,31 @@ pub struct Report {
 }
 
 impl Report {
-    /// Creates the report for the values of a chunk. The values `nil, err` and `false, err` count as an
-    /// error.
-    pub fn of_values(lua: &Lua, values: &MultiValue) -> Self {
+    /// Formats the values that an input returned. The pairs `nil, err` and `false, err` count as
+    /// errors.
+    pub fn from_values(lua: &Lua, values: &MultiValue) -> Self {
         let mut report = Self::default();
         // A Lua function reports an error by returning `nil` or `false`, and then the error.
-        if let (2, Some(first @ (Value::Nil | Value::Boolean(false))), Some(error)) =
-            (values.len(), values.front(), values.back())
-            && is_error(error)
+        if values.len() == 2
+            && matches!(values[0], Value::Nil | Value::Boolean(false))
+            && is_error(&values[1])
         {
-            // `nil` means that there is no result, but a `false`, as from `pcall`, is one.
+            let first = &values[0];
+            let error = &values[1];
+            // Show a `false`, such as that of `pcall`, but not a `nil`.
             if !first.is_nil() {
                 report.values.push(literal(lua, first));
             }
             report.fail(lua, error);
             return report;
         }
-        report.values = values.iter().map(|value| shown(lua, value)).collect();
+        report.values = values.iter().map(|value| format_value(lua, value)).collect();
         report.last_value = values.front().filter(|value| !value.is_nil()).cloned();
         report
     }
 
     /// Creates the report for an error that a chunk has raised.
-    pub fn of_thrown(lua: &Lua, thrown: &Value) -> Self {
+    pub fn from_thrown(lua: &Lua, thrown: &Value) -> Self {
         let mut report = Self::default();
         report.fail(lua, thrown);
         report
@@ -49,7 +51,7 @@ impl Report {
         let text = match thrown {
             Value::String(message) => trim_stack(&message.to_string_lossy()),
             Value::Error(error) => error.to_string(),
-            thrown => shown(lua, thrown),
+            thrown => format_value(lua, thrown),
         };
         self.failure = Some(text);
         self.last_value = is_error(thrown).then(|| thrown.clone());
@@ -57,16 +59,16 @@ impl Report {
 }
 
 /// Returns the text of a value. The text of an error object includes all its properties.
-fn shown(lua: &Lua, value: &Value) -> String {
+fn format_value(lua: &Lua, value: &Value) -> String {
     match value.as_userdata() {
-        Some(error) if is_error(value) => error_object(lua, value, error),
+        Some(userdata) if is_error(value) => format_error(lua, value, userdata),
         _ => literal(lua, value),
     }
 }
 
-/// Returns the message of an error object, one line for each of its other properties, and its stack.
-fn error_object(lua: &Lua, value: &Value, error: &AnyUserData) -> String {
-    let text = trim_stack(&describe(value));
+/// Formats an error object: first the message, then one line per property, then the stack trace.
+fn format_error(lua: &Lua, error: &Value, userdata: &AnyUserData) -> String {
+    let text = trim_stack(&describe(error));
     let (message, stack) = match text.split_once(STACK) {
         Some((message, stack)) => (message, format!("{STACK}{stack}")),
         None => (&*text, String::new()),
@@ -77,7 +79,7 @@ fn error_object(lua: &Lua, value: &Value, error: &AnyUserData) -> String {
         Value::String(text) => lines.push_str(&format!("\n  {name}: {}", text.display())),
         value => lines.push_str(&format!("\n  {name}: {}", literal(lua, value))),
     };
-    let property = |method: &str| error.call_method::<Value>(method, ()).unwrap_or(Value::Nil);
+    let property = |method: &str| userdata.call_method::<Value>(method, ()).unwrap_or(Value::Nil);
     add_property("kind", &property("kind"));
     add_property("retryable", &property("retryable"));
     match property("details") {
@@ -92,7 +94,8 @@ fn error_object(lua: &Lua, value: &Value, error: &AnyUserData) -> String {
     lines + &stack
 }
 
-/// Separates the outcome from the other details of an error. Either of them is nil if it is absent.
+/// Splits an error's details into `outcome` (whether a failed write took effect) and all others.
+/// Either result is nil if it is absent.
 fn split_outcome(lua: &Lua, details: Table) -> (Value, Value) {
     let outcome = details.raw_get(OUTCOME).unwrap_or(Value::Nil);
     let others = lua.create_table().and_then(|others| {
@@ -102,20 +105,20 @@ fn split_outcome(lua: &Lua, details: Table) -> (Value, Value) {
         })?;
         Ok(if others.is_empty() { Value::Nil } else { Value::Table(others) })
     });
-    // If Lua has no memory for the new table, the report shows the outcome twice.
+    // If the copy failed for lack of memory, fall back to all details, including the outcome.
     (outcome, others.unwrap_or(Value::Table(details)))
 }
 
-/// Removes unimportant parts of the stack from a message.
+/// Removes the REPL's own frames from the stack trace in an error message. Drops the whole trace if
+/// it adds nothing to the message.
 fn trim_stack(text: &str) -> String {
     let Some((message, stack)) = text.split_once(STACK) else { return text.to_owned() };
     let mut frames: Vec<_> = stack.lines().filter(|line| !line.is_empty()).collect();
 
-    // The last frames belong to the code that runs the chunk. A chunk that only calls a function has no frame,
-    // because this is a tail call.
-    let runs_chunk =
+    // Drop the outermost frames: the REPL's `xpcall`, and its tail call into the user's code.
+    let is_repl_frame =
         |frame: &&str| frame.ends_with("'xpcall'") || frame.ends_with("tail calls...)");
-    while frames.last().is_some_and(runs_chunk) {
+    while frames.last().is_some_and(is_repl_frame) {
         frames.pop();
     }
 

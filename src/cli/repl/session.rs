@@ -9,25 +9,27 @@ use super::chunk::{self, Chunk, LOCALS_MARK};
 use super::complete::Completer;
 use super::leave;
 use super::report::Report;
-use super::stop::{ChunkStopper, Stopped};
+use super::stop::{ChunkStopper, StoppedWhile};
 use super::variables::Variables;
 use crate::cli::inherited::check_stdout;
-use crate::cli::run::{ScriptEnd, ScriptOutput, exit_process, finish, open_state, prepare_finish};
+use crate::cli::run::{
+    ScriptEnd, ScriptOutput, exit_process, open_state, prepare_finalizers, run_finalizers,
+};
 use crate::cli::{output, stdout};
 use crate::engine::Plimsoll;
 use crate::kv_api::Namespaces;
 use crate::lua::mlua::{self, Function, Lua, MultiValue, Table, Value};
 use crate::lua::{Interrupt, call_stoppable};
 
-/// A Lua state with the stores of an engine.
-pub struct Session {
+/// The Lua state in which the REPL runs the user's inputs.
+pub struct Repl {
     lua: Lua,
     variables: Variables,
     stopper: ChunkStopper,
     output: ScriptOutput,
 }
 
-impl Session {
+impl Repl {
     pub fn open(engine: &Plimsoll, namespaces: &Namespaces) -> mlua::Result<Self> {
         let (lua, output) = open_state(engine, namespaces)?;
         let stopper = ChunkStopper::new(Interrupt::install(&lua)?);
@@ -36,11 +38,11 @@ impl Session {
         let globals = lua.globals();
         let loaded: Table = globals.raw_get::<Table>("package")?.raw_get("loaded")?;
         globals.raw_set("store", loaded.raw_get::<Table>("store")?)?;
-        leave::install(&lua)?;
+        leave::define_exit_and_quit(&lua)?;
 
         // Locals of a chunk are variables of the session, so their finalizers run when the session ends.
         let variables = Variables::new(&lua)?;
-        prepare_finish(&lua, Some(variables.table()))?;
+        prepare_finalizers(&lua, Some(variables.table()))?;
         Ok(Self { lua, variables, stopper, output })
     }
 
@@ -60,7 +62,7 @@ impl Session {
 
     /// Runs the finalizers of the values that the session has created.
     pub async fn finish(&self) {
-        finish(&self.lua).await;
+        run_finalizers(&self.lua).await;
     }
 
     /// Makes Ctrl-C stop the running chunk instead of the program.
@@ -70,15 +72,15 @@ impl Session {
 
     /// Runs a chunk and prints its results. Returns true if the chunk succeeded.
     ///
-    /// `locals` are the names of the locals that the chunk may return for later chunks.
+    /// `locals` are the names of the local variables to keep for later chunks.
     pub async fn run(&self, chunk: Function, locals: &[String]) -> bool {
         // Creating the report may call functions of the user, such as `__tostring`. Ctrl-C must stop these
         // too.
         let ended = self.stopper.run(async {
             let report = match self.call(chunk).await {
-                Ok(values) if has_locals(&values) => self.store_locals(values, locals),
-                Ok(values) => Report::of_values(&self.lua, &values),
-                Err(thrown) => Report::of_thrown(&self.lua, &thrown),
+                Ok(values) if exports_locals(&values) => self.store_locals(values, locals),
+                Ok(values) => Report::from_values(&self.lua, &values),
+                Err(thrown) => Report::from_thrown(&self.lua, &thrown),
             };
             self.store_last_value(report.last_value.as_ref());
             report
@@ -87,10 +89,13 @@ impl Session {
         // The output of the chunk must appear before its values.
         self.output.flush();
         match ended {
-            Ok(report) => print_report(&report),
+            Ok(report) => {
+                print_report(&report);
+                report.failure.is_none()
+            }
             Err(stopped) => {
                 // The terminal has shown ^C on the current line, so the message starts on a new one.
-                output::progress(&format!("\n{}", words(stopped)));
+                output::progress(&format!("\n{}", interruption_message(stopped)));
                 false
             }
         }
@@ -98,7 +103,7 @@ impl Session {
 
     /// Calls a chunk. If it calls `os.exit(code, true)`, the program ends here.
     async fn call(&self, chunk: Function) -> Result<MultiValue, Value> {
-        match self.output.exit().run(call_stoppable(&self.lua, chunk)).await {
+        match self.output.exit_request().run_until_exit(call_stoppable(&self.lua, chunk)).await {
             ScriptEnd::Returned(result) => result,
             ScriptEnd::Exited(code) => {
                 self.finish().await;
@@ -111,8 +116,8 @@ impl Session {
     fn store_locals(&self, mut values: MultiValue, locals: &[String]) -> Report {
         let closure = values.pop_back().unwrap_or(Value::Nil);
         match self.variables.keep(closure, locals) {
-            Ok(()) => Report::of_values(&self.lua, &MultiValue::new()),
-            Err(error) => Report::of_thrown(&self.lua, &Value::Error(Box::new(error))),
+            Ok(()) => Report::from_values(&self.lua, &MultiValue::new()),
+            Err(error) => Report::from_thrown(&self.lua, &Value::Error(Box::new(error))),
         }
     }
 
@@ -124,14 +129,14 @@ impl Session {
     }
 }
 
-/// Prints the report of a chunk. Returns true if the chunk succeeded.
-fn print_report(report: &Report) -> bool {
+/// Prints the values of an input to standard output, and its error to standard error.
+fn print_report(report: &Report) {
     let mut writer = anstream::stdout().lock();
-    let values = report.values.iter().try_for_each(|value| {
+    let written = report.values.iter().try_for_each(|value| {
         check_stdout()?;
         writeln!(writer, "{value}")
     });
-    let written = values.and_then(|()| writer.flush());
+    let written = written.and_then(|()| writer.flush());
     drop(writer);
     // Lost output is an error of the command, and not of the chunk.
     if let Err(error) = written {
@@ -140,18 +145,17 @@ fn print_report(report: &Report) -> bool {
     if let Some(failure) = &report.failure {
         output::script_error(failure);
     }
-    report.failure.is_none()
 }
 
-/// Returns true if a chunk has ended by returning its locals, and not by an earlier `return`.
-fn has_locals(values: &MultiValue) -> bool {
+/// Returns true if the values come from the `return` that the parser appends to export locals.
+fn exports_locals(values: &MultiValue) -> bool {
     let mark = values.front().and_then(Value::as_string);
     mark.is_some_and(|mark| *mark.as_bytes() == *LOCALS_MARK.as_bytes())
 }
 
-fn words(stopped: Stopped) -> &'static str {
+fn interruption_message(stopped: StoppedWhile) -> &'static str {
     match stopped {
-        Stopped::Computing => "interrupted",
-        Stopped::Waiting => "interrupted during a call; a write may have taken effect",
+        StoppedWhile::Computing => "interrupted",
+        StoppedWhile::Waiting => "interrupted during a call; a write may have taken effect",
     }
 }

@@ -25,39 +25,39 @@ pub struct ChunkStopper(Arc<Inner>);
 
 struct Inner {
     interrupt: Interrupt,
-    /// The running chunk, or None.
-    running: Mutex<Option<Running>>,
+    /// The Lua code that is running, or None while the REPL waits for input.
+    running: Mutex<Option<RunningChunk>>,
 }
 
 #[derive(Clone, Default)]
-struct Running {
+struct RunningChunk {
     stop: Arc<Notify>,
-    /// True while the chunk computes, false while it waits for a call of the engine.
+    /// True while Lua code executes, false while it awaits an engine call such as a store read.
     is_computing: Arc<AtomicBool>,
-    /// Activity of the chunk at the first Ctrl-C, or None before that.
-    stopped: Option<Stopped>,
+    /// Whether the first Ctrl-C found the code computing or waiting. None before any Ctrl-C.
+    stopped_while: Option<StoppedWhile>,
     ctrl_c_count: u32,
 }
 
-/// Activity of a chunk at the time when the user stopped it.
+/// State in which Ctrl-C found the running Lua code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stopped {
-    /// The chunk was computing. No call of the engine was in progress.
+pub enum StoppedWhile {
+    /// Lua code was executing, and no engine call was in progress.
     Computing,
-    /// The chunk was waiting for a call of the engine. The outcome of this call is unknown.
+    /// Lua code was awaiting an engine call, such as a write. The call may still take effect.
     Waiting,
 }
 
 impl ChunkStopper {
-    /// Creates the stopper for the Lua state that contains this interrupt.
+    /// Creates a stopper that aborts Lua code through `interrupt`.
     pub fn new(interrupt: Interrupt) -> Self {
         Self(Arc::new(Inner { interrupt, running: Mutex::new(None) }))
     }
 
     /// Makes Ctrl-C stop the running chunk instead of the program.
     ///
-    /// Call this before you use a line editor, because the editor restores the signal handler that it has
-    /// found.
+    /// Call this before opening the line editor, which saves and later restores the current
+    /// handler.
     pub fn listen(&self) -> std::io::Result<()> {
         #[cfg(unix)]
         let mut ctrl_c = tokio::signal::unix::signal(SignalKind::interrupt())?;
@@ -72,11 +72,11 @@ impl ChunkStopper {
         Ok(())
     }
 
-    /// Runs a chunk until it ends, or until the user stops it.
-    pub async fn run<T>(&self, chunk: impl Future<Output = T>) -> Result<T, Stopped> {
-        let running = Running::default();
+    /// Runs the future of a Lua chunk until it completes, or until the user presses Ctrl-C.
+    pub async fn run<T>(&self, chunk: impl Future<Output = T>) -> Result<T, StoppedWhile> {
+        let running = RunningChunk::default();
         self.0.interrupt.reset();
-        *self.running() = Some(running.clone());
+        *self.lock_running() = Some(running.clone());
 
         // A chunk computes while it is polled. Between two polls, it waits for a call of the engine.
         let mut chunk = Box::pin(chunk);
@@ -86,28 +86,32 @@ impl ChunkStopper {
             running.is_computing.store(false, Ordering::Release);
             polled
         });
-        let result = tokio::select! {
+        // Ctrl-C interrupts a computing chunk from within Lua, and wakes this task if the chunk waits.
+        let output = tokio::select! {
             biased;
             result = self.0.interrupt.run(observed) => result.ok(),
             () = running.stop.notified() => None,
         };
         drop(chunk);
 
-        // If there is no result, Ctrl-C has stopped the chunk and recorded its activity.
-        let stopped = self.running().take().and_then(|running| running.stopped);
+        let ended = self.lock_running().take();
         self.0.interrupt.reset();
-        result.ok_or(stopped.unwrap_or(Stopped::Computing))
+        let stopped_while = ended.and_then(|chunk| chunk.stopped_while);
+        output.ok_or(stopped_while.unwrap_or(StoppedWhile::Computing))
     }
 
     fn handle_ctrl_c(&self) {
-        let mut running = self.running();
+        let mut running = self.lock_running();
         let Some(running) = running.as_mut() else { return };
         running.ctrl_c_count += 1;
         match running.ctrl_c_count {
             1 => {
                 let is_computing = running.is_computing.load(Ordering::Acquire);
-                running.stopped =
-                    Some(if is_computing { Stopped::Computing } else { Stopped::Waiting });
+                running.stopped_while = Some(if is_computing {
+                    StoppedWhile::Computing
+                } else {
+                    StoppedWhile::Waiting
+                });
                 self.0.interrupt.stop(Error::new(ErrorKind::Canceled, "interrupted"));
                 running.stop.notify_one();
             }
@@ -116,7 +120,7 @@ impl ChunkStopper {
         }
     }
 
-    fn running(&self) -> MutexGuard<'_, Option<Running>> {
+    fn lock_running(&self) -> MutexGuard<'_, Option<RunningChunk>> {
         self.0.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -153,7 +157,7 @@ mod tests {
             stopper.handle_ctrl_c();
             Poll::<()>::Pending
         });
-        assert_eq!(stopper.run(computing).await, Err(Stopped::Computing));
+        assert_eq!(stopper.run(computing).await, Err(StoppedWhile::Computing));
 
         let stopper_clone = stopper.clone();
         // The test has a single thread, so this task runs only when the other one waits.
@@ -163,8 +167,8 @@ mod tests {
             pending::<()>().await;
         };
         let stopped = tokio::time::timeout(PATIENCE, stopper.run(waiting)).await;
-        assert_eq!(stopped.expect("it is stopped"), Err(Stopped::Waiting));
-        assert_eq!(stopper.run(async { 7 }).await, Ok(7), "and the next is not");
+        assert_eq!(stopped.expect("Ctrl-C stops the waiting chunk"), Err(StoppedWhile::Waiting));
+        assert_eq!(stopper.run(async { 7 }).await, Ok(7), "the next chunk runs normally");
     }
 
     #[tokio::test]
@@ -192,7 +196,7 @@ mod tests {
             "number = 6; press_ctrl_c(); while true do pcall(function() while true do end end) end";
         let script = lua.load(script).into_function().unwrap();
         let stopped = stopper.run(call_stoppable(&lua, script)).await;
-        assert_eq!(stopped.unwrap_err(), Stopped::Computing);
+        assert_eq!(stopped.unwrap_err(), StoppedWhile::Computing);
 
         // The next script can still use the variable.
         let next_script = lua.load("return number * 7").into_function().unwrap();
@@ -200,6 +204,6 @@ mod tests {
         assert_eq!(values.front(), Some(&Value::Integer(42)));
     }
 
-    /// Time limit that is long enough for a busy machine.
+    /// Maximum time for Ctrl-C to take effect in a test. Generous, for busy machines.
     const PATIENCE: Duration = Duration::from_secs(60);
 }

@@ -10,10 +10,10 @@
 
 use std::collections::BTreeSet;
 
-use super::literal::{KEYWORDS, is_name};
+use super::literal::is_name;
 use crate::lua::mlua::{self, Function, Lua, Table, Value};
 
-/// Variables that chunks read and write.
+/// The variables of the REPL: Lua's globals, and the locals of earlier inputs.
 #[derive(Clone)]
 pub struct Variables {
     table: Table,
@@ -31,41 +31,49 @@ impl Variables {
         Ok(Self { table, keep })
     }
 
-    /// Returns the table in which chunks look up names.
+    /// Returns the table that serves as the environment (`_ENV`) of each input.
     pub const fn table(&self) -> &Table {
         &self.table
     }
 
-    /// Stores the locals of a chunk. `closure` comes from the end of the chunk, and returns the values of
+    /// Keeps the locals of a finished input for later inputs. `closure` returns the values of
     /// `names`.
     pub fn keep(&self, closure: Value, names: &[String]) -> mlua::Result<()> {
         self.keep.call((closure, names))
     }
 }
 
-/// Returns the names that may be locals at the end of a chunk.
+/// Returns the names that follow the word `local` in Lua source.
+///
+/// This is a plain text search, so it also finds names in strings, comments and inner scopes.
 pub fn possible_locals(source: &[u8]) -> Vec<String> {
-    // Only Lua knows the locals of a chunk. The session tries every name after the word `local`, even in
-    // strings and comments.
     let source = String::from_utf8_lossy(source);
     let mut names = BTreeSet::new();
-    for (position, word) in source.match_indices("local") {
-        let mut rest = source[position + word.len()..].trim_start();
+    for (position, keyword) in source.match_indices("local") {
+        let mut rest = source[position + keyword.len()..].trim_start();
         rest = rest.strip_prefix("function ").map_or(rest, str::trim_start);
+        // Read a list of names, such as `a, b <const>, c`.
         loop {
-            let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            let (name, behind) = rest.split_at(end.unwrap_or(rest.len()));
-            // `_` is the last value that the session has shown.
-            if is_name(name) && !KEYWORDS.contains(&name) && name != "_" {
+            let name_end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            let (name, after_name) = rest.split_at(name_end.unwrap_or(rest.len()));
+            // The REPL reserves `_` for the last printed value.
+            if is_name(name) && name != "_" {
                 names.insert(name.to_owned());
             }
-            let attribute = behind.trim_start().strip_prefix('<').and_then(|b| b.split_once('>'));
-            let behind = attribute.map_or(behind, |(_, behind)| behind).trim_start();
-            let Some(next) = behind.strip_prefix(',') else { break };
-            rest = next.trim_start();
+            let Some(after_comma) = skip_attribute(after_name).strip_prefix(',') else { break };
+            rest = after_comma.trim_start();
         }
     }
     names.into_iter().take(LOCALS_MAX).collect()
+}
+
+/// Skips whitespace and an optional attribute, such as `<const>`.
+fn skip_attribute(text: &str) -> &str {
+    let text = text.trim_start();
+    match text.split_once('>') {
+        Some((_, after_attribute)) if text.starts_with('<') => after_attribute.trim_start(),
+        _ => text,
+    }
 }
 
 /// Maximum number of locals in a Lua function.

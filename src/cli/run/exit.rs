@@ -10,7 +10,7 @@ use std::process::exit;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 
-use super::finish::finish_in_place;
+use super::finish::run_finalizers_blocking;
 use crate::cli::{output, stdout};
 use crate::lua::mlua::{self, Function, Lua};
 
@@ -20,7 +20,7 @@ pub struct ExitRequest {
     code: Arc<Mutex<Option<i32>>>,
 }
 
-/// End of a script.
+/// The way in which a script has ended.
 pub enum ScriptEnd<T> {
     Returned(T),
     /// The script has requested to end the program with this exit code.
@@ -29,11 +29,11 @@ pub enum ScriptEnd<T> {
 
 impl ExitRequest {
     /// Runs a script until it ends or requests an exit.
-    pub async fn run<T>(&self, script: impl Future<Output = T>) -> ScriptEnd<T> {
+    pub async fn run_until_exit<T>(&self, script: impl Future<Output = T>) -> ScriptEnd<T> {
         let mut script = pin!(script);
         poll_fn(|context| match script.as_mut().poll(context) {
             Poll::Ready(output) => Poll::Ready(ScriptEnd::Returned(output)),
-            // A script suspends itself right after its request, so this poll sees the request.
+            // `os.exit` stores the exit code and then suspends the script, so check for a code.
             Poll::Pending => {
                 match self.code.lock().unwrap_or_else(PoisonError::into_inner).take() {
                     Some(code) => Poll::Ready(ScriptEnd::Exited(code)),
@@ -44,23 +44,24 @@ impl ExitRequest {
         .await
     }
 
-    /// Returns two Lua functions: one ends the program, the other stores an exit request.
-    pub(super) fn functions(&self, lua: &Lua) -> mlua::Result<(Function, Function)> {
-        let exit =
-            lua.create_function(|lua, (code, close_state): (i64, bool)| -> mlua::Result<()> {
-                if close_state {
-                    finish_in_place(lua);
-                }
-                exit_process(exit_code(code))
-            })?;
-        // A script can't close the Lua state in which it runs, so it stores a request for the host.
+    /// Creates a Lua function that stores an exit code for [`Self::run_until_exit`] to find.
+    pub(super) fn create_request_function(&self, lua: &Lua) -> mlua::Result<Function> {
         let requested = Arc::clone(&self.code);
-        let request_exit = lua.create_function(move |_, code: i64| {
+        lua.create_function(move |_, code: i64| {
             *requested.lock().unwrap_or_else(PoisonError::into_inner) = Some(exit_code(code));
             Ok(())
-        })?;
-        Ok((exit, request_exit))
+        })
     }
+}
+
+/// Creates a Lua function that ends the process at once, optionally after running finalizers.
+pub(super) fn create_exit_function(lua: &Lua) -> mlua::Result<Function> {
+    lua.create_function(|lua, (code, close_state): (i64, bool)| -> mlua::Result<()> {
+        if close_state {
+            run_finalizers_blocking(lua);
+        }
+        exit_process(exit_code(code))
+    })
 }
 
 /// Ends the program. If output was lost, reports the error and replaces exit code 0 by 4.

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use super::exit::ExitRequest;
+use super::exit::{ExitRequest, create_exit_function};
 use crate::cli::stdout;
 use crate::lua::mlua::{self, Function, Lua};
 
@@ -26,17 +26,17 @@ impl ScriptOutput {
             Ok(())
         })?;
         let exit = ExitRequest::default();
-        let (exit_function, request_exit) = exit.functions(lua)?;
-        // The chunk replaces the functions, and returns one that writes the buffered output. With
-        // `poll_pending`, a script suspends itself after it has requested an exit.
+        let exit_now = create_exit_function(lua)?;
+        let request_exit = exit.create_request_function(lua)?;
+        let suspend_script = Lua::poll_pending();
+        // The Lua code wraps `print`, `io` and `os.exit`, and returns a function that flushes output.
         let chunk = lua.load(include_str!("script_output.lua")).set_name("=[plimsoll]");
-        let flush =
-            chunk.call((report_failure, exit_function, request_exit, Lua::poll_pending()))?;
+        let flush = chunk.call((report_failure, exit_now, request_exit, suspend_script))?;
         Ok(Self { flush, exit })
     }
 
-    /// Returns the exit request of the script.
-    pub fn exit(&self) -> &ExitRequest {
+    /// Returns the slot in which `os.exit(code, true)` leaves its exit code.
+    pub fn exit_request(&self) -> &ExitRequest {
         &self.exit
     }
 

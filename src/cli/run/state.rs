@@ -1,6 +1,6 @@
 //! The Lua state of trusted code: a script of `plimsoll run`, or a session of `plimsoll repl`.
 
-use super::finish::prepare_finish;
+use super::finish::prepare_finalizers;
 use super::script_output::ScriptOutput;
 use super::{modules, warnings};
 use crate::engine::Plimsoll;
@@ -10,24 +10,24 @@ use crate::lua::{allow_blocking, install, install_kv};
 
 /// Opens a state with the full standard library, the engine's modules and `KV`.
 pub fn open_state(engine: &Plimsoll, namespaces: &Namespaces) -> mlua::Result<(Lua, ScriptOutput)> {
-    handle_closed_pipes();
+    restore_sigpipe_for_children();
     let lua = with_full_library();
     install(&lua, engine)?;
     install_kv(&lua, namespaces)?;
     // Where Lua can't suspend a script, such as within `table.sort`, a call to a store blocks the thread.
     allow_blocking(&lua);
     modules::prepare(&lua)?;
-    warnings::install(&lua);
+    warnings::print_to_stderr(&lua);
     let output = ScriptOutput::install(&lua)?;
-    prepare_finish(&lua, None)?;
+    prepare_finalizers(&lua, None)?;
     Ok((lua, output))
 }
 
-/// Makes programs that a script starts end when the reader of their output ends.
+/// Lets SIGPIPE terminate the child processes of a script, as it would in a shell.
 ///
 /// Rust programs ignore SIGPIPE, and their child processes inherit this setting. Child processes do not
 /// inherit a signal handler, so this function installs one.
-fn handle_closed_pipes() {
+fn restore_sigpipe_for_children() {
     #[cfg(unix)]
     // If the handler can't be installed, such a program reports a broken pipe.
     let _ = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::pipe());

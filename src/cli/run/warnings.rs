@@ -9,26 +9,28 @@ use std::sync::{Mutex, PoisonError};
 use crate::cli::output;
 use crate::lua::mlua::Lua;
 
-/// State of the warnings of one script.
+/// Collects the warnings of one Lua script, and tracks whether they are switched on.
 #[derive(Default)]
 struct Warnings {
-    /// Last setting of the script, or None if it has made none.
+    /// True after `warn("@on")`, false after `warn("@off")`, and None before either call.
     is_on: Option<bool>,
     /// Parts of a message that is still incomplete.
     message: String,
 }
 
 /// Prints the warnings of a Lua state to standard error.
-pub fn install(lua: &Lua) {
+pub fn print_to_stderr(lua: &Lua) {
     let warnings = Mutex::new(Warnings::default());
-    lua.set_warning_function(move |_, part, continues| {
+    lua.set_warning_function(move |_, part, has_more_parts| {
         let mut warnings = warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        // Lua sends a warning in parts. "@on" and "@off" are switches if they are a whole message.
+        let is_whole_message = warnings.message.is_empty() && !has_more_parts;
         match part {
-            "@on" if warnings.message.is_empty() && !continues => warnings.is_on = Some(true),
-            "@off" if warnings.message.is_empty() && !continues => warnings.is_on = Some(false),
+            "@on" if is_whole_message => warnings.is_on = Some(true),
+            "@off" if is_whole_message => warnings.is_on = Some(false),
             _ => {
                 warnings.message.push_str(part);
-                if !continues {
+                if !has_more_parts {
                     warnings.end_message();
                 }
             }

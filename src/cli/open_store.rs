@@ -10,13 +10,13 @@ use crate::error::{Error, ErrorKind};
 use crate::keyspace::Keyspace;
 use crate::store::{Backend, StoreHandle};
 
-/// An open store, with the engine that the command closes after the operation.
-pub struct Session {
+/// An open store, together with the engine that must be closed after use.
+pub struct OpenStore {
     engine: Plimsoll,
     pub store: StoreHandle,
 }
 
-impl Session {
+impl OpenStore {
     /// Opens a store of the configuration, or of the cluster that the arguments name.
     pub async fn open(location: &LocationArgs, name: &str) -> Result<Self, Error> {
         let (engine, id) = match location.cluster.addresses().is_empty() {
@@ -42,7 +42,8 @@ impl Session {
         let is_volatile = entry.is_some_and(|entry| {
             matches!(entry.kind(), EntryKind::CrdtStore(CrdtStoreOptions { durable: false, .. }))
         });
-        // Without an address for other nodes, the node is the only one of its cluster.
+        // A client always talks to other nodes. A server is alone if it does not listen for
+        // members.
         let is_alone = |cluster: &ClusterOptions| {
             cluster.raft.role == RaftRole::Server && cluster.membership.bind_addr.is_none()
         };
@@ -54,7 +55,10 @@ impl Session {
     }
 }
 
-/// Opens a store of the engine. An unknown store is wrong usage with exit code 2, unlike an absent key.
+/// Opens a store of the engine.
+///
+/// An unknown store is an `INVALID` error (exit code 2), so that scripts can tell it from an absent
+/// key (exit code 1).
 pub async fn open_store(engine: &Plimsoll, id: &str) -> Result<StoreHandle, Error> {
     let error = match engine.store(id).await {
         Err(error) if error.kind() == ErrorKind::NotFound => error,
@@ -63,20 +67,21 @@ pub async fn open_store(engine: &Plimsoll, id: &str) -> Result<StoreHandle, Erro
     let entries = engine.config().entries().iter();
     let stores = entries.filter(|entry| entry.kind().is_store());
     let names: Vec<_> = stores.map(|entry| entry.id().to_string()).collect();
-    let there_are = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    let known_stores = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     Err(Error::invalid(format!(
-        "{}; its stores: {there_are}; for a namespace of KV, write kv:NAMESPACE",
+        "{}; its stores: {known_stores}; for a namespace of KV, write kv:NAMESPACE",
         error.message()
     )))
 }
 
-/// Connects directly to a cluster (`--cluster`). Returns the client's engine, and the id of the store in it.
+/// Opens an engine as a client of the cluster that `--cluster` names. Returns the engine and the id
+/// of its only store.
 ///
 /// The user writes `NAMESPACE` for a `store.kv.raft`, and `crdt:NAMESPACE` or `crdt-durable:NAMESPACE` for a
 /// `store.kv.crdt`.
 async fn connect(location: &LocationArgs, store: &str) -> Result<(Plimsoll, String), Error> {
     check_cluster(location)?;
-    let (namespace, durable) = match store.split_once(':') {
+    let (namespace, crdt_durable) = match store.split_once(':') {
         None => (store, None),
         Some((CRDT, namespace)) => (namespace, Some(false)),
         Some((CRDT_DURABLE, namespace)) => (namespace, Some(true)),
@@ -91,7 +96,7 @@ async fn connect(location: &LocationArgs, store: &str) -> Result<(Plimsoll, Stri
     };
     let keyspace = Keyspace::new(namespace)?;
 
-    // The engine opens only stores of a configuration, so this one describes the client and its store.
+    // An engine needs a configuration, so build one with this client and one store.
     let mut options = ClusterOptions::new("client", ".");
     options.secret_file.clone_from(&location.cluster.secret_file);
     options.raft.role = RaftRole::Client;
@@ -100,7 +105,7 @@ async fn connect(location: &LocationArgs, store: &str) -> Result<(Plimsoll, Stri
     options.membership.join_addrs = addresses.collect::<Result<_, _>>()?;
     let id = format!("cluster:{namespace}");
     let builder = Config::builder().cluster(options);
-    let builder = match durable {
+    let builder = match crdt_durable {
         None => builder.raft_store(&id, RaftStoreOptions { keyspace }),
         Some(durable) => builder.crdt_store(&id, CrdtStoreOptions { keyspace, durable }),
     };
@@ -108,7 +113,7 @@ async fn connect(location: &LocationArgs, store: &str) -> Result<(Plimsoll, Stri
     Ok((engine.as_actor(location.config.actor.to_actor()), id))
 }
 
-/// Rejects `--cluster` without a secret file, and `--cluster` together with a configuration.
+/// Checks that `--cluster` comes with a secret file, and without `--config`.
 pub fn check_cluster(location: &LocationArgs) -> Result<(), Error> {
     secret_file(&location.cluster)?;
     if location.config.config.is_none() {
@@ -120,7 +125,7 @@ pub fn check_cluster(location: &LocationArgs) -> Result<(), Error> {
     ))
 }
 
-/// Marks a namespace on the command line as a `store.kv.crdt` that is not durable.
+/// Prefix that selects a volatile CRDT store on the command line, as in `crdt:NAMESPACE`.
 const CRDT: &str = "crdt";
 const CRDT_DURABLE: &str = "crdt-durable";
 /// Default port on which nodes serve clients.

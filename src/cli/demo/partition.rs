@@ -17,20 +17,22 @@ use crate::node::CrdtHandle;
 use crate::raft::Request;
 use crate::value::{Encoded, Value};
 
-/// Plays part 4.
+/// Part 4 of the demo: writes on both sides of a network partition, then heals the partition and
+/// checks that the replicas converge.
 pub(super) async fn write_during_partition(cluster: &Cluster) -> DemoResult<()> {
     text::title("Part 4: the network fails between the nodes");
     text::paragraph(
         "Every node has a copy of app:sessions, a store of the kind store.kv.crdt. A write changes one \
          copy at once, and reaches the others later. Now n3 loses its connections to n1 and n2.",
     );
-    let (one, other) = (replicas(cluster, 0)?, replicas(cluster, 2)?);
-    put(&one, "cart", "bread").await?;
-    put(&one, "theme", "dark").await?;
+    let n1 = crdt_handle(cluster, N1)?;
+    let n3 = crdt_handle(cluster, N3)?;
+    put(&n1, "cart", "bread").await?;
+    put(&n1, "theme", "dark").await?;
     wait_for_equal_entries(cluster, &[("cart", "bread"), ("theme", "dark")]).await?;
 
-    cluster.cut_off(Some(2));
-    let handle = cluster.handle(2).ok_or("n3 was closed")?;
+    cluster.cut_off(Some(N3));
+    let handle = cluster.handle(N3).ok_or("n3 was closed")?;
     match handle.request(Request::Read, READ_TIMEOUT).await {
         Ok(_) => return Err("a node that is cut off answered a linearizable read".to_owned()),
         Err(_) => text::event(
@@ -39,26 +41,26 @@ pub(super) async fn write_during_partition(cluster: &Cluster) -> DemoResult<()> 
     }
     let began = Instant::now();
     for number in 0..WRITES {
-        put(&one, &format!("left/{number}"), "1").await?;
-        put(&other, &format!("right/{number}"), "2").await?;
+        put(&n1, &format!("left/{number}"), "1").await?;
+        put(&n3, &format!("right/{number}"), "2").await?;
     }
-    put(&one, "cart", "bread and milk").await?;
-    delete(&one, "theme").await?;
+    put(&n1, "cart", "bread and milk").await?;
+    delete(&n1, "theme").await?;
     let micros = began.elapsed().as_micros() / u128::from(2 * WRITES + 2);
     // Neither side sees the other's write, so the clocks of the nodes decide which one is later. These clocks
     // count milliseconds. The pause makes the write on n3 the later one.
     tokio::time::sleep(PAUSE).await;
-    put(&other, "cart", "bread and wine").await?;
+    put(&n3, "cart", "bread and wine").await?;
     text::event(&format!(
         "app:sessions accepts {WRITES} writes on each side, and different values for the key cart; each \
          write takes {micros} us"
     ));
-    for (name, replica) in [("n1", &one), ("n3", &other)] {
-        let cart = shown(replica, "cart").await?.unwrap_or_default();
-        let theme = shown(replica, "theme").await?.unwrap_or_else(|| "nothing".to_owned());
+    for (name, replica) in [("n1", &n1), ("n3", &n3)] {
+        let cart = get(replica, "cart").await?.unwrap_or_default();
+        let theme = get(replica, "theme").await?.unwrap_or_else(|| "nothing".to_owned());
         text::event(&format!("on {name}: cart = {cart}, theme = {theme}"));
     }
-    if shown(&one, "cart").await? == shown(&other, "cart").await? {
+    if get(&n1, "cart").await? == get(&n3, "cart").await? {
         return Err("n1 and n3 have the same cart, although n3 is cut off".to_owned());
     }
 
@@ -69,8 +71,8 @@ pub(super) async fn write_during_partition(cluster: &Cluster) -> DemoResult<()> 
     let registers = wait_for_equal_entries(cluster, &[("cart", "bread and wine")]).await?;
     let after = began.elapsed().as_millis();
     for node in 0..NODES {
-        let replica = replicas(cluster, node)?;
-        if shown(&replica, "theme").await?.is_some() {
+        let replica = crdt_handle(cluster, node)?;
+        if get(&replica, "theme").await?.is_some() {
             return Err("the deleted key theme has come back".to_owned());
         }
     }
@@ -82,7 +84,7 @@ pub(super) async fn write_during_partition(cluster: &Cluster) -> DemoResult<()> 
     Ok(())
 }
 
-fn replicas(cluster: &Cluster, node: usize) -> DemoResult<CrdtHandle> {
+fn crdt_handle(cluster: &Cluster, node: usize) -> DemoResult<CrdtHandle> {
     let handle = cluster.handle(node).ok_or_else(|| format!("n{} was closed", node + 1))?;
     Ok(handle.crdt().clone())
 }
@@ -93,19 +95,19 @@ async fn wait_for_equal_entries(cluster: &Cluster, expected: &[(&str, &str)]) ->
     loop {
         let mut maps = Vec::new();
         for node in 0..NODES {
-            maps.push(all(&replicas(cluster, node)?).await?);
+            maps.push(read_entries(&crdt_handle(cluster, node)?).await?);
         }
         let has = |(name, value): &(&str, &str)| maps[0].get(*name).is_some_and(|it| it == value);
         if maps.iter().all(|map| *map == maps[0]) && expected.iter().all(has) {
             return Ok(maps[0].len());
         }
         if Instant::now() > until {
-            let held = |map: &BTreeMap<String, String>| {
+            let describe = |map: &BTreeMap<String, String>| {
                 let values = expected.iter().map(|(name, _)| (name, map.get(*name)));
                 format!("{} keys, {:?}", map.len(), values.collect::<Vec<_>>())
             };
-            let held: Vec<_> = maps.iter().map(held).collect();
-            return Err(format!("the nodes do not reach {expected:?}; they have {held:?}"));
+            let actual: Vec<_> = maps.iter().map(describe).collect();
+            return Err(format!("the nodes do not reach {expected:?}; they have {actual:?}"));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -122,18 +124,18 @@ async fn delete(replica: &CrdtHandle, name: &str) -> DemoResult<()> {
     deleted.map(|_| ()).map_err(|error| error.to_string())
 }
 
-async fn shown(replica: &CrdtHandle, name: &str) -> DemoResult<Option<String>> {
-    Ok(all(replica).await?.remove(name))
+async fn get(replica: &CrdtHandle, name: &str) -> DemoResult<Option<String>> {
+    Ok(read_entries(replica).await?.remove(name))
 }
 
 /// Returns all entries of a replica.
-async fn all(handle: &CrdtHandle) -> DemoResult<BTreeMap<String, String>> {
+async fn read_entries(handle: &CrdtHandle) -> DemoResult<BTreeMap<String, String>> {
     let replica = handle.replica(ReplicaKind::Volatile).await.map_err(|error| error.to_string())?;
     let start = std::ops::Bound::Unbounded;
     let entries = replica.range(start, handle.wall()).map_err(|refusal| format!("{refusal:?}"))?;
     let text = |value: Encoded| value.decode().as_str().map(str::to_owned).unwrap_or_default();
-    let shown = |entry: &Entry| entry.value().map(text).unwrap_or_default();
-    Ok(entries.map(|entry| (entry.key().key().to_owned(), shown(entry))).collect())
+    let value_text = |entry: &Entry| entry.value().map(text).unwrap_or_default();
+    Ok(entries.map(|entry| (entry.key().key().to_owned(), value_text(entry))).collect())
 }
 
 fn key(name: &str) -> DemoResult<QualifiedKey> {
@@ -142,9 +144,12 @@ fn key(name: &str) -> DemoResult<QualifiedKey> {
     Ok(QualifiedKey::new(&keyspace, &key))
 }
 
-/// Number of writes on each side.
+// Indexes of one node on each side of the partition.
+const N1: usize = 0;
+const N3: usize = 2;
+/// Number of writes on each side of the network partition.
 const WRITES: u32 = 500;
-/// Time limit of a read that a node can't answer while it is cut off.
+/// Time to wait for a Raft read that is expected to fail, because its node is cut off.
 const READ_TIMEOUT: Duration = Duration::from_millis(1_000);
 const TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(10);
