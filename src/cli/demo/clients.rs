@@ -140,7 +140,7 @@ impl Client {
         loop {
             match self.send(stamp, &action).await {
                 Ok(Success::Applied { reply, .. }) => {
-                    let outcome = answers::written(&request, &reply)
+                    let outcome = answers::from_reply(&request, &reply)
                         .ok_or("the cluster has forgotten a client session")?;
                     self.record_answer(call, outcome, None);
                     break;
