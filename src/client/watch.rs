@@ -58,7 +58,7 @@ impl ClientWatch {
         let mut stream = ResponseStream::open(&client, request, deadline_after(timeout));
 
         // The first response contains the revision after which the changes begin.
-        let (epoch, revision) = match stream.responses.recv().await {
+        let (epoch, revision) = match stream.next().await {
             Some(ClientResponse::Watching { epoch, revision }) => (epoch, revision),
             Some(ClientResponse::Failed(failure)) => return Err(failed_read_error(&failure)),
             Some(response) => return Err(response_to_error(response)),

@@ -8,6 +8,7 @@ mod support;
 
 mod blocks;
 mod circles;
+mod code_paths;
 mod examples;
 mod guarantees;
 mod layering;
