@@ -14,8 +14,8 @@ use clap::Parser;
 
 use super::faults::FaultKind;
 use super::replica_checker::ReplicaCounts;
-use super::run::{Report, has_membership_rules, run};
-use crate::cli::mutants::run_again;
+use super::run::{Report, has_automatic_membership, run};
+use crate::cli::mutants::run_again as rerun_with_mutants_feature;
 use crate::names::parse_node;
 use crate::report::Failure;
 use crate::runner::{self, REPEATABLE};
@@ -47,8 +47,8 @@ const SEEDS_PER_MUTANT: u64 = 100;
 const RUNS_TO_COVER_ALL_FAULTS: u64 = 20;
 /// With at least this many runs, the simulator fails unless a leader has demoted a voter.
 const RUNS_TO_COVER_DEMOTION: u64 = 60;
-/// Largest percentage of runs that may test too little, for example because no fault occurred.
-const INEFFECTIVE_RUNS_PERCENT_MAX: u64 = 5;
+/// Largest percentage of seeds that may test too little, for example because no fault occurred.
+const WEAK_SEEDS_PERCENT_MAX: u64 = 5;
 
 /// Command-line options of the simulator that runs complete nodes under random faults.
 #[derive(Clone, Debug, Parser)]
@@ -92,8 +92,8 @@ struct Args {
     #[arg(long)]
     mutant: Option<String>,
     /// Enable each deliberate bug in turn, and print how many seeds it takes to find it.
-    #[arg(long, conflicts_with_all = ["mutant", "seed"])]
-    mutants: bool,
+    #[arg(long = "mutants", conflicts_with_all = ["mutant", "seed"])]
+    all_mutants: bool,
 }
 
 /// Statistics of all runs.
@@ -104,7 +104,7 @@ struct Totals {
     failed: u64,
     /// Number of successful runs that tested little, because no fault occurred or because the
     /// outcomes of most operations are unknown.
-    ineffective: u64,
+    weak_seeds: u64,
     operations: u64,
     faults: BTreeMap<FaultKind, u64>,
     replicas: ReplicaCounts,
@@ -116,24 +116,33 @@ struct Totals {
     real_time: Duration,
 }
 
+/// Result of a successful search for a deliberate bug.
+struct Detection {
+    seeds_tried: u64,
+    /// Name of the invariant that the bug has violated.
+    invariant: &'static str,
+}
+
 /// Runs the simulator with the given command-line arguments, and returns the exit code.
 #[must_use]
 pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
     let args = Args::parse_from(arguments);
 
     // Deliberate bugs need the feature `mutants`. Without it, rebuild and rerun this program.
-    let needs_mutants = args.mutant.is_some() || args.mutants;
+    let needs_mutants = args.mutant.is_some() || args.all_mutants;
     if needs_mutants && !cfg!(feature = "mutants") {
-        return run_again("target/madsim-mutants", &["--config", "sim/madsim.toml"]);
+        let target_dir = "target/madsim-mutants";
+        return rerun_with_mutants_feature(target_dir, &["--config", "sim/madsim.toml"]);
     }
 
     runner::quiet_panics();
-    let has_passed = if args.mutants {
+    let has_passed = if args.all_mutants {
         print_mutant_table(&args)
     } else {
         let start = Instant::now();
         let totals = run_seeds(&args);
-        print_summary(&totals, start.elapsed())
+        print_summary(&totals, start.elapsed());
+        totals.failed == 0 && coverage_gaps(&totals).is_empty()
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
@@ -156,7 +165,7 @@ fn run_seeds(args: &Args) -> Totals {
                 return;
             }
             let seed = first_seed + offset;
-            let report = run_twice(args, seed);
+            let report = run_and_check_determinism(args, seed);
 
             // Discard the result if another thread has printed a failure meanwhile.
             let mut totals = totals.lock().expect("the lock is not poisoned");
@@ -191,8 +200,10 @@ fn print_mutant_table(args: &Args) -> bool {
             println!("| {name} | no visible effect in a cluster: {reason} | |");
             continue;
         }
-        match first_violation(args, name, seeds_max) {
-            Some((seeds_tried, invariant)) => println!("| {name} | {seeds_tried} | {invariant} |"),
+        match detect_mutant(args, name, seeds_max) {
+            Some(Detection { seeds_tried, invariant }) => {
+                println!("| {name} | {seeds_tried} | {invariant} |")
+            }
             None => {
                 println!("| {name} | not within {seeds_max} | |");
                 are_all_found = false;
@@ -204,17 +215,16 @@ fn print_mutant_table(args: &Args) -> bool {
 
 /// Simulates one seed after another with a deliberate bug, until an invariant is violated.
 ///
-/// Returns how many seeds were tried and the name of the invariant, or None if no seed finds the
-/// bug.
-fn first_violation(args: &Args, mutant: &str, seeds_max: u64) -> Option<(u64, &'static str)> {
+/// Returns None if no seed finds the bug.
+fn detect_mutant(args: &Args, mutant: &str, seeds_max: u64) -> Option<Detection> {
     let args = Args { mutant: Some(mutant.to_owned()), ..args.clone() };
 
     // Membership bugs have an effect only in runs with automatic membership changes.
-    let needs_rules = MEMBERSHIP_MUTANTS.contains(&mutant);
-    let seeds = (args.start..).filter(|seed| !needs_rules || has_membership_rules(*seed));
+    let is_membership_bug = MEMBERSHIP_MUTANTS.contains(&mutant);
+    let seeds = (args.start..).filter(|seed| !is_membership_bug || has_automatic_membership(*seed));
     for (seed, seeds_tried) in seeds.zip(1..=seeds_max) {
         if let Err(violation) = run_once(&args, seed, args.trace_filter()).result {
-            return Some((seeds_tried, violation.name));
+            return Some(Detection { seeds_tried, invariant: violation.name });
         }
     }
     None
@@ -234,7 +244,7 @@ const fn mutants() -> &'static [&'static [&'static str]] {
 /// Simulates a seed twice, and checks that both runs have the same events.
 ///
 /// The second run is skipped after a failure, and with `--once` or `--trace`.
-fn run_twice(args: &Args, seed: u64) -> Report {
+fn run_and_check_determinism(args: &Args, seed: u64) -> Report {
     let first = run_once(args, seed, args.trace_filter());
     if args.once || args.trace || first.result.is_err() {
         return first;
@@ -276,13 +286,14 @@ impl Totals {
     fn add(&mut self, report: &Report) {
         self.seeds += 1;
         self.failed += u64::from(report.result.is_err());
-        self.ineffective += u64::from(has_tested_little(report));
+        // A weak run passes but tests too little, for example because no fault occurred.
+        self.weak_seeds += u64::from(is_weak(report));
 
         self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
         for (kind, count) in &report.faults {
             *self.faults.entry(*kind).or_default() += count;
         }
-        self.replicas.add(&report.replicas);
+        self.replicas.add(&report.replica_counts);
         self.demoted_voters += report.demoted_voters;
 
         self.simulated += report.simulated;
@@ -291,12 +302,12 @@ impl Totals {
 }
 
 /// Returns true if a run succeeded, but had no faults or too few operations with a known outcome.
-fn has_tested_little(report: &Report) -> bool {
+fn is_weak(report: &Report) -> bool {
     let Ok(Summary { operations, definite: known_outcomes, .. }) = report.result else {
         return false;
     };
     let are_most_outcomes_known = operations > 0 && known_outcomes * 2 >= operations;
-    report.faults.is_empty() || !are_most_outcomes_known || report.replicas.has_tested_little()
+    report.faults.is_empty() || !are_most_outcomes_known || report.replica_counts.is_weak()
 }
 
 /// Prints the report of a failed seed, with the command that reproduces the failure.
@@ -309,9 +320,8 @@ fn print_failure(args: &Args, seed: u64, report: &Report) {
     println!("reproduce: cargo madsim --seed {seed}{mutant}");
 }
 
-/// Prints the statistics of all runs. Returns true if no seed failed, and the runs covered all
-/// required faults and situations.
-fn print_summary(totals: &Totals, elapsed: Duration) -> bool {
+/// Prints the statistics of all runs, and the faults and situations that they have missed.
+fn print_summary(totals: &Totals, elapsed: Duration) {
     let mut fault_counts = Vec::new();
     for kind in FaultKind::all() {
         let count = totals.faults.get(&kind).copied().unwrap_or(0);
@@ -321,8 +331,7 @@ fn print_summary(totals: &Totals, elapsed: Duration) -> bool {
     println!("replicas: {}", totals.replicas);
     println!("voters made learners by leaders: {}", totals.demoted_voters);
 
-    let coverage_gaps = coverage_gaps(totals);
-    for gap in &coverage_gaps {
+    for gap in coverage_gaps(totals) {
         println!("{gap}");
     }
 
@@ -334,12 +343,11 @@ fn print_summary(totals: &Totals, elapsed: Duration) -> bool {
          ratio={speedup:.0}x",
         totals.seeds,
         totals.failed,
-        totals.ineffective,
+        totals.weak_seeds,
         totals.operations,
         totals.simulated.as_secs(),
         elapsed.as_secs_f64(),
     );
-    totals.failed == 0 && coverage_gaps.is_empty()
 }
 
 /// Describes the faults and situations that the runs should have produced, but have not.
@@ -357,16 +365,18 @@ fn coverage_gaps(totals: &Totals) -> Vec<String> {
             gaps.push(format!("faults that never fired: {}", names.join(", ")));
         }
         if !totals.replicas.has_full_coverage() {
-            gaps.push("something never happened to replicas".to_owned());
+            let gap = "the replicas never merged a write, lost a write or collected tombstones, \
+                       or most calls to them have an unknown outcome";
+            gaps.push(gap.to_owned());
         }
     }
     if totals.seeds >= RUNS_TO_COVER_DEMOTION && totals.demoted_voters == 0 {
         gaps.push("no leader has made a voter a learner".to_owned());
     }
 
-    // Few runs may lack faults, or operations with a known outcome.
-    if totals.ineffective * 100 > totals.seeds * INEFFECTIVE_RUNS_PERCENT_MAX {
-        gaps.push(format!("too many weak seeds: {} of {}", totals.ineffective, totals.seeds));
+    // A seed is weak if its run tests too little, for example because no fault occurred.
+    if totals.weak_seeds * 100 > totals.seeds * WEAK_SEEDS_PERCENT_MAX {
+        gaps.push(format!("too many weak seeds: {} of {}", totals.weak_seeds, totals.seeds));
     }
     gaps
 }

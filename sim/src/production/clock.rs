@@ -11,7 +11,7 @@ pub(super) struct HostClock {
     /// Offset from the simulated time in milliseconds. A fault can change it.
     pub offset_ms: AtomicI64,
     /// Highest time that the clock has ever shown, in milliseconds since the Unix epoch.
-    pub highest_ms: AtomicU64,
+    pub highest_reading_unix_ms: AtomicU64,
 }
 
 impl Clock for HostClock {
@@ -20,7 +20,7 @@ impl Clock for HostClock {
         let now_ms = correct_wall_time().0.saturating_add_signed(offset_ms);
 
         // Keep the highest reading for the checks, because a fault may set the clock back.
-        self.highest_ms.fetch_max(now_ms, Ordering::Relaxed);
+        self.highest_reading_unix_ms.fetch_max(now_ms, Ordering::Relaxed);
         UnixMillis(now_ms)
     }
 }

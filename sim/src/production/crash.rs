@@ -7,7 +7,7 @@ use madsim::runtime::Handle;
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::StorageOptions;
 
-use super::disk::HostDisk;
+use super::disk::{CrashKind, HostDisk};
 use super::event_log::EventKind;
 use super::hosts::Host;
 use super::state::SharedState;
@@ -40,9 +40,9 @@ impl SharedState {
 
             // Measure the logs before and after the crash, so that the trace shows the loss.
             let before = last_log_indexes(host, options);
-            let is_power_lost = crash_disks([&host.raft_disk, &host.replica_disk], data_loss);
+            let crash_kind = crash_disks([&host.raft_disk, &host.replica_disk], data_loss);
             let after = last_log_indexes(host, options);
-            describe_crash(is_power_lost, &before, &after)
+            describe_crash(crash_kind, &before, &after)
         };
         self.end_process(host_index, &description);
     }
@@ -69,25 +69,22 @@ impl SharedState {
     }
 }
 
-/// Applies a crash to the Raft disk and the replica disk of a host. Returns true if the crash
-/// includes a power failure.
-fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> bool {
+/// Applies a crash to the Raft disk and the replica disk of a host.
+fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
     let DataLoss::Random { crash_seed } = data_loss else {
         disks.into_iter().for_each(HostDisk::lose_unsynced);
-        return true;
+        return CrashKind::PowerFailure;
     };
 
     // The seed and the state of each disk decide whether the power fails with the process.
-    let mut is_power_lost = false;
-    for disk in disks {
-        is_power_lost |= disk.end_process(crash_seed);
+    let crash_kinds = disks.map(|disk| disk.crash(crash_seed));
+    if !crash_kinds.contains(&CrashKind::PowerFailure) {
+        return CrashKind::ProcessOnly;
     }
 
     // Both disks belong to one computer, so a power failure affects both.
-    if is_power_lost {
-        disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
-    }
-    is_power_lost
+    disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
+    CrashKind::PowerFailure
 }
 
 /// Reads the last index of a host's Raft log and replica log. An unreadable log counts as 0.
@@ -99,7 +96,8 @@ fn last_log_indexes(host: &Host, options: StorageOptions) -> LastLogIndexes {
 }
 
 /// Describes how much of the Raft log has survived a crash, and any loss in the replica log.
-fn describe_crash(is_power_lost: bool, before: &LastLogIndexes, after: &LastLogIndexes) -> String {
+fn describe_crash(kind: CrashKind, before: &LastLogIndexes, after: &LastLogIndexes) -> String {
+    let is_power_lost = kind == CrashKind::PowerFailure;
     let describe_log = |written, kept| Crash { is_power_lost, written, kept, in_memory: 0 };
     let raft_log = describe_log(before.raft_log, after.raft_log);
     if after.replica_log >= before.replica_log {

@@ -69,7 +69,7 @@ impl RunState {
         for (id, request) in &self.deadlines.requests {
             // A paused node cannot respond, so count from the end of its last pause.
             let host = self.host(request.node);
-            let started = Duration::from_micros(request.started_us.max(host.resumed_us));
+            let started = Duration::from_micros(request.started_us.max(host.last_resumed_at_us));
             let is_overdue = now() > started + request.timeout + OVERDUE_AFTER;
             if is_overdue && !host.is_paused {
                 return Err(ANSWERED_IN_TIME.broken(format!(
@@ -98,7 +98,7 @@ impl RunState {
     }
 
     /// Starts tracking the deadline of a remote client's call. Returns the id of the call.
-    pub fn begin_call(&mut self, description: String, timeout: Duration) -> u64 {
+    pub fn track_call_deadline(&mut self, description: String, timeout: Duration) -> u64 {
         self.deadlines.last_call_id += 1;
         let id = self.deadlines.last_call_id;
         self.deadlines.calls.insert(id, PendingCall { description, started: now(), timeout });
@@ -106,7 +106,7 @@ impl RunState {
     }
 
     /// Stops tracking a remote client's call, and checks that it has not timed out early.
-    pub fn end_call(&mut self, id: u64, has_timed_out: bool) {
+    pub fn untrack_call_deadline(&mut self, id: u64, has_timed_out: bool) {
         let Some(call) = self.deadlines.calls.remove(&id) else { return };
         if has_timed_out {
             self.check_timeout_is_not_early(&call.description, call.started, call.timeout);
@@ -114,14 +114,14 @@ impl RunState {
     }
 
     /// Starts tracking the deadline of a request to a node. Returns the id of the request.
-    pub fn begin_request(&mut self, node: u8, timeout: Duration) -> RequestId {
+    pub fn track_request_deadline(&mut self, node: u8, timeout: Duration) -> RequestId {
         let id = self.next_request_id();
         self.deadlines.add_request(id, node, timeout);
         id
     }
 
     /// Stops tracking a request to a node, and checks that it has not timed out early.
-    pub fn end_request(&mut self, id: RequestId, has_timed_out: bool) {
+    pub fn untrack_request_deadline(&mut self, id: RequestId, has_timed_out: bool) {
         let Some(request) = self.deadlines.requests.remove(&id) else { return };
         if has_timed_out {
             let description = format!("request {} to {}", id.0, NodeName(request.node));

@@ -17,12 +17,22 @@ use crate::world::{crash_disk, end_process};
 #[derive(Clone, Debug, Default)]
 pub(super) struct HostDisk(Arc<Mutex<MemDisk>>);
 
+/// Extent of a crash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CrashKind {
+    /// Only the process ends. The disk keeps all written data.
+    ProcessOnly,
+    /// The computer loses power, and possibly unsynced data.
+    PowerFailure,
+}
+
 impl HostDisk {
-    /// Simulates the end of the process that uses the disk.
+    /// Simulates a crash of the process that uses the disk.
     ///
-    /// The random `crash_seed` decides whether the power fails too. Returns true if it does.
-    pub fn end_process(&self, crash_seed: u64) -> bool {
-        end_process(&mut self.lock(), crash_seed)
+    /// The random `crash_seed` decides whether the power fails too.
+    pub fn crash(&self, crash_seed: u64) -> CrashKind {
+        let is_power_lost = end_process(&mut self.lock(), crash_seed);
+        if is_power_lost { CrashKind::PowerFailure } else { CrashKind::ProcessOnly }
     }
 
     /// Simulates a power failure. The random `crash_seed` decides which unsynced data survives.

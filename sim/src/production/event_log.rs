@@ -25,8 +25,8 @@ pub(super) struct EventLog {
     /// Hash of all events so far, including those that the log has dropped.
     hash: Xxh3,
     lines: VecDeque<Line>,
-    /// Number of events so far, including those that the log has dropped.
-    count: u64,
+    /// Number of the latest event, or 0 before the first event.
+    last_step: u64,
     /// Filter for the events to print while the run lasts; None prints nothing.
     trace_filter: Option<Filter>,
 }
@@ -57,13 +57,13 @@ pub(super) enum EventKind {
 impl EventLog {
     /// Creates an empty log. `trace_filter` selects the events to print; None prints nothing.
     pub fn new(trace_filter: Option<Filter>) -> Self {
-        Self { hash: Xxh3::new(), lines: VecDeque::new(), count: 0, trace_filter }
+        Self { hash: Xxh3::new(), lines: VecDeque::new(), last_step: 0, trace_filter }
     }
 
     /// Adds an event that happens now. `node` is the node that it concerns, or None.
     pub fn add(&mut self, node: Option<u8>, event_kind: EventKind, text: fmt::Arguments<'_>) {
-        self.count += 1;
-        let time = self.now();
+        self.last_step += 1;
+        let time = self.step_and_time();
         let text = text.to_string();
 
         // Hash the time (at full resolution), the node and the text, to compare two runs of a seed.
@@ -85,8 +85,8 @@ impl EventLog {
     }
 
     /// Returns the simulated time, together with the sequence number of the latest event.
-    pub fn now(&self) -> SimTime {
-        SimTime { step: self.count, at_us: now_us() }
+    pub fn step_and_time(&self) -> SimTime {
+        SimTime { step: self.last_step, at_us: now_us() }
     }
 
     /// Returns the time of the latest event. Works even after the simulation has shut down.
@@ -96,7 +96,7 @@ impl EventLog {
 
     /// Returns the simulated time, together with the sequence number that the next event will get.
     pub fn next_time(&self) -> SimTime {
-        let now = self.now();
+        let now = self.step_and_time();
         SimTime { step: now.step + 1, ..now }
     }
 
@@ -107,17 +107,17 @@ impl EventLog {
 
     /// Builds the failure report for a violation that happened at `end_us`.
     ///
-    /// `replacements` maps node ids to readable names. `is_history_violation` is true if the final
-    /// linearizability check has found the violation.
+    /// `replacements` maps node ids to readable names. `is_from_final_history_check` is true if the
+    /// linearizability check at the end of the run has found the violation.
     pub fn failure_report(
         &self,
         violation: &Violation,
         end_us: u64,
         replacements: &Replacements,
         node_descriptions: Vec<String>,
-        is_history_violation: bool,
+        is_from_final_history_check: bool,
     ) -> Failure {
-        let time = SimTime { step: self.count, at_us: end_us };
+        let time = SimTime { step: self.last_step, at_us: end_us };
         let events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
 
         // Include the events that the violation refers to, such as those of "request 17".
@@ -128,11 +128,13 @@ impl EventLog {
             let Line { event, node, text } = &self.lines[position];
             event_line(event.time, *node, &replacements.apply(text))
         };
+
+        // The final check runs long after the cause, so its report omits the latest events.
         Failure::new(
             time,
             &events,
             &mentioned,
-            is_history_violation,
+            is_from_final_history_check,
             format_event,
             node_descriptions,
         )

@@ -7,6 +7,7 @@
 //!
 //! `crash` ends the processes.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,7 +30,7 @@ use super::event_log::EventKind;
 use super::observer::HostObserver;
 use super::proxy::{client_listen_address, member_listen_address, member_proxy_address};
 use super::run::MembershipRules;
-use super::state::{RunState, SharedState, create_process, now_us, spawn_in};
+use super::state::{RunState, SharedState, create_process, now_us, spawn_in, workload_seed};
 use crate::invariants::{NODE_LIVES, does_not_open};
 use crate::names::NodeName;
 use crate::rng::Rng;
@@ -58,7 +59,7 @@ pub(super) struct Host {
     pub machine: StateMachine,
     pub is_paused: bool,
     /// Simulated time at which the last pause ended, in microseconds.
-    pub resumed_us: u64,
+    pub last_resumed_at_us: u64,
     /// True if a disk fault was injected since the process started. The node may then stop by
     /// itself.
     pub has_disk_fault: bool,
@@ -136,7 +137,7 @@ impl Host {
             handle: None,
             machine: StateMachine::new(EPOCH),
             is_paused: false,
-            resumed_us: 0,
+            last_resumed_at_us: 0,
             has_disk_fault: false,
             is_disk_full: false,
             start_count: 0,
@@ -146,7 +147,7 @@ impl Host {
             role,
             clock: Arc::new(HostClock {
                 offset_ms: AtomicI64::new(clock_offset_ms),
-                highest_ms: AtomicU64::new(0),
+                highest_reading_unix_ms: AtomicU64::new(0),
             }),
             disk_delay_us: Arc::default(),
             close_sender: None,
@@ -156,7 +157,12 @@ impl Host {
 
     /// Returns the address at which other members reach this host.
     pub fn address(&self) -> String {
-        member_proxy_address(self.index, self.address_changes).to_string()
+        self.member_proxy_address().to_string()
+    }
+
+    /// Returns the address at which the proxy currently accepts member connections to this host.
+    pub fn member_proxy_address(&self) -> SocketAddr {
+        member_proxy_address(self.index, self.address_changes)
     }
 
     /// Returns the name of the host. A node that starts on new disks keeps this name.
@@ -209,7 +215,7 @@ impl Host {
 
     /// Returns the latest time that the wall clock has ever shown.
     pub fn latest_wall_time(&self) -> UnixMillis {
-        UnixMillis(self.clock.highest_ms.load(Ordering::Relaxed))
+        UnixMillis(self.clock.highest_reading_unix_ms.load(Ordering::Relaxed))
     }
 
     /// Sets whether the disks are full.
@@ -269,16 +275,16 @@ impl Host {
             join: member_addresses,
         };
         let host_count = usize::try_from(plan.nodes + plan.spares).expect("a run has few hosts");
-        let may_bootstrap = self.role == HostRole::Bootstrapper;
-        let log_bytes_before_snapshot = plan.record_bytes_max;
         let mut options = NodeOptions {
             network: Some(network),
             bootstrap_expect: usize::try_from(plan.nodes).expect("a run has few hosts"),
-            may_found: may_bootstrap,
+            // Only a bootstrapper may found a new cluster. The other hosts must join.
+            may_found: self.role == HostRole::Bootstrapper,
             voters_max: host_count,
             raft: plan.options(),
             crdt: replica_options(plan),
-            crdt_snapshot_bytes_min: log_bytes_before_snapshot,
+            // A replica takes a snapshot once its log records exceed this size.
+            crdt_snapshot_bytes_min: plan.record_bytes_max,
             storage: plan.storage_options(),
             probe: Some(Arc::new(observer)),
             ..NodeOptions::alone(self.name(), self.clock.clone())
@@ -338,8 +344,8 @@ impl SharedState {
     /// Starts a node on a host, unless the host is a spare or its process already runs.
     pub fn start_node(&self, host_index: u8) {
         let mut state = self.lock();
-        let workload_seed = state.workload_seed();
-        let RunState { hosts, plan, event_log, membership_rules, members, .. } = &mut *state;
+        let base_seed = workload_seed(&state.plan);
+        let RunState { hosts, plan, event_log, membership_rules, node_hosts, .. } = &mut *state;
         let expected_members = hosts.iter().filter(|host| host.role.should_be_member());
         let member_addresses = expected_members.map(Host::address).collect();
         let host = &mut hosts[usize::from(host_index)];
@@ -347,14 +353,14 @@ impl SharedState {
             return;
         }
 
-        // A full disk stays full across a restart.
+        // A crash clears the faults of the simulated disks, so fill a full disk again.
         if host.is_disk_full {
             host.set_disk_full(true);
         }
 
         // Each start of a node has its own random numbers, derived from the seed of the run.
         host.start_count += 1;
-        let mut rng = Rng::for_purpose(workload_seed ^ u64::from(host_index), host.start_count);
+        let mut rng = Rng::for_purpose(base_seed ^ u64::from(host_index), host.start_count);
         let random_numbers = draw_node_numbers(&mut rng);
         let observer = host.observer(self.clone(), plan, rng.next());
         let options = host.node_options(plan, *membership_rules, member_addresses, observer);
@@ -364,9 +370,12 @@ impl SharedState {
         host.process_state = ProcessState::Up;
         let text = format_args!("starts (start {})", host.start_count);
         event_log.add(Some(host_index), EventKind::Major, text);
-        members.entry(random_numbers.id).or_insert(host.incarnation());
 
-        // Restart the empty process, and run the node in it.
+        // Remember the host of the Raft id, so that a failure report can show the host's name.
+        let raft_id = random_numbers.id;
+        node_hosts.entry(raft_id).or_insert(host.incarnation());
+
+        // Restarting the killed process revives it without tasks, so spawn the node afterwards.
         let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
         Handle::current().restart(host.process);
         let task =
@@ -467,7 +476,7 @@ impl RunState {
         let host = self.host_mut(host_index);
         if host.is_paused {
             host.is_paused = false;
-            host.resumed_us = now_us();
+            host.last_resumed_at_us = now_us();
             Handle::current().resume(host.process);
             let text = format_args!("continues after a pause");
             self.event_log.add(Some(host_index), EventKind::Major, text);

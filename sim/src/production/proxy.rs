@@ -24,8 +24,8 @@ use tokio::sync::Notify;
 
 use crate::names::NodeName;
 
-/// Network id of the first remote client. The lower ids belong to hosts.
-pub(super) const FIRST_REMOTE_CLIENT: Endpoint = 8;
+/// Network id of the first remote client of the Raft store. The lower ids belong to hosts.
+pub(super) const FIRST_RAFT_CLIENT: Endpoint = 8;
 /// Network id of the first remote client of the CRDT replicas.
 pub(super) const FIRST_REPLICA_CLIENT: Endpoint = 20;
 /// Number of clients that call a CRDT replica from within the process of its node.
@@ -277,14 +277,16 @@ fn endpoint_from_ip(ip: IpAddr) -> Endpoint {
 /// Returns the name of a host or client in traces and reports.
 pub(super) fn endpoint_name(endpoint: Endpoint) -> String {
     match endpoint {
-        OPERATOR => "the operator".to_owned(),
-        FIRST_REPLICA_CLIENT.. => {
-            // Remote replica clients are numbered after the local ones, which have no endpoint.
+        0..FIRST_RAFT_CLIENT => NodeName(endpoint).to_string(),
+        FIRST_RAFT_CLIENT..FIRST_REPLICA_CLIENT => {
+            format!("client {}", endpoint - FIRST_RAFT_CLIENT)
+        }
+        FIRST_REPLICA_CLIENT..OPERATOR => {
+            // The lowest client numbers belong to the local clients, which have no endpoint.
             let client_index = LOCAL_REPLICA_CLIENTS + (endpoint - FIRST_REPLICA_CLIENT);
             format!("replica client {client_index}")
         }
-        FIRST_REMOTE_CLIENT.. => format!("client {}", endpoint - FIRST_REMOTE_CLIENT),
-        _ => NodeName(endpoint).to_string(),
+        OPERATOR.. => "the operator".to_owned(),
     }
 }
 

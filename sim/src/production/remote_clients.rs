@@ -23,8 +23,8 @@ use plimsoll::kv::{Action, CommandResult, QualifiedKey, SessionId, SessionStamp}
 
 use super::event_log::EventKind;
 use super::hosts::secret;
-use super::proxy::{Endpoint, FIRST_REMOTE_CLIENT, client_proxy_address};
-use super::state::{RunState, SharedState, create_process, spawn_in};
+use super::proxy::{Endpoint, FIRST_RAFT_CLIENT, client_proxy_address};
+use super::state::{RunState, SharedState, create_process, spawn_in, workload_seed};
 use crate::client::outside::RemoteOperation;
 use crate::invariants::Promise;
 use crate::rng::Rng;
@@ -35,7 +35,7 @@ const SEED_SALT: u64 = 0x6361_6c6c_6572_7300;
 /// Salt for the random sizes and pauses of a client's bursts of operations.
 const BURST_SEED_SALT: u64 = 0;
 /// Simulated time at which the first client starts working, in milliseconds.
-pub(super) const FIRST_BURST_MS: u64 = 1_500;
+pub(super) const CLIENT_START_MS: u64 = 1_500;
 /// Delay between the start of one client and the next, in milliseconds.
 const START_STAGGER_MS: u64 = 37;
 /// Shortest wait before a client asks for the outcome of a write, in milliseconds.
@@ -81,6 +81,13 @@ pub(super) struct RemoteClient {
     pub seed: u64,
 }
 
+/// Place in the Raft log at which the cluster has executed an operation.
+struct Execution {
+    log_position: LogPosition,
+    /// Session and sequence number that identify a write; None for a read.
+    write_id: Option<SessionStamp>,
+}
+
 /// Returns the options of a simulated client that reaches all hosts through the proxy.
 pub(super) fn client_options(endpoint: Endpoint, host_count: u8) -> ClientOptions {
     // Rotate the list, so that different clients try different hosts first.
@@ -94,10 +101,12 @@ impl SharedState {
     /// Starts each of the given clients in a process of its own, together with its watches.
     pub fn start_remote_clients(&self, client_indexes: &[u8]) {
         let mut state = self.lock();
+
+        // Take over the clients from the in-process workload, which hands over their watches too.
         let watches = state.clients.make_remote(client_indexes);
         for &index in client_indexes {
-            // Give the client its own IP address, so that a network fault can hit it alone.
-            let endpoint = FIRST_REMOTE_CLIENT + index;
+            // Give the client its own network endpoint, so that a fault can hit it alone.
+            let endpoint = FIRST_RAFT_CLIENT + index;
             let process = create_process(&format!("c{index}"), endpoint);
             state.remote_clients.push((endpoint, process));
 
@@ -124,15 +133,15 @@ impl RemoteClient {
             burst_max: state.plan.burst_max,
             burst_period_ms: state.plan.burst_period_ms,
             timeout_max_ms: state.client_timeout_ms(),
-            seed: state.workload_seed() ^ SEED_SALT ^ u64::from(index),
+            seed: workload_seed(&state.plan) ^ SEED_SALT ^ u64::from(index),
         }
     }
 
     /// Starts bursts of concurrent operations until all faults are repaired.
     async fn run(self: Arc<Self>) {
         let mut rng = Rng::for_purpose(self.seed, BURST_SEED_SALT);
-        let first_burst_ms = FIRST_BURST_MS + u64::from(self.index) * START_STAGGER_MS;
-        sleep(Duration::from_millis(first_burst_ms)).await;
+        let start_ms = CLIENT_START_MS + u64::from(self.index) * START_STAGGER_MS;
+        sleep(Duration::from_millis(start_ms)).await;
 
         while !self.shared.lock().are_faults_repaired {
             let operation_count = rng.between(1, self.burst_max);
@@ -157,10 +166,12 @@ impl RemoteClient {
         let state = &mut *self.shared.lock();
         let id = state.next_request_id();
 
-        // The operation starts at the time of the event that is logged below.
-        state.clients.set_time(state.event_log.next_time());
+        // The history and the trace must agree on the start time, so use that of the next event.
+        let start_time = state.event_log.next_time();
+        state.clients.set_time(start_time);
+        let randomness = &mut state.choices;
         let operation =
-            state.clients.start_remote_operation(self.index, &state.plan, &mut state.choices, id);
+            state.clients.start_remote_operation(self.index, &state.plan, randomness, id);
 
         let description = state.clients.describe(id).unwrap_or_default();
         let text = format_args!("sends request {}: {description}", id.0);
@@ -172,14 +183,21 @@ impl RemoteClient {
     async fn read(&self, operation: &RemoteOperation) {
         let timeout = self.timeout_for(operation);
         let read = self.send_read(operation, timeout);
-        let result = self.with_deadline_check(&describe(operation), timeout, read).await;
+        let result = self.await_with_deadline_check(&describe(operation), timeout, read).await;
 
-        // The library has just reported how much of the Raft log this read has seen.
-        let log_position = self.position_recorder.take().map(|position| position.label);
+        // The history needs to know how much of the Raft log this read has seen.
+        let log_position = self.take_last_execution().map(|execution| execution.log_position);
         match result {
             Ok(result) => self.finish(operation, result, log_position),
             Err(error) => self.handle_failure(operation, &error),
         }
+    }
+
+    /// Returns where the cluster has executed the operation whose response has just arrived.
+    fn take_last_execution(&self) -> Option<Execution> {
+        // Responses lack the log position. `Client` passes it to the recorder instead.
+        let OperationPosition { label, stamp } = self.position_recorder.take()?;
+        Some(Execution { log_position: label, write_id: stamp })
     }
 
     /// Sends a read to the cluster, and converts the response to a [`CallResult`].
@@ -214,12 +232,12 @@ impl RemoteClient {
     async fn write(&self, mut operation: RemoteOperation, action: Action) {
         let timeout = self.timeout_for(&operation);
         let write = self.session.write(action, timeout);
-        let result = self.with_deadline_check(&describe(&operation), timeout, write).await;
-
-        // The library has just reported where in the Raft log the write was executed.
-        let position = self.position_recorder.take();
+        let result = self.await_with_deadline_check(&describe(&operation), timeout, write).await;
+        let execution = self.take_last_execution();
         let error = match result {
-            Ok(response) => return self.handle_write_response(&mut operation, &response, position),
+            Ok(response) => {
+                return self.handle_write_response(&mut operation, &response, execution);
+            }
             Err(error) => error,
         };
 
@@ -236,19 +254,21 @@ impl RemoteClient {
 
     /// Asks the cluster whether it has executed a write, and retries after temporary errors.
     async fn resolve(&self, mut operation: RemoteOperation, operation_id: &str) {
-        let mut rng = Rng::for_purpose(self.seed, u64::from(operation.call_index()));
+        // Give each operation its own sequence of random backoffs.
+        let salt = u64::from(operation.call_index());
+        let mut rng = Rng::for_purpose(self.seed, salt);
         let timeout = self.timeout_for(&operation);
         let description = format!("asking for the outcome of request {}", operation.number);
         loop {
             sleep(self.draw_resolve_backoff(&mut rng)).await;
-            let attempt = self.session.resolve(operation_id, timeout);
-            let result = self.with_deadline_check(&description, timeout, attempt).await;
 
-            // The library has just reported where in the Raft log the write was executed.
-            let position = self.position_recorder.take();
+            // Ask for the outcome, under the id that the error of the write has reported.
+            let attempt = self.session.resolve(operation_id, timeout);
+            let result = self.await_with_deadline_check(&description, timeout, attempt).await;
+            let execution = self.take_last_execution();
             match result {
                 Ok((_, response)) => {
-                    return self.handle_write_response(&mut operation, &response, position);
+                    return self.handle_write_response(&mut operation, &response, execution);
                 }
                 // The session no longer knows the write, so the outcome stays unknown for ever.
                 Err(error) if has_reason(&error, "forgotten") => {
@@ -293,20 +313,20 @@ impl RemoteClient {
         &self,
         operation: &mut RemoteOperation,
         response: &CommandResult,
-        position: Option<OperationPosition>,
+        execution: Option<Execution>,
     ) {
+        // The response must fit the request, and the write must have a log position and an id.
         let Some(result) = answers::from_reply(&operation.request, response) else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
-        let Some(OperationPosition { label: log_position, stamp: Some(session_stamp) }) = position
-        else {
+        let Some(Execution { log_position, write_id: Some(write_id) }) = execution else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
         // Check that the nodes really applied this write at the reported log position.
         {
             let mut state = self.shared.lock();
-            state.clients.record_remote_stamp(operation, session_stamp);
+            state.clients.record_remote_stamp(operation, write_id);
             if let Err(violation) = state.clients.check_log_position(operation, log_position) {
                 state.record_violation(violation);
             }
@@ -322,14 +342,16 @@ impl RemoteClient {
             format_args!("the outcome of request {number} is unknown to client {}", self.index);
         state.event_log.add(None, EventKind::Request(number), text);
 
-        // The id encodes the session and sequence number, by which the checks recognize the write.
+        // The checks recognize a write by its session stamp: its session and sequence number.
         let Some(session_stamp) = parse_operation_id(operation_id) else {
             let details = format!(
                 "request {number} failed with the malformed operation name {operation_id:?}"
             );
             return state.record_violation(VALID_RESPONSE.broken(details));
         };
-        state.advance_history_clock();
+
+        // Add the unknown outcome to the history for the linearizability check.
+        state.update_history_time();
         state.clients.record_remote_stamp(operation, session_stamp);
         state.clients.record_unknown_outcome(operation);
     }
@@ -373,7 +395,7 @@ impl RemoteClient {
         );
         state.event_log.add(None, EventKind::Request(number), text);
 
-        state.advance_history_clock();
+        state.update_history_time();
         state.clients.finish_remote_operation(operation, result, read_position);
     }
 
@@ -388,17 +410,19 @@ impl RemoteClient {
 
     /// Awaits a call to the cluster. The run fails if the call lasts much longer than its timeout,
     /// or times out early.
-    pub async fn with_deadline_check<T>(
+    pub async fn await_with_deadline_check<T>(
         &self,
         description: &str,
         timeout: Duration,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let description = format!("{description} of client {}", self.index);
-        let call_id = self.shared.lock().begin_call(description, timeout);
+
+        // Register the deadline. The run fails if the call is overdue, or times out too early.
+        let call_id = self.shared.lock().track_call_deadline(description, timeout);
         let result = call.await;
         let has_timed_out = result.as_ref().is_err_and(is_client_timeout);
-        self.shared.lock().end_call(call_id, has_timed_out);
+        self.shared.lock().untrack_call_deadline(call_id, has_timed_out);
         result
     }
 }

@@ -4,7 +4,7 @@
 //! the stream of changes, and opens a new one from the last version that it has received.
 //!
 //! A watch that cannot resume starts over with a new id in the history. The trace and the
-//! final checks keep using its *original id*.
+//! final checks keep using its first id, the *stable id*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use plimsoll::error::Error;
 
 use super::event_log::EventKind;
 use super::remote_clients::{
-    FIRST_BURST_MS, RemoteClient, VALID_RESPONSE, has_reason, is_temporary,
+    CLIENT_START_MS, RemoteClient, VALID_RESPONSE, has_reason, is_temporary,
 };
 use crate::client::outside::RemoteWatch;
 use crate::rng::Rng;
@@ -37,27 +37,28 @@ const RECEIVE_TIMEOUTS_MAX: u64 = 60;
 impl RemoteClient {
     /// Receives the changes of a watch until the run ends, and reopens the watch after errors.
     pub async fn run_watch(self: Arc<Self>, mut watch: RemoteWatch) {
-        let original_id = watch.id;
+        // `watch.id` changes whenever the watch must start over, so keep the first id as its name.
+        let stable_id = watch.id;
         let mut rng = Rng::for_purpose(self.seed, WATCH_SEED_SALT);
-        self.shared.lock().watch_versions.insert(original_id, None);
-        let start_ms = FIRST_BURST_MS + u64::from(self.index) * WATCH_STAGGER_MS;
+        self.shared.lock().watch_versions.insert(stable_id, None);
+        let start_ms = CLIENT_START_MS + u64::from(self.index) * WATCH_STAGGER_MS;
         sleep(Duration::from_millis(start_ms)).await;
 
         let mut resume_after = None;
         loop {
-            match self.watch_for_a_while(&mut watch, original_id, resume_after, &mut rng).await {
+            match self.watch_for_a_while(&mut watch, stable_id, resume_after, &mut rng).await {
                 Ok(last_version) => resume_after = Some(last_version),
                 // The cluster has discarded the missed changes, so the watch cannot resume.
                 Err(error) if has_reason(&error, "compacted") => {
                     resume_after = None;
-                    self.reset_watch(&mut watch, original_id, &error);
+                    self.reset_watch(&mut watch, stable_id, &error);
                 }
                 Err(error) if is_temporary(&error) => {
-                    resume_after = self.shared.lock().watch_versions[&original_id];
+                    resume_after = self.shared.lock().watch_versions[&stable_id];
                 }
                 Err(error) => {
                     let details = format!(
-                        "watch {original_id} of client {} resumed after version {resume_after:?} \
+                        "watch {stable_id} of client {} resumed after version {resume_after:?} \
                          and received: {error}",
                         self.index
                     );
@@ -69,13 +70,13 @@ impl RemoteClient {
     }
 
     /// Forgets the progress of a watch that cannot resume.
-    fn reset_watch(&self, watch: &mut RemoteWatch, original_id: u64, cause: &Error) {
+    fn reset_watch(&self, watch: &mut RemoteWatch, stable_id: u64, cause: &Error) {
         {
             let mut state = self.shared.lock();
             state.clients.restart_remote_watch(watch);
-            state.watch_versions.insert(original_id, None);
+            state.watch_versions.insert(stable_id, None);
         }
-        self.log_watch_event(original_id, format_args!("starts again: {cause}"));
+        self.log_watch_event(stable_id, format_args!("starts again: {cause}"));
     }
 
     /// Opens a stream of the changes newer than `resume_after`, and reads it for a random time.
@@ -84,21 +85,21 @@ impl RemoteClient {
     async fn watch_for_a_while(
         &self,
         watch: &mut RemoteWatch,
-        original_id: u64,
+        stable_id: u64,
         resume_after: Option<Version>,
         rng: &mut Rng,
     ) -> Result<Version, Error> {
-        let description = format!("watch {original_id}");
+        let description = format!("watch {stable_id}");
         let prefix = watch.prefix.clone();
         let open = self.client.watch(&watch.keyspace, prefix, resume_after, WATCH_TIMEOUT);
-        let stream = self.with_deadline_check(&description, WATCH_TIMEOUT, open).await?;
+        let stream = self.await_with_deadline_check(&description, WATCH_TIMEOUT, open).await?;
 
         // Remember where a new watch begins, so that the checks notice a missing first change.
-        let start_version = stream.resume_version();
-        watch.last.get_or_insert(start_version);
+        let last_received_version = &mut watch.last;
+        last_received_version.get_or_insert(stream.resume_version());
 
         let timeouts_max = rng.between(1, RECEIVE_TIMEOUTS_MAX);
-        self.receive_changes(stream, watch, original_id, timeouts_max).await
+        self.receive_changes(stream, watch, stable_id, timeouts_max).await
     }
 
     /// Records the changes from a stream until waiting for one has timed out `timeouts_max` times.
@@ -108,7 +109,7 @@ impl RemoteClient {
         &self,
         mut stream: ClientWatch,
         watch: &mut RemoteWatch,
-        original_id: u64,
+        stable_id: u64,
         timeouts_max: u64,
     ) -> Result<Version, Error> {
         let mut timeouts = 0;
@@ -118,22 +119,23 @@ impl RemoteClient {
                 received = stream.next() => {
                     let (epoch, change) = received?;
                     let text = format_args!("receives revision {}", change.revision);
-                    self.log_watch_event(original_id, text);
+                    self.log_watch_event(stable_id, text);
 
+                    // Add the change to the history, which the final checks examine.
                     let mut state = self.shared.lock();
-                    state.advance_history_clock();
+                    state.update_history_time();
                     state.clients.record_remote_change(watch, epoch, &change);
                 }
                 () = sleep(RECEIVE_TIMEOUT) => timeouts += 1,
             }
             let last_version = stream.resume_version();
-            self.shared.lock().watch_versions.insert(original_id, Some(last_version));
+            self.shared.lock().watch_versions.insert(stable_id, Some(last_version));
         }
         Ok(stream.resume_version())
     }
 
-    fn log_watch_event(&self, watch_id: u64, text: std::fmt::Arguments<'_>) {
-        let text = format_args!("watch {watch_id} of client {} {text}", self.index);
+    fn log_watch_event(&self, stable_id: u64, text: std::fmt::Arguments<'_>) {
+        let text = format_args!("watch {stable_id} of client {} {text}", self.index);
         self.shared.lock().event_log.add(None, EventKind::Normal, text);
     }
 }

@@ -92,6 +92,7 @@ impl ReplicaCall {
 
     /// Sends the operation to a replica, and checks the response.
     async fn execute(self, cluster: ClusterAccess) -> CallStatus {
+        // All keys of a call belong to one keyspace.
         let keyspace =
             Keyspace::new(self.keys[0].keyspace()).expect("generated keys have a valid keyspace");
         let replicas = Replicas::new(cluster, self.replica_kind, keyspace);
@@ -110,9 +111,10 @@ impl ReplicaCall {
         value: &Encoded,
         ttl: Option<Ttl>,
     ) -> CallStatus {
-        self.shared.lock().expect_ttl(value, ttl);
+        // The checker verifies the expiry time later. Values are unique, so they identify writes.
+        self.shared.lock().record_requested_ttl(value, ttl);
         let request = replicas.put(key.clone(), value.clone(), ttl, self.timeout);
-        match self.with_deadline_check(request).await {
+        match self.await_with_deadline_check(request).await {
             Ok(response) => self.handle_write_response(key, Some(value), response),
             Err(error) => self.handle_write_error(key, Some(value), &error),
         }
@@ -121,7 +123,7 @@ impl ReplicaCall {
     async fn delete(&self, replicas: &Replicas, key: &QualifiedKey) -> CallStatus {
         let no_value = None;
         let request = replicas.delete(key.clone(), self.timeout);
-        match self.with_deadline_check(request).await {
+        match self.await_with_deadline_check(request).await {
             Ok(response) => self.handle_write_response(key, no_value, response),
             Err(error) => self.handle_write_error(key, no_value, &error),
         }
@@ -129,11 +131,11 @@ impl ReplicaCall {
 
     async fn get(&self, replicas: &Replicas, key: &QualifiedKey) -> CallStatus {
         let request = replicas.get(key.clone(), self.timeout);
-        let value = match self.with_deadline_check(request).await {
+        let value = match self.await_with_deadline_check(request).await {
             Ok(value) => value,
             Err(error) => return self.handle_error(&error),
         };
-        if let Some(session) = self.current_session() {
+        if let Some(session) = self.session_with_responding_replica() {
             self.shared.lock().check_read_response(session, key, value.as_ref());
         }
         CallStatus::Succeeded
@@ -146,13 +148,15 @@ impl ReplicaCall {
         loop {
             let query = ListQuery::new().after(start_after.as_str()).limit(self.page_size);
             let request = replicas.page(&query, no_filter, self.timeout);
-            let page = match self.with_deadline_check(request).await {
+            let page = match self.await_with_deadline_check(request).await {
                 Ok(page) => page,
                 Err(error) => return self.handle_error(&error),
             };
 
-            // Stop if it is unknown which replica has responded: its pages cannot be checked.
-            let Some(session) = self.current_session() else { return CallStatus::Succeeded };
+            // A page from an unknown replica cannot be checked. That is no failure, so just stop.
+            let Some(session) = self.session_with_responding_replica() else {
+                return CallStatus::Succeeded;
+            };
             self.check_page(session, &start_after, &page);
             match page.items.last() {
                 Some((last_key, _)) if page.has_more => start_after = last_key.key().to_owned(),
@@ -191,7 +195,7 @@ impl ReplicaCall {
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) -> CallStatus {
-        if let Some(session) = self.current_session() {
+        if let Some(session) = self.session_with_responding_replica() {
             self.shared.lock().check_write_response(session, key, value, response);
         }
         CallStatus::Succeeded
@@ -204,14 +208,16 @@ impl ReplicaCall {
         value: Option<&Encoded>,
         error: &Error,
     ) -> CallStatus {
-        if error.outcome().is_none() {
+        // The error of a write must state whether the write may have taken effect.
+        let Some(outcome) = error.outcome() else {
             let details =
                 format!("the error of a failed write to {key:?} lacks its outcome: {error:?}");
             self.shared.lock().record_violation(VALID_RESPONSE.broken(details));
-        }
+            return self.handle_error(error);
+        };
 
         // The value of a rejected put must never appear. A delete has no value to look for.
-        let had_no_effect = error.outcome() == Some(Outcome::None);
+        let had_no_effect = outcome == Outcome::None;
         if had_no_effect && let Some(value) = value {
             self.shared.lock().record_rejected_write(self.client, self.replica_kind, key, value);
         }
@@ -242,12 +248,11 @@ impl ReplicaCall {
 
     /// Returns the client's session with the replica that has just responded, or None if that
     /// replica is unknown.
-    fn current_session(&self) -> Option<ReplicaSession> {
+    fn session_with_responding_replica(&self) -> Option<ReplicaSession> {
         let source = match &self.route {
             // A replica that loses its data gets a new id, which starts a new session.
             Route::Local { host_index } => {
-                let replica_id =
-                    self.shared.lock().replica_author(*host_index, self.replica_kind)?;
+                let replica_id = self.shared.lock().replica_id(*host_index, self.replica_kind)?;
                 ReadSource::Replica(replica_id)
             }
             // A remote client stays with one replica for as long as its connection lasts.
@@ -260,23 +265,28 @@ impl ReplicaCall {
 
     /// Awaits a request to a replica. The run fails if the request lasts much longer than its
     /// timeout, or times out early.
-    async fn with_deadline_check<T>(
+    async fn await_with_deadline_check<T>(
         &self,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        // `Unavailable` is no timeout here: writes are not retried after a broken connection.
+        // Only `Timeout` means that the deadline has passed. A broken connection may fail earlier.
         let is_timeout = |error: &Error| error.kind() == ErrorKind::Timeout;
+
+        // Register the deadline. The run fails if the response is overdue, or times out too early.
         match self.route {
+            // A local request pauses and ends with its host, so its deadline depends on the host.
             Route::Local { host_index } => {
-                let id = self.shared.lock().begin_request(host_index, self.timeout);
+                let id = self.shared.lock().track_request_deadline(host_index, self.timeout);
                 let result = request.await;
-                self.shared.lock().end_request(id, result.as_ref().is_err_and(is_timeout));
+                let has_timed_out = result.as_ref().is_err_and(is_timeout);
+                self.shared.lock().untrack_request_deadline(id, has_timed_out);
                 result
             }
             Route::Remote { .. } => {
-                let id = self.shared.lock().begin_call(self.describe(), self.timeout);
+                let id = self.shared.lock().track_call_deadline(self.describe(), self.timeout);
                 let result = request.await;
-                self.shared.lock().end_call(id, result.as_ref().is_err_and(is_timeout));
+                let has_timed_out = result.as_ref().is_err_and(is_timeout);
+                self.shared.lock().untrack_call_deadline(id, has_timed_out);
                 result
             }
         }

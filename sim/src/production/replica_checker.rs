@@ -29,7 +29,9 @@ use super::hosts::Host;
 use super::state::RunState;
 use crate::crdt::requests::{SeenStamps, record_seen_stamp};
 use crate::crdt::{REPLICA_KINDS, replica_kind_index};
-use crate::invariants::{Conditions, NO_ALARM, Promise, Violation, WriteLog, check_deadline};
+use crate::invariants::{
+    Conditions, NO_ALARM as NO_INTERNAL_ERRORS, Promise, Violation, WriteLog, check_deadline,
+};
 
 const REJECTED_HAS_NO_EFFECT: Promise = Promise {
     name: "rejected write has no effect",
@@ -51,7 +53,7 @@ pub(super) struct ReplicaChecker {
     /// read in the same session must not return an older write.
     seen_stamps: BTreeMap<(u8, ReplicaKind), SeenStamps<ReadSource>>,
     /// Time to live of each value that a client writes, by the hash of the value.
-    expected_ttls: BTreeMap<u64, Option<Ttl>>,
+    requested_ttls: BTreeMap<u64, Option<Ttl>>,
     /// Writes that a node has reported as not executed. Their values must never appear.
     rejected_writes: Vec<RejectedWrite>,
     pub counts: ReplicaCounts,
@@ -118,7 +120,7 @@ impl ReplicaCounts {
     }
 
     /// Returns true if most calls have an unknown outcome, or no write was merged or lost.
-    pub const fn has_tested_little(&self) -> bool {
+    pub const fn is_weak(&self) -> bool {
         let are_most_outcomes_known =
             self.operations > 0 && self.known_outcomes * 2 >= self.operations;
         // A replica without peers cannot merge writes, only lose them.
@@ -129,7 +131,7 @@ impl ReplicaCounts {
     /// Returns true if the runs have tested enough, including merged writes, lost writes and the
     /// collection of tombstones.
     pub const fn has_full_coverage(&self) -> bool {
-        !self.has_tested_little()
+        !self.is_weak()
             && self.merged_writes > 0
             && self.lost_writes > 0
             && self.tombstone_collections > 0
@@ -153,19 +155,20 @@ impl ReplicaChecker {
     /// clock difference that the replicas accept, in milliseconds.
     pub fn new(host_count: usize, clock_bound_ms: u64) -> Self {
         Self {
+            // Volatile and durable replicas hold different data, so each kind has its own log.
             write_logs: REPLICA_KINDS.map(|_| WriteLog::new(host_count, clock_bound_ms)),
             member_hosts: BTreeMap::new(),
             list_epoch: 0,
             current_hosts: BTreeSet::new(),
             seen_stamps: BTreeMap::new(),
-            expected_ttls: BTreeMap::new(),
+            requested_ttls: BTreeMap::new(),
             rejected_writes: Vec::new(),
             counts: ReplicaCounts::default(),
         }
     }
 
     /// Returns the latest time that occurs as the timestamp or expiry time of any recorded write.
-    pub fn latest_instant(&self) -> UnixMillis {
+    pub fn latest_time_in_writes(&self) -> UnixMillis {
         self.write_logs.iter().map(WriteLog::latest_instant).max().unwrap_or(UnixMillis(0))
     }
 
@@ -181,11 +184,11 @@ impl ReplicaChecker {
 
     /// Checks at the end of a run that no rejected write has taken effect.
     pub fn check_rejected_writes(&self) -> Result<(), Violation> {
-        // Values are unique, so a recorded write with this value is the rejected write.
         for RejectedWrite { client, time, replica_kind, key, value } in &self.rejected_writes {
-            if let Some(write) =
-                self.write_logs[replica_kind_index(*replica_kind)].describe_write(key, value)
-            {
+            // Search the accepted writes. Values are unique, so a match is the rejected write.
+            let write_log = &self.write_logs[replica_kind_index(*replica_kind)];
+            let accepted_write = write_log.describe_write(key, value);
+            if let Some(write) = accepted_write {
                 return Err(REJECTED_HAS_NO_EFFECT.broken(format!(
                     "replica client {client} learned at {time} that this write had failed, but it happened: \
                      {write}"
@@ -250,10 +253,10 @@ impl RunState {
         let text = format_args!("accepts the {operation} of {key:?}");
         self.event_log.add(Some(host_index), EventKind::Normal, text);
 
-        let now = self.event_log.now();
+        let now = self.event_log.step_and_time();
         let write_log = self.replica_checker.write_log(replica_kind);
         let result = write_log.record_write(host_index, key, value.cloned(), write, now);
-        self.record_if_violated(result);
+        self.record_any_violation(result);
 
         if let Some(value) = value {
             self.check_expiry_time(host_index, key, value, write);
@@ -268,7 +271,9 @@ impl RunState {
         value: &Encoded,
         write: &WriteResult,
     ) {
-        let Some(&ttl) = self.replica_checker.expected_ttls.get(&value_hash(value)) else { return };
+        let Some(&ttl) = self.replica_checker.requested_ttls.get(&value_hash(value)) else {
+            return;
+        };
 
         // After a clock jump, it is unknown from which time the node has calculated the expiry.
         let host = self.host(host_index);
@@ -280,12 +285,12 @@ impl RunState {
         let now = host.wall_time();
         let check_at = |time| check_deadline(key, write.deadline, ttl, time);
         let result = check_at(now).or_else(|_| check_at(UnixMillis(now.0 - 1)));
-        self.record_if_violated(result);
+        self.record_any_violation(result);
     }
 
     /// Records the time to live of a value before a client writes it.
-    pub fn expect_ttl(&mut self, value: &Encoded, ttl: Option<Ttl>) {
-        self.replica_checker.expected_ttls.insert(value_hash(value), ttl);
+    pub fn record_requested_ttl(&mut self, value: &Encoded, ttl: Option<Ttl>) {
+        self.replica_checker.requested_ttls.insert(value_hash(value), ttl);
     }
 
     /// Checks the replicas of a node after it has handled a message, a request or a timer.
@@ -298,40 +303,42 @@ impl RunState {
         member_list: Option<&MemberList>,
         replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
-        // Update the membership first, because it decides which writes must have survived.
+        // Update the members first: a write that only removed members had may be lost.
         self.replica_checker.member_hosts.insert(member, host_index);
         if let Some(member_list) = member_list {
             self.replica_checker.update_current_members(member, member_list);
         }
 
-        let latest_on_any_node = self.latest_wall_time();
+        let highest_clock_reading = self.latest_wall_time();
         for (replica_kind, replica) in replicas {
-            self.check_replica(host_index, *replica_kind, replica, latest_on_any_node);
+            self.check_replica(host_index, *replica_kind, replica, highest_clock_reading);
         }
     }
 
     /// Checks one replica of a node against all recorded writes.
     ///
-    /// `latest_on_any_node` is the highest time that any wall clock has shown.
+    /// `highest_clock_reading` is the highest time that any wall clock has shown.
     fn check_replica(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
         replica: &Replica,
-        latest_on_any_node: UnixMillis,
+        highest_clock_reading: UnixMillis,
     ) {
+        // Faults can set clocks back, so the checks need the highest reading besides the current.
         let wall_time = self.host(host_index).wall_time();
-        let latest_on_node = self.host(host_index).latest_wall_time();
+        let highest_local_reading = self.host(host_index).latest_wall_time();
         let ReplicaChecker { write_logs, current_hosts, list_epoch, counts, .. } =
             &mut self.replica_checker;
         let conditions = Conditions {
             listed_nodes: current_hosts,
             epoch: *list_epoch,
             wall: wall_time,
-            // Arrival times are unknown here. This bound is less strict, but never wrong.
-            latest_since_write_arrival: latest_on_node,
-            latest_on_node,
-            latest_on_any_node,
+            latest_on_node: highest_local_reading,
+            latest_on_any_node: highest_clock_reading,
+            // A replica must reject writes far ahead of this time. It is unknown when a write
+            // arrived, so take the highest reading of the whole run, which raises no false alarm.
+            latest_since_write_arrival: highest_local_reading,
         };
 
         // Check the contents, and then the writes that the replica believes every member to have.
@@ -367,14 +374,12 @@ impl RunState {
         replica_kind: ReplicaKind,
         replica: &Replica,
     ) {
-        let status = replica.status();
-        if status.faults > 0 || status.divergences > 0 {
-            self.record_violation(NO_ALARM.broken(format!(
-                "the {} replica of {} reports {} faults and {} divergences",
+        if has_inconsistency(replica) {
+            self.record_violation(NO_INTERNAL_ERRORS.broken(format!(
+                "the {} replica of {} reports {}",
                 replica_kind.as_str(),
                 NodeName(host_index),
-                status.faults,
-                status.divergences
+                describe_inconsistencies(replica)
             )));
         }
     }
@@ -406,7 +411,7 @@ impl RunState {
     /// reported a replica yet.
     ///
     /// A replica that loses its data gets a new id.
-    pub fn replica_author(&self, host_index: u8, replica_kind: ReplicaKind) -> Option<Author> {
+    pub fn replica_id(&self, host_index: u8, replica_kind: ReplicaKind) -> Option<Author> {
         self.replica_checker.write_logs[replica_kind_index(replica_kind)].author_at(host_index)
     }
 
@@ -422,7 +427,7 @@ impl RunState {
         let ReplicaWriteResult { stamp, deadline, .. } = response;
         let write_log = self.replica_checker.write_log(session.replica_kind);
         let result = write_log.check_acknowledgement(key, value, (stamp, deadline));
-        self.record_if_violated(result);
+        self.record_any_violation(result);
 
         // From now on, the client must read this write or a newer one.
         record_seen_stamp(self.seen_stamps(session), key, stamp);
@@ -461,10 +466,11 @@ impl RunState {
         }
 
         // The value must come from a recorded write that is no older than the one seen before.
-        let latest_time = self.latest_wall_time();
+        // A key may be absent if its value has expired by the highest reading of any clock.
+        let highest_clock_reading = self.latest_wall_time();
         let write_log = self.replica_checker.write_log(session.replica_kind);
-        let result = write_log.check_read(key, value, previous_stamp, latest_time);
-        self.record_if_violated(result);
+        let result = write_log.check_read(key, value, previous_stamp, highest_clock_reading);
+        self.record_any_violation(result);
     }
 
     /// Returns the timestamp of the newest write that the client has seen in this session, by key.
@@ -483,11 +489,24 @@ impl RunState {
     }
 
     /// Records the violation if a check has failed.
-    fn record_if_violated(&mut self, result: Result<(), Violation>) {
+    fn record_any_violation(&mut self, result: Result<(), Violation>) {
         if let Err(violation) = result {
             self.record_violation(violation);
         }
     }
+}
+
+/// Returns true if a replica has found its data to be inconsistent, which indicates a bug.
+pub(super) fn has_inconsistency(replica: &Replica) -> bool {
+    // A fault means two values with one timestamp. A divergence means that two replicas differ
+    // after the same writes.
+    let status = replica.status();
+    status.faults > 0 || status.divergences > 0
+}
+
+pub(super) fn describe_inconsistencies(replica: &Replica) -> String {
+    let status = replica.status();
+    format!("{} faults and {} divergences", status.faults, status.divergences)
 }
 
 fn value_hash(value: &Encoded) -> u64 {

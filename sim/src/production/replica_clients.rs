@@ -18,10 +18,10 @@ use plimsoll::kv::QualifiedKey;
 use super::event_log::EventKind;
 use super::hosts::HostRole;
 use super::proxy::{FIRST_REPLICA_CLIENT, LOCAL_REPLICA_CLIENTS, Proxy};
-use super::remote_clients::{FIRST_BURST_MS, TIMEOUT_MIN_MS, client_options, draw_burst_pause};
+use super::remote_clients::{CLIENT_START_MS, TIMEOUT_MIN_MS, client_options, draw_burst_pause};
 use super::replica_calls::{CallStatus, ReplicaCall, Route};
 use super::state::{SharedState, create_process, spawn_in};
-use crate::crdt::requests::{ReplicaRequest, keys, value};
+use crate::crdt::requests::{ReplicaRequest, keys as keys_by_replica_kind, value as unique_value};
 use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::rng::Rng;
 
@@ -56,14 +56,14 @@ impl SharedState {
     /// Starts the local and the remote clients of the CRDT replicas.
     pub fn start_replica_clients(&self, proxy: &Proxy, seed: u64) {
         let start_client = |index: u8, process: ProcessId, route: Route| {
-            let keys = keys(&self.lock().plan);
+            let keys = keys_by_replica_kind(&self.lock().plan);
             let rng = Rng::for_purpose(seed ^ SEED_SALT, u64::from(index));
             let client = ReplicaClient { shared: self.clone(), index, route, keys, rng };
             spawn_in(process, client.run());
         };
         let host_count = self.lock().host_count();
 
-        // Local clients live in a process that never crashes. Only their calls run on the hosts.
+        // Start the local clients in a process of the simulator, so that they outlive host crashes.
         let client_process = self.lock().client_process;
         for index in 0..LOCAL_REPLICA_CLIENTS {
             start_client(index, client_process, Route::Local { host_index: index % host_count });
@@ -73,7 +73,7 @@ impl SharedState {
         for offset in 0..REMOTE_REPLICA_CLIENTS {
             let index = LOCAL_REPLICA_CLIENTS + offset;
             let endpoint = FIRST_REPLICA_CLIENT + offset;
-            let process = create_process(&format!("w{index}"), endpoint);
+            let process = create_process(&format!("replica client {index}"), endpoint);
             self.lock().remote_clients.push((endpoint, process));
             let access = ClusterAccess::Client(Client::new(client_options(endpoint, host_count)));
             start_client(index, process, Route::Remote { endpoint, access, proxy: proxy.clone() });
@@ -84,8 +84,9 @@ impl SharedState {
     /// accepts the write.
     pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
         let call_number = self.lock().begin_replica_call();
-        let keys = keys(&self.lock().plan)[replica_kind_index(replica_kind)].clone();
-        let value = value(call_number, FINAL_CHECK_PADDING_BYTES);
+        let all_keys = keys_by_replica_kind(&self.lock().plan);
+        let keys = all_keys[replica_kind_index(replica_kind)].clone();
+        let value = unique_value(call_number, FINAL_CHECK_PADDING_BYTES);
         let call = ReplicaCall {
             shared: self.clone(),
             client: FINAL_CHECK_CLIENT,
@@ -105,8 +106,8 @@ impl ReplicaClient {
     async fn run(mut self) {
         let burst_max = self.shared.lock().plan.burst_max;
         let burst_period_ms = self.shared.lock().plan.burst_period_ms;
-        let first_burst_ms = FIRST_BURST_MS + u64::from(self.index) * START_STAGGER_MS;
-        sleep(Duration::from_millis(first_burst_ms)).await;
+        let start_ms = CLIENT_START_MS + u64::from(self.index) * START_STAGGER_MS;
+        sleep(Duration::from_millis(start_ms)).await;
 
         while !self.shared.lock().are_faults_repaired {
             let call_count = self.rng.between(1, burst_max);

@@ -32,7 +32,7 @@ use super::faults::{FaultKind, FaultRates};
 use super::hosts::{Host, HostRole, ProcessState};
 use super::proxy::{
     Link, OPERATOR, PROXY_IP, Proxy, client_listen_address, client_proxy_address,
-    member_listen_address, member_proxy_address,
+    member_listen_address,
 };
 use super::state::{SharedState, create_process, now, now_us, spawn_in};
 use crate::invariants::Violation;
@@ -55,7 +55,7 @@ use membership_rules::MembershipMonitor;
 pub(super) use membership_rules::MembershipRules;
 pub(super) use report::{Report, run};
 use setup::draw_remote_clients;
-pub(super) use setup::has_membership_rules;
+pub(super) use setup::has_automatic_membership;
 
 /// Length of a time slot. Faults begin only between two slots.
 const TIME_SLOT: Duration = Duration::from_millis(100);
@@ -131,7 +131,7 @@ impl Run {
         // No fault affects the processes of the clients' timers, the proxy and the operator.
         let runtime = Handle::current();
         let client_process = runtime.create_node().name("clients").build().id();
-        let proxy_process = runtime.create_node().name("relay").ip(PROXY_IP).build().id();
+        let proxy_process = runtime.create_node().name("proxy").ip(PROXY_IP).build().id();
         let operator_process = create_process("operator", OPERATOR);
 
         let wrong_clock_host = draw_host(&mut rng, host_count);
@@ -152,9 +152,8 @@ impl Run {
         run.shared.lock().membership_rules = membership_rules;
 
         // Each host has one proxy address for the other members, and one for clients.
-        let address_changes = 0;
         for host in 0..host_count {
-            let proxy_address = member_proxy_address(host, address_changes);
+            let proxy_address = run.shared.lock().host(host).member_proxy_address();
             run.start_proxy(host, proxy_address, member_listen_address(host));
             run.start_proxy(host, client_proxy_address(host), client_listen_address(host));
         }
@@ -182,7 +181,7 @@ impl Run {
         // Inject random faults for the planned duration of the run.
         let duration = Duration::from_millis(self.shared.lock().plan.duration_ms);
         while now() < duration {
-            self.advance_time_slot().await?;
+            self.run_cluster_briefly().await?;
             self.inject_faults().await;
         }
 
@@ -190,7 +189,7 @@ impl Run {
         self.repair_all_faults();
         self.expect_leader().await?;
         self.expect_known_outcomes().await?;
-        let revision = self.expect_equal_members().await?;
+        let revision = self.expect_equal_state_machines().await?;
         self.expect_watches_to_catch_up(revision).await?;
         self.expect_equal_replicas().await?;
         self.expect_stable_voters().await?;
@@ -204,7 +203,7 @@ impl Run {
     }
 
     /// Lets the cluster work for 100 ms, then checks for violations and handles due events.
-    async fn advance_time_slot(&mut self) -> Result<(), Violation> {
+    async fn run_cluster_briefly(&mut self) -> Result<(), Violation> {
         sleep(TIME_SLOT).await;
         self.shared.lock().check_violations()?;
         self.restart_stopped_nodes();
@@ -321,12 +320,10 @@ impl Run {
 }
 
 /// Creates the hosts of a run, with slightly different wall clocks.
-fn new_hosts(plan: &Plan, has_membership_rules: bool, rng: &mut Rng) -> Vec<Host> {
+fn new_hosts(plan: &Plan, has_automatic_membership: bool, rng: &mut Rng) -> Vec<Host> {
     // With automatic membership changes, the extra hosts join right after the bootstrap.
-    let extra_host_role = if has_membership_rules { HostRole::Joiner } else { HostRole::Spare };
+    let extra_host_role = if has_automatic_membership { HostRole::Joiner } else { HostRole::Spare };
 
-    // Each clock is ahead by up to half of the clock skew that the cluster tolerates.
-    let offset_max_ms = i64::try_from(plan.clock_bound_ms / 2).expect("the clock skew is small");
     let host_count = u8::try_from(plan.nodes + plan.spares).expect("a run has few hosts");
     let mut hosts = Vec::new();
     for host_index in 0..host_count {
@@ -335,10 +332,17 @@ fn new_hosts(plan: &Plan, has_membership_rules: bool, rng: &mut Rng) -> Vec<Host
         } else {
             extra_host_role
         };
-        let offset_per_mille = rng.below(1_000).cast_signed();
-        hosts.push(Host::new(host_index, role, offset_max_ms * offset_per_mille / 1_000));
+        hosts.push(Host::new(host_index, role, draw_clock_offset_ms(plan, rng)));
     }
     hosts
+}
+
+/// Draws how far the wall clock of a new host is ahead, in milliseconds.
+fn draw_clock_offset_ms(plan: &Plan, rng: &mut Rng) -> i64 {
+    // Take a random fraction of half the clock skew that the cluster tolerates.
+    let offset_max_ms = plan.clock_bound_ms / 2;
+    let thousandths = rng.below(1_000);
+    i64::try_from(offset_max_ms * thousandths / 1_000).expect("the clock skew is small")
 }
 
 /// Returns the index of a random host. The host may be down or unused.

@@ -5,8 +5,8 @@
 //! sees a broken connection. Other clients run in processes of their own (see `remote_clients`);
 //! this module only tracks their calls.
 //!
-//! The clients of `cargo sim` do no IO. They react to an event by returning *actions* ([`Order`]):
-//! requests to send and timers to set. This module carries the actions out.
+//! The clients of `cargo sim` do no IO. They react to an event by returning a [`ClientAction`] for
+//! each request to send and each timer to set. This module carries the actions out.
 //!
 //! No task awaits anything while it holds the lock of the [`RunState`]. A run has one thread, so
 //! the lock is always free.
@@ -44,7 +44,7 @@ use crate::invariants::{Promise, Violation};
 use crate::names::NodeName;
 use crate::scenario::Plan;
 use crate::trace::Filter;
-use crate::world::{Context, Nodes, Order, Workload};
+use crate::world::{Context, Nodes, Order as ClientAction, Workload};
 
 /// Time until a client learns that no node runs on a host.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1);
@@ -95,7 +95,7 @@ pub(super) struct RunState {
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
     /// Host on which each node was started, by the node's Raft id.
-    pub members: BTreeMap<RaftId, Incarnation>,
+    pub node_hosts: BTreeMap<RaftId, Incarnation>,
     /// Simulated wall-clock time at the start of the run.
     pub clock_start: UnixMillis,
     /// True once the simulation has ended and the linearizability check has begun.
@@ -110,9 +110,10 @@ impl SharedState {
         client_process: ProcessId,
         trace_filter: Option<Filter>,
     ) -> Self {
-        // Only the clients draw from `choices`, so its seed for faults is irrelevant.
-        let Plan { natural: workload_seed, .. } = plan;
-        let choices = Choices::random(workload_seed, workload_seed);
+        // `choices` generates the clients' random operations. The run draws its faults elsewhere.
+        let seed = workload_seed(&plan);
+        let unused_fault_seed = seed;
+        let choices = Choices::random(seed, unused_fault_seed);
         let replica_checker = ReplicaChecker::new(hosts.len(), CRDT_CLOCK_BOUND_MS_DEFAULT);
         Self(Arc::new(Mutex::new(RunState {
             clients: Clients::new(&plan),
@@ -135,7 +136,7 @@ impl SharedState {
             replica_checker,
             membership_rules: None,
             demoted_voters: 0,
-            members: BTreeMap::new(),
+            node_hosts: BTreeMap::new(),
             clock_start: correct_wall_time(),
             is_checking_history: false,
         })))
@@ -150,15 +151,17 @@ impl SharedState {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls `notify` with the simulated clients, then sends their requests and sets their timers.
-    pub fn notify_clients(&self, notify: impl FnOnce(&mut Clients, &mut Context<'_>)) {
+    /// Delivers an event to the simulated clients, then sends their requests and sets their timers.
+    pub fn notify_clients(&self, deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>)) {
         // Release the lock before the loop, because each action locks the state again.
-        let actions = self.lock().collect_client_actions(notify);
+        let actions = self.lock().collect_client_actions(deliver_event);
         for action in actions {
             match action {
-                Order::Wake { at_us, token } => self.schedule_wake_up(at_us, token),
-                Order::Ask { node, id, request, patience_ms: timeout_ms } => {
-                    self.send_request(node, id, request, Duration::from_millis(timeout_ms));
+                ClientAction::Wake { at_us, token } => self.schedule_wake_up(at_us, token),
+                ClientAction::Ask { node, id, request, patience_ms } => {
+                    // The client waits this long for the response.
+                    let timeout = Duration::from_millis(patience_ms);
+                    self.send_request(node, id, request, timeout);
                 }
             }
         }
@@ -212,8 +215,8 @@ impl SharedState {
     ) {
         let mut result = handle.request(request, timeout).await;
 
-        // A client reads from the node's latest state, which can be ahead of the read index.
-        // Report the index that the client really sees.
+        // The client will read from the node's latest state, which can be ahead of the read index.
+        // So replace the read index with the index of that state.
         let latest_state = handle.published().borrow().clone();
         if let Ok(Success::Read { index }) = &mut result {
             *index = latest_state.applied;
@@ -224,9 +227,11 @@ impl SharedState {
         });
         {
             let mut state = self.lock();
-            state.end_request(id, has_timed_out);
+            state.untrack_request_deadline(id, has_timed_out);
             let text = format_args!("responds to request {}: {}", id.0, describe_result(&result));
             state.event_log.add(Some(node), EventKind::Request(id.0), text);
+
+            // Store the copy of the state machine from which the client reads.
             state.host_mut(node).machine = latest_state.machine;
         }
         let response = Response { request: id, result };
@@ -235,16 +240,22 @@ impl SharedState {
 
     /// Records that a node has applied a command or installed a snapshot, and notifies the clients.
     pub fn handle_state_change(&self, node: u8, change: &StateChange) {
-        let is_new_command = match change {
-            StateChange::Applied(command) => self.lock().record_applied_command(node, command),
+        let mut is_first_node_to_apply = false;
+        match change {
+            StateChange::Applied(command) => {
+                let mut state = self.lock();
+                is_first_node_to_apply = !state.applied.contains_key(&command.index);
+                state.record_applied_command(node, command);
+            }
             StateChange::Installed { index } => {
                 let text = format_args!("installs a snapshot up to index {index}");
                 self.lock().event_log.add(Some(node), EventKind::Major, text);
-                false
             }
-        };
+        }
+
+        // Report the node's progress to the clients, which record where their writes took effect.
         self.notify_clients(|clients, context| {
-            clients.progress(node, change, is_new_command, context);
+            clients.progress(node, change, is_first_node_to_apply, context);
         });
     }
 }
@@ -262,52 +273,50 @@ impl RunState {
         u8::try_from(self.hosts.len()).expect("a run has few hosts")
     }
 
-    /// Returns the seed for all random choices other than faults, such as keys and disk latencies.
-    pub const fn workload_seed(&self) -> u64 {
-        self.plan.natural
-    }
-
     /// Returns the longest timeout of a client's request, in milliseconds.
     pub const fn client_timeout_ms(&self) -> u64 {
         self.plan.patience_ms
     }
 
     /// Sets the time at which the history records the clients' next results to the current time.
-    pub fn advance_history_clock(&mut self) {
-        self.clients.set_time(self.event_log.now());
+    pub fn update_history_time(&mut self) {
+        self.clients.set_time(self.event_log.step_and_time());
     }
 
-    /// Calls `notify` with the simulated clients. Returns the requests that the clients want to
+    /// Delivers an event to the simulated clients. Returns the requests that the clients want to
     /// send, and the timers that they want to set.
     fn collect_client_actions(
         &mut self,
-        notify: impl FnOnce(&mut Clients, &mut Context<'_>),
-    ) -> Vec<Order> {
+        deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>),
+    ) -> Vec<ClientAction> {
         let mut actions = Vec::new();
         let nodes = ClusterView { hosts: &self.hosts, leader: self.leader };
+
+        // The clients do no IO: they append their requests and timers to the context.
         let mut context = Context {
             now_us: now_us(),
-            step: self.event_log.now().step,
+            step: self.event_log.step_and_time().step,
             plan: &self.plan,
             nodes: &nodes,
             choices: &mut self.choices,
             coverage: &mut self.coverage,
             orders: &mut actions,
+            // The clients count their requests here, and use the count as the request id.
             requests: &mut self.last_request_id,
         };
-        notify(&mut self.clients, &mut context);
+        deliver_event(&mut self.clients, &mut context);
         actions
     }
 
-    /// Records a command that a node has applied. Returns true if no node has applied it before.
-    fn record_applied_command(&mut self, node: u8, applied: &AppliedCommand) -> bool {
+    /// Records a command that a node has applied, and compares it with that of other nodes.
+    fn record_applied_command(&mut self, node: u8, applied: &AppliedCommand) {
         let AppliedCommand { index, term, .. } = *applied;
         let text = format_args!("applies index {index} of term {term}");
         self.event_log.add(Some(node), EventKind::Applied(index), text);
 
         let Some(first) = self.applied.get(&index) else {
             self.applied.insert(index, applied.clone());
-            return true;
+            return;
         };
 
         // All nodes must apply the same command at a log index, with the same outcome.
@@ -324,7 +333,6 @@ impl RunState {
             );
             self.record_violation(APPLIED_ONCE.broken(details));
         }
-        false
     }
 
     /// Records a violation, unless the run already has one.
@@ -335,7 +343,7 @@ impl RunState {
     /// Frees the history, the applied commands and the trace at the end of a run.
     ///
     /// Waiting for the [`RunState`] to be dropped is not enough: leaked tasks can keep it alive.
-    pub fn free_memory(&mut self) {
+    pub fn free_large_buffers(&mut self) {
         self.clients = Clients::new(&self.plan);
         self.applied.clear();
         self.event_log.clear();
@@ -395,6 +403,12 @@ impl Nodes for ClusterView<'_> {
     fn leads(&self, node: u8) -> bool {
         self.leader == Some(node)
     }
+}
+
+/// Returns the seed for all random choices other than faults, such as keys and disk latencies.
+pub(super) const fn workload_seed(plan: &Plan) -> u64 {
+    // The plan calls all randomness other than faults "natural".
+    plan.natural
 }
 
 /// Describes the result of a request to a node.

@@ -16,16 +16,18 @@ use plimsoll::protocol::CrdtStatus;
 use super::Run;
 use crate::crdt::REPLICA_KINDS;
 use crate::invariants::{
-    NO_ALARM, OPERATION_ENDS, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, Violation,
+    NO_ALARM as NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING,
+    SERVES_AFTER_HEALING as AVAILABLE_AFTER_REPAIR, Violation,
 };
 use crate::names::{MemberName, NodeName};
 use crate::production::event_log::EventKind;
+use crate::production::replica_checker::{describe_inconsistencies, has_inconsistency};
 use crate::production::state::now;
 
 /// Time within which all nodes must accept writes after the simulator has advanced their clocks.
 ///
 /// A node may reject writes until it learns that the clocks of its peers have advanced too.
-const WRITE_TIME: Duration = Duration::from_secs(20);
+const ACCEPT_WRITES_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time within which all writes must reach all replicas, and the tombstones must be deleted.
 const SETTLE_TIME: Duration = Duration::from_secs(40);
 
@@ -62,7 +64,7 @@ impl Run {
     async fn expect_convergence(&mut self) -> Result<(), Violation> {
         let deadline = now() + SETTLE_TIME;
         loop {
-            self.advance_time_slot().await?;
+            self.run_cluster_briefly().await?;
             let result = self.check_convergence().await;
             if result.is_ok() || now() > deadline {
                 return result;
@@ -74,10 +76,11 @@ impl Run {
     /// run.
     fn advance_clocks_past_all_writes(&self) {
         let mut state = self.shared.lock();
-        let latest_in_writes = state.replica_checker.latest_instant();
-        let latest_time = state.latest_wall_time().max(latest_in_writes);
+        let latest_time_in_writes = state.replica_checker.latest_time_in_writes();
+        let latest_time = state.latest_wall_time().max(latest_time_in_writes);
 
-        // The timestamps of a restarted replica can be up to `CLOCK_RESERVE_MS` ahead of its clock.
+        // A replica reserves timestamps ahead of its clock, and continues after the reserved range
+        // when it restarts. Skip that range too.
         let time = latest_time.after(CLOCK_RESERVE_MS);
         for host in &mut state.hosts {
             host.set_wall_time(time);
@@ -88,18 +91,18 @@ impl Run {
 
     /// Waits until both replicas of every member accept a write.
     async fn expect_accepted_writes(&mut self) -> Result<(), Violation> {
-        let deadline = now() + WRITE_TIME;
+        let deadline = now() + ACCEPT_WRITES_TIMEOUT;
         for host_index in self.expected_members() {
             for replica_kind in REPLICA_KINDS {
                 while !self.shared.try_replica_write(host_index, replica_kind).await {
-                    self.advance_time_slot().await?;
+                    self.run_cluster_briefly().await?;
                     if now() > deadline {
                         let name = NodeName(host_index);
                         let details = format!(
                             "the {} replica of {name} rejects writes",
                             replica_kind.as_str()
                         );
-                        return Err(SERVES_AFTER_HEALING.broken(details));
+                        return Err(AVAILABLE_AFTER_REPAIR.broken(details));
                     }
                 }
             }
@@ -119,7 +122,7 @@ impl Run {
             };
             let Some(node) = node else {
                 let details = format!("the replicas of {} do not respond", NodeName(host_index));
-                return Err(SERVES_AFTER_HEALING.broken(details));
+                return Err(AVAILABLE_AFTER_REPAIR.broken(details));
             };
             nodes.push(node);
         }
@@ -157,7 +160,8 @@ impl NodeReplicas {
 
     /// Checks that the node's gossip reports all other members as alive.
     fn check_peers(&self, members: &BTreeSet<MemberId>) -> Result<(), Violation> {
-        let CrdtStatus { sights: peers, .. } = &self.status;
+        // Gossip reports the status of each peer that the node has sighted.
+        let peers = &self.status.sights;
         for &member in members {
             let is_alive = peers.iter().any(|peer| peer.member == member && peer.is_up);
             if member != self.member() && !is_alive {
@@ -172,19 +176,12 @@ impl NodeReplicas {
     /// Checks that the node reports no malformed messages and no inconsistencies in its replicas.
     fn check_error_counters(&self) -> Result<(), Violation> {
         let malformed_messages = self.status.malformed;
-        let has_inconsistency = self.replicas.iter().any(|replica| {
-            let status = replica.status();
-            status.faults > 0 || status.divergences > 0
-        });
-        if malformed_messages == 0 && !has_inconsistency {
+        if malformed_messages == 0 && !self.replicas.iter().any(has_inconsistency) {
             return Ok(());
         }
 
-        let [volatile, durable] = self.replicas.each_ref().map(|replica| {
-            let status = replica.status();
-            format!("{} faults and {} divergences", status.faults, status.divergences)
-        });
-        Err(NO_ALARM.broken(format!(
+        let [volatile, durable] = self.replicas.each_ref().map(describe_inconsistencies);
+        Err(NO_INTERNAL_ERRORS.broken(format!(
             "{} reports {malformed_messages} malformed messages, {volatile} in its volatile \
              replica, and {durable} in its durable one",
             NodeName(self.host_index)

@@ -49,7 +49,7 @@ const SET_BACK_DISK_DELAY_US: u64 = 700_000;
 /// A larger amount would make the replicas reject writes because of clock skew.
 const SET_BACK_MS: i64 = 2_300;
 /// Time for which a host is down after its clock was set back, in milliseconds.
-const SET_BACK_DOWN_MS: u64 = 50;
+const RESTART_DOWNTIME_MS: u64 = 50;
 
 impl Run {
     /// Draws the faults for the next 100 ms of the run, and injects each at a random host.
@@ -94,7 +94,7 @@ impl Run {
 
             // Faults of the wall clock.
             FaultKind::ClockJump => self.jump_clock(),
-            FaultKind::ClockSetBack => self.begin_clock_set_back(),
+            FaultKind::ClockSetBack => self.schedule_restart_with_earlier_clock(),
 
             // Actions of an operator.
             FaultKind::AddMember => self.add_member().await,
@@ -139,14 +139,14 @@ impl Run {
             return;
         }
 
-        // Draw the parameters of all disk faults, even though each kind uses only some.
-        let operations = self.rng.below(DISK_OPERATIONS_MAX);
+        // Draw the parameters of all kinds, so that each kind consumes the same random numbers.
+        let operations_before_failure = self.rng.below(DISK_OPERATIONS_MAX);
         let duration_ms = self.draw_ms(DISK_FAULT_MS);
         let delay_us = self.rng.pick(&DISK_DELAYS_US);
         match kind {
             FaultKind::SlowDisk => self.slow_down_disks(host_index, delay_us, duration_ms),
             FaultKind::FullDisk => self.fill_disks(host_index, duration_ms),
-            _ => self.fail_disk(kind, host_index, operations),
+            _ => self.fail_disk(kind, host_index, operations_before_failure),
         }
     }
 
@@ -212,7 +212,7 @@ impl Run {
     ///
     /// A replica must never reuse a timestamp, so it saves an upper limit for its timestamps before
     /// it uses them. The slow disk exposes a replica that does not wait for this write.
-    fn begin_clock_set_back(&mut self) {
+    fn schedule_restart_with_earlier_clock(&mut self) {
         let host = self.wrong_clock_host;
         if !self.is_up(host) {
             return;
@@ -220,32 +220,36 @@ impl Run {
         let crash_seed = self.rng.next();
         let delay_ms = self.draw_ms(SET_BACK_AFTER_MS);
 
-        // Slow down the disk first, so that the replica's clock may be unsaved at the restart.
+        // A replica saves its clock so that it never reuses a timestamp. Slow down the disk, so
+        // that the restart may interrupt this write.
         {
             let mut state = self.shared.lock();
             let details = format_args!("in {delay_ms} ms");
             state.record_fault(FaultKind::ClockSetBack, Some(host), details);
             state.host(host).set_disk_delay(SET_BACK_DISK_DELAY_US);
         }
+
+        // After the delay, set the clock back, restart the node, and make the disk fast again.
         self.schedule(delay_ms, ScheduledEvent::SetClockBack { host, crash_seed });
         self.schedule(delay_ms, ScheduledEvent::EndSlowDisk(host));
     }
 
     /// Sets the wall clock of a host back, and restarts its node, cleanly or by a crash.
-    fn restart_with_clock_set_back(&mut self, host_index: u8, crash_seed: u64) {
+    fn restart_with_earlier_clock(&mut self, host_index: u8, crash_seed: u64) {
         if !self.is_up(host_index) {
             return;
         }
         self.shared.lock().host_mut(host_index).set_clock_back(SET_BACK_MS);
 
-        // Shut down cleanly in half of the cases; `restart_stopped_nodes` then restarts the node.
+        // The random seed also serves as a coin flip between a clean shutdown and a crash.
         let prefers_clean_shutdown = crash_seed % 2 == 1;
         if prefers_clean_shutdown && self.shared.lock().host(host_index).can_close() {
+            // The run restarts every closed node by itself.
             self.shared.lock().host_mut(host_index).close_node();
             return;
         }
         self.shared.crash_host(host_index, DataLoss::Random { crash_seed });
-        self.schedule(SET_BACK_DOWN_MS, ScheduledEvent::StartNode(host_index));
+        self.schedule(RESTART_DOWNTIME_MS, ScheduledEvent::StartNode(host_index));
     }
 
     /// Shuts a node down cleanly. [`Self::restart_stopped_nodes`] restarts the node later.
@@ -317,7 +321,7 @@ impl Run {
                 self.shared.lock().host_mut(host).set_disk_full(false);
             }
             ScheduledEvent::SetClockBack { host, crash_seed } => {
-                self.restart_with_clock_set_back(host, crash_seed);
+                self.restart_with_earlier_clock(host, crash_seed);
             }
             ScheduledEvent::EndSlowDisk(host) => {
                 self.shared.lock().host(host).set_disk_delay(0);

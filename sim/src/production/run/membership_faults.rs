@@ -17,7 +17,7 @@ use super::{FaultKind, Run, ScheduledEvent};
 use crate::production::crash::DataLoss;
 use crate::production::event_log::EventKind;
 use crate::production::hosts::HostRole;
-use crate::production::proxy::{OPERATOR, member_listen_address, member_proxy_address};
+use crate::production::proxy::{OPERATOR, member_listen_address};
 use crate::production::remote_clients::client_options;
 use crate::production::state::{SharedState, spawn_in};
 
@@ -36,7 +36,7 @@ pub(super) struct SettledCluster {
     /// Status of the leader.
     pub leader: MemberStatus,
     /// True if all members have applied the same log index and have the same state.
-    pub has_equal_members: bool,
+    pub has_equal_state_machines: bool,
 }
 
 impl Run {
@@ -65,10 +65,10 @@ impl Run {
         }
 
         // Compare the state machines by their hashes.
-        let has_equal_members = statuses.iter().all(|status| {
+        let has_equal_state_machines = statuses.iter().all(|status| {
             status.raft.applied == leader.raft.applied && status.digest == leader.digest
         });
-        Some(SettledCluster { leader: leader.clone(), has_equal_members })
+        Some(SettledCluster { leader: leader.clone(), has_equal_state_machines })
     }
 
     /// Returns true until the cluster has completed its latest membership change.
@@ -80,7 +80,7 @@ impl Run {
     pub(super) async fn lose_disk(&mut self, host_index: u8) {
         // The data survives only if a majority of the voters keep their disks.
         let has_enough_members = self.expected_members().len() >= VOTERS_MIN;
-        if !has_enough_members || !self.should_be_member(host_index) {
+        if !has_enough_members || !self.is_expected_member(host_index) {
             return;
         }
 
@@ -92,6 +92,8 @@ impl Run {
         let down_ms = self.draw_down_ms();
         let details = format_args!("for {down_ms} ms");
         self.shared.lock().record_fault(FaultKind::LostDisk, Some(host_index), details);
+
+        // Cut the power, and restart the host later with empty disks.
         self.shared.crash_host(host_index, DataLoss::AllUnsynced);
         self.shared.lock().replace_disks(host_index);
         self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
@@ -154,7 +156,7 @@ impl Run {
 
     /// Restarts a host at a new address that the other members do not know yet.
     pub(super) async fn move_host(&mut self, host_index: u8) {
-        if !self.should_be_member(host_index) || self.is_membership_changing().await {
+        if !self.is_expected_member(host_index) || self.is_membership_changing().await {
             return;
         }
         let data_loss = self.draw_data_loss();
@@ -162,16 +164,18 @@ impl Run {
         let (old_address, new_address) = {
             let mut state = self.shared.lock();
             let host = state.host_mut(host_index);
-            let old_address = member_proxy_address(host_index, host.address_changes);
+            let old_address = host.member_proxy_address();
             host.address_changes += 1;
-            let new_address = member_proxy_address(host_index, host.address_changes);
+            let new_address = host.member_proxy_address();
             let details = format_args!("to {new_address}");
             state.record_fault(FaultKind::MoveHost, Some(host_index), details);
             (old_address, new_address)
         };
 
-        // Only the proxy's address changes. Behind the proxy, the host listens where it did before.
+        // A node learns its address at its start, so the node must restart.
         self.shared.crash_host(host_index, data_loss);
+
+        // Only the proxy's address changes. Behind the proxy, the host listens where it did before.
         self.proxy.close_address(old_address);
         self.start_proxy(host_index, new_address, member_listen_address(host_index));
         self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
@@ -181,7 +185,7 @@ impl Run {
         self.shared.lock().host(host_index).role
     }
 
-    fn should_be_member(&self, host_index: u8) -> bool {
+    fn is_expected_member(&self, host_index: u8) -> bool {
         self.host_role(host_index).should_be_member()
     }
 

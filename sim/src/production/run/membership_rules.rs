@@ -54,7 +54,7 @@ pub(in crate::production) struct MembershipRules {
     /// Largest number of voters.
     pub voters_max: usize,
     /// Host that must not become a voter, or None.
-    ineligible_host: Option<u8>,
+    never_voting_host: Option<u8>,
     /// True if the hosts are spread over only two racks. Otherwise, each rack has at most two
     /// hosts.
     has_two_racks: bool,
@@ -72,7 +72,7 @@ pub(super) struct MembershipMonitor {
     /// Host of each current or former member.
     member_hosts: BTreeMap<RaftId, u8>,
     /// Raft id of every node seen so far. A host gets a new id when its disks are replaced.
-    nodes: BTreeMap<Incarnation, RaftId>,
+    raft_ids: BTreeMap<Incarnation, RaftId>,
     /// Simulated time at which the last long outage of a host ends, in microseconds. During a long
     /// outage, the leader may demote the host from voter to learner.
     long_outage_until_us: u64,
@@ -85,26 +85,27 @@ pub(super) struct MembershipMonitor {
 }
 
 impl MembershipRules {
-    /// Decides whether a run has automatic membership changes, and draws their settings if so.
-    pub fn draw(plan: &mut Plan, rng: &mut Rng) -> Option<Self> {
-        if plan.nodes != 3 || !rng.chance(AUTOMATIC_MEMBERSHIP_CHANCE) {
-            return None;
-        }
+    /// Decides at random whether a run has automatic membership changes.
+    pub fn draw_is_enabled(plan: &Plan, rng: &mut Rng) -> bool {
+        // The rules allow three voters, so the cluster must start with three nodes.
+        plan.nodes == 3 && rng.chance(AUTOMATIC_MEMBERSHIP_CHANCE)
+    }
 
-        // Hosts 0 to 2 bootstrap the cluster. Hosts 3 and 4 join later, and can replace voters.
-        plan.spares = 2;
+    /// Draws the settings of the automatic membership changes.
+    pub fn draw(rng: &mut Rng) -> Self {
+        // Hosts 0 to 2 start as voters, so only a host that joins later can be kept from voting.
         let first_joiner = 3;
-        Some(Self {
-            ineligible_host: rng.chance(INELIGIBLE_HOST_CHANCE).then_some(first_joiner),
+        Self {
+            never_voting_host: rng.chance(INELIGIBLE_HOST_CHANCE).then_some(first_joiner),
             failure_timeout_ms: rng.pick(&FAILURE_TIMEOUTS_MS),
             has_two_racks: rng.chance(TWO_RACKS_CHANCE),
             voters_max: 3,
-        })
+        }
     }
 
     /// Returns true if a host may become a voter.
     pub fn is_eligible(&self, host: u8) -> bool {
-        self.ineligible_host != Some(host)
+        self.never_voting_host != Some(host)
     }
 
     /// Returns the failure domain of a host.
@@ -131,7 +132,8 @@ impl MembershipRules {
         let voter_hosts = status.voters.iter().filter_map(|id| member_hosts.get(id).copied());
         let voter_hosts: Vec<u8> = voter_hosts.collect();
         let non_voters = member_hosts.keys().filter(|id| !status.voters.contains(id));
-        status.voters.len() == voter_count
+        let are_all_voters_members = voter_hosts.len() == status.voters.len();
+        are_all_voters_members
             && voter_hosts.len() == voter_count
             && self.count_domains(&voter_hosts) == domain_count
             && status.learners.iter().eq(non_voters)
@@ -223,7 +225,7 @@ impl Run {
         // Wait long enough for the leader to contact every host, and for a failure timeout to pass.
         let end_us = now_us() + rules.failure_timeout_ms * 1_000 + TIME_TO_REACH_HOST_US;
         while now_us() < end_us {
-            self.advance_time_slot().await?;
+            self.run_cluster_briefly().await?;
         }
         if self.membership.voters == voters_before {
             return Ok(());
@@ -255,7 +257,7 @@ impl Run {
     /// Records which node runs on a host.
     pub(super) fn observe_node(&mut self, host_index: u8, id: RaftId) {
         let incarnation = self.shared.lock().host(host_index).incarnation();
-        self.membership.nodes.insert(incarnation, id);
+        self.membership.raft_ids.insert(incarnation, id);
     }
 
     /// Checks the membership that a leader reports, and compares it with the last observed one.
@@ -382,14 +384,21 @@ impl Run {
     /// Returns true if a node and the network have worked for so long that the leader has certainly
     /// reached the node.
     fn is_reachable(&self, id: RaftId) -> bool {
-        // The host may run another node by now, because its disks were replaced.
-        let monitor = &self.membership;
-        let host = monitor.member_hosts[&id];
-        let incarnation = self.shared.lock().host(host).incarnation();
-        let is_current_node = monitor.nodes.get(&incarnation) == Some(&id);
+        let MembershipMonitor {
+            member_hosts,
+            raft_ids,
+            running_since_us,
+            last_network_fault_us,
+            ..
+        } = &self.membership;
 
-        let Some(running_since_us) = monitor.running_since_us.get(&host) else { return false };
-        let undisturbed_since_us = monitor.last_network_fault_us.max(*running_since_us);
+        // The host may run a node with another id by now, because its disks were replaced.
+        let host = member_hosts[&id];
+        let current_node = self.shared.lock().host(host).incarnation();
+        let is_current_node = raft_ids.get(&current_node) == Some(&id);
+
+        let Some(&running_since_us) = running_since_us.get(&host) else { return false };
+        let undisturbed_since_us = running_since_us.max(*last_network_fault_us);
         is_current_node && undisturbed_since_us + TIME_TO_REACH_HOST_US < now_us()
     }
 }

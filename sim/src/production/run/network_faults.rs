@@ -42,6 +42,8 @@ impl Run {
 
         let duration_ms = self.draw_ms(PARTITION_MS);
         let closes_connections = self.rng.chance(CLOSING_PARTITION_CHANCE);
+
+        // Log a line such as "partition of n0, n2 from the others for 900 ms; connections close".
         let names = group.into_iter().map(endpoint_name).collect::<Vec<_>>().join(", ");
         let direction = if is_one_way { "to the others" } else { "from the others" };
         let effect = if closes_connections { "connections close" } else { "connections stay open" };
@@ -51,7 +53,8 @@ impl Run {
             self.proxy.cut(links.clone());
         }
 
-        // Partitions can overlap, so each needs an id by which it is ended.
+        // Partitions can overlap, so each needs an id by which it is ended. The number of scheduled
+        // events is unique, because each partition schedules its end.
         let partition_id = self.scheduled_count;
         self.blocked_links.insert(partition_id, links);
         self.update_blocked_links();
@@ -88,7 +91,7 @@ impl Run {
     /// Breaks connections between a host and a random peer: either all of them at once, or one in
     /// the middle of its stream.
     pub(super) fn break_connections(&mut self, kind: FaultKind, host: Endpoint) {
-        let (peer, _) = self.draw_endpoint();
+        let (peer, _peer_process) = self.draw_endpoint();
         if peer == host {
             return;
         }
@@ -105,6 +108,7 @@ impl Run {
             self.shared.lock().record_fault(kind, Some(host), details);
             self.proxy.cut([link, link.reversed()].into());
         } else {
+            debug_assert_eq!(kind, FaultKind::TruncateConnection);
             let details = format_args!("a connection from {from} to {to} after {bytes} bytes");
             self.shared.lock().record_fault(kind, Some(host), details);
             self.proxy.truncate_after(link, usize::try_from(bytes).expect("the limit is small"));

@@ -22,9 +22,9 @@ const REPORTED_OPERATIONS_MAX: usize = 5;
 /// Number of election timeouts within which a leader must be elected after all faults are repaired.
 const ELECTION_TIMEOUTS: u32 = 10;
 /// Number of attempts that a client gets to learn an outcome once all faults are repaired.
-const RESOLVE_ATTEMPTS: u32 = 3;
+const OUTCOME_QUERIES_MAX: u32 = 3;
 /// Time allowed for the pauses between a client's attempts to learn the outcome of a write.
-const RESOLVE_BACKOFF_ALLOWANCE: Duration = Duration::from_secs(5);
+const TIME_FOR_BACKOFFS: Duration = Duration::from_secs(5);
 /// Time within which all nodes must reach the same state once all faults are repaired.
 ///
 /// The time is generous, because entries expire meanwhile and clocks differ.
@@ -41,6 +41,9 @@ const WATCHES_CATCH_UP: Promise = Promise {
     sentence: "every watch receives all changes soon after all faults are repaired",
 };
 
+/// Number of a change to the cluster's data. Later changes have higher revisions.
+type Revision = u64;
+
 impl Run {
     /// Waits for some election timeouts, and checks that the members then have a common leader.
     pub(super) async fn expect_leader(&mut self) -> Result<(), Violation> {
@@ -48,7 +51,7 @@ impl Run {
         let wait = election_timeout * ELECTION_TIMEOUTS;
         let deadline = now() + wait;
         while now() < deadline {
-            self.advance_time_slot().await?;
+            self.run_cluster_briefly().await?;
         }
         if self.common_leader().await.is_none() {
             let leaders = self.describe_leaders().await;
@@ -93,11 +96,11 @@ impl Run {
 
     /// Waits until every operation of the clients has a known outcome.
     pub(super) async fn expect_known_outcomes(&mut self) -> Result<(), Violation> {
-        // A client may need several attempts, and each may take the full timeout.
-        let attempt_timeout = Duration::from_millis(self.shared.lock().client_timeout_ms());
-        let deadline = now() + attempt_timeout * RESOLVE_ATTEMPTS + RESOLVE_BACKOFF_ALLOWANCE;
+        // A client may ask several times for an outcome, and each query may take the full timeout.
+        let query_timeout = Duration::from_millis(self.shared.lock().client_timeout_ms());
+        let deadline = now() + query_timeout * OUTCOME_QUERIES_MAX + TIME_FOR_BACKOFFS;
         while self.shared.lock().clients.pending() > 0 {
-            self.advance_time_slot().await?;
+            self.run_cluster_briefly().await?;
             if now() > deadline {
                 return Err(self.unresolved_operations());
             }
@@ -118,7 +121,7 @@ impl Run {
 
     /// Waits until all membership changes are complete, and all members have the same state.
     /// Returns the revision of that state.
-    pub(super) async fn expect_equal_members(&mut self) -> Result<u64, Violation> {
+    pub(super) async fn expect_equal_state_machines(&mut self) -> Result<Revision, Violation> {
         // With automatic membership changes, allow extra time for the leader to replace voters.
         let rules = self.shared.lock().membership_rules;
         let failure_timeout =
@@ -126,9 +129,9 @@ impl Run {
         let voter_replacement_time = failure_timeout * FAILURE_TIMEOUTS_TO_REPLACE_VOTERS;
         let deadline = now() + SETTLE_TIME + voter_replacement_time;
         loop {
-            self.advance_time_slot().await?;
+            self.run_cluster_briefly().await?;
             if let Some(cluster) = self.settled_cluster().await
-                && cluster.has_equal_members
+                && cluster.has_equal_state_machines
             {
                 let MemberStatus { raft, digest, revision, .. } = cluster.leader;
                 let text = format_args!(
@@ -182,11 +185,11 @@ impl Run {
     /// Waits until the watches of all remote clients have received every change up to `revision`.
     pub(super) async fn expect_watches_to_catch_up(
         &mut self,
-        revision: u64,
+        revision: Revision,
     ) -> Result<(), Violation> {
         let deadline = now() + WATCH_TIME;
         loop {
-            self.advance_time_slot().await?;
+            self.run_cluster_briefly().await?;
             let result = self.check_watches_caught_up(revision);
             if result.is_ok() || now() > deadline {
                 return result;
@@ -195,7 +198,7 @@ impl Run {
     }
 
     /// Checks that every watch has received the change with the cluster's latest revision.
-    fn check_watches_caught_up(&self, cluster_revision: u64) -> Result<(), Violation> {
+    fn check_watches_caught_up(&self, cluster_revision: Revision) -> Result<(), Violation> {
         for (watch_id, last_version) in &self.shared.lock().watch_versions {
             let received = match last_version {
                 Some(Version::Numbered { revision, .. }) if *revision >= cluster_revision => {

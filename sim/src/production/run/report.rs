@@ -13,7 +13,7 @@ use super::setup::draw_settings;
 use super::{FaultKind, Run};
 use crate::invariants::Violation;
 use crate::names::NodeName;
-use crate::panics;
+use crate::panics::{self, process as last_panicked_process};
 use crate::production::hosts::{Host, Incarnation, ProcessState};
 use crate::production::replica_checker::ReplicaCounts;
 use crate::production::state::{RunState, SharedState, now};
@@ -37,7 +37,7 @@ pub(in crate::production) struct Report {
     pub real_time: Duration,
     /// Number of injected faults of each kind.
     pub faults: BTreeMap<FaultKind, u64>,
-    pub replicas: ReplicaCounts,
+    pub replica_counts: ReplicaCounts,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
 }
@@ -110,12 +110,13 @@ fn with_deterministic_channels<T>(seed: u64, simulate: impl FnOnce() -> T) -> T 
 fn report_panic_during_setup(panic: &(dyn Any + Send)) -> Report {
     Report {
         result: Err(panics::violation(panic, None)),
+        // The run has no events and no nodes yet, so the details of the failure are empty.
         failure: Some(Failure::default()),
         hash: 0,
         simulated: Duration::ZERO,
         real_time: Duration::ZERO,
         faults: BTreeMap::new(),
-        replicas: ReplicaCounts::default(),
+        replica_counts: ReplicaCounts::default(),
         demoted_voters: 0,
     }
 }
@@ -124,14 +125,16 @@ fn report_panic_during_setup(panic: &(dyn Any + Send)) -> Report {
 fn report_panic(panic: &(dyn Any + Send), shared: &SharedState) -> Report {
     // Name the host in whose process the panic happened.
     let mut state = shared.lock_after_panic();
-    let panicked_process = panics::process();
+    let panicked_process = last_panicked_process();
     let host = state.hosts.iter().find(|host| Some(host.process) == panicked_process);
     let violation = panics::violation(panic, host.map(|host| host.index));
 
     // The simulated clock is gone, so take the time of the last event as the time of the panic.
     let end = Duration::from_micros(state.event_log.last_time().at_us);
     let report = state.report(Err(violation), end);
-    state.free_memory();
+
+    // Leaked tasks may keep the state alive, so do not rely on dropping it.
+    state.free_large_buffers();
     report
 }
 
@@ -146,7 +149,7 @@ impl Run {
 
         let mut state = self.shared.lock();
         let report = state.report(result, now());
-        state.free_memory();
+        state.free_large_buffers();
         report
     }
 }
@@ -155,7 +158,7 @@ impl RunState {
     /// Returns the report of the run, which has ended at this simulated time.
     fn report(&self, result: Result<Summary, Violation>, end: Duration) -> Report {
         // Replace the long node ids by names such as `n1` in all texts.
-        let replacements = self.replacements();
+        let replacements = self.text_substitutions();
         let result = result.map_err(|violation| Violation {
             details: replacements.apply(&violation.details),
             ..violation
@@ -167,12 +170,13 @@ impl RunState {
             let nodes = host_texts.map(|text| replacements.apply(&text)).collect();
             let end_us =
                 u64::try_from(end.as_micros()).expect("the simulated time fits into 64 bits");
+            let is_from_final_history_check = self.is_checking_history;
             self.event_log.failure_report(
                 violation,
                 end_us,
                 &replacements,
                 nodes,
-                self.is_checking_history,
+                is_from_final_history_check,
             )
         });
         Report {
@@ -183,15 +187,16 @@ impl RunState {
             // The caller measures the real time.
             real_time: Duration::ZERO,
             faults: self.fault_counts.clone(),
-            replicas: self.replica_checker.counts,
+            replica_counts: self.replica_checker.counts,
             demoted_voters: self.demoted_voters,
         }
     }
 
     /// Returns the replacements that make a report readable, such as host names for node ids.
-    fn replacements(&self) -> Replacements {
+    fn text_substitutions(&self) -> Replacements {
+        // Map each Raft id to the name of its host.
         let mut names = BTreeMap::new();
-        for (id, &Incarnation { host_index, replaced_disks }) in &self.members {
+        for (id, &Incarnation { host_index, replaced_disks }) in &self.node_hosts {
             // A host that has lost its disks runs a new node with another id: `n1 (disk 2)`.
             let name = match replaced_disks {
                 0 => NodeName(host_index).to_string(),
@@ -236,31 +241,34 @@ mod tests {
     use super::*;
     use crate::production::state::spawn_in;
 
-    /// Makes the process of n1 panic after five simulated seconds.
-    fn panic_later(shared: &SharedState) {
+    const PANIC_MESSAGE: &str = "index 7 is missing";
+
+    fn panic_on_n1_after_five_seconds(shared: &SharedState) {
         let (client_process, process) = {
             let state = shared.lock();
             (state.client_process, state.hosts[1].process)
         };
         spawn_in(client_process, async move {
             sleep(Duration::from_secs(5)).await;
-            spawn_in(process, async { panic!("index 7 is missing") });
+            spawn_in(process, async { panic!("{PANIC_MESSAGE}") });
         });
     }
 
     #[test]
     fn report_of_a_panic_shows_its_node_with_events_and_states() {
-        // Silence the expected panic, and restore the hook so that failed assertions are printed.
+        // Silence the expected panic.
         panics::quiet_panics();
         let seed = 3;
         let trace_filter = None;
-        let report = run_prepared(seed, trace_filter, panic_later);
+        let report = run_prepared(seed, trace_filter, panic_on_n1_after_five_seconds);
+
+        // Taking the silent hook restores the default hook, which prints failed assertions.
         drop(std::panic::take_hook());
 
         let violation = report.result.expect_err("the process panics");
         assert_eq!(violation.name, "no panic");
         assert!(violation.details.starts_with("n1 panicked at sim/src/production/run/report.rs"));
-        assert!(violation.details.contains("index 7 is missing"), "{}", violation.details);
+        assert!(violation.details.contains(PANIC_MESSAGE), "{}", violation.details);
 
         // The report has the time of the panic (five seconds), earlier events and the node states.
         let failure = report.failure.expect("the run has failed");

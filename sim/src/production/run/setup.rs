@@ -26,17 +26,24 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
     // Keep the clients' bursts small, because real connections are slow to simulate.
     plan.burst_max = 6;
 
-    // Use small limits, so that CRDT replicas reach their tombstone limit and take snapshots.
+    // In a third of the runs, the CRDT replicas soon reach their tombstone limit.
     plan.tombstones_max = rng.pick(&[1_000_000, 1_000_000, 4]);
-    plan.record_bytes_max = rng.pick(&[4 << 10, 32 << 10]);
     plan.delete_percent = 30;
 
-    let membership_rules = MembershipRules::draw(&mut plan, &mut rng);
-    (plan, membership_rules)
+    // A replica takes a snapshot once its log records exceed this size, so keep the size small.
+    plan.record_bytes_max = rng.pick(&[4 * 1024, 32 * 1024]);
+
+    if !MembershipRules::draw_is_enabled(&plan, &mut rng) {
+        return (plan, None);
+    }
+
+    // Automatic membership changes need extra hosts that can replace voters.
+    plan.spares = 2;
+    (plan, Some(MembershipRules::draw(&mut rng)))
 }
 
 /// Returns true if the run with this seed has automatic membership changes.
-pub(in crate::production) fn has_membership_rules(seed: u64) -> bool {
+pub(in crate::production) fn has_automatic_membership(seed: u64) -> bool {
     let (_, membership_rules) = draw_settings(seed);
     membership_rules.is_some()
 }

@@ -38,7 +38,7 @@ const LEADER_PAUSE: Duration = Duration::from_millis(200);
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(2_200);
 const SLOTS_AFTER_PAUSE: u32 = 8;
 
-const SERVES_OVER_CUTS: Promise = Promise {
+const CALLS_SURVIVE_BROKEN_CONNECTIONS: Promise = Promise {
     name: "calls survive broken connections",
     sentence: "while all hosts work, a call succeeds even if its connection breaks",
 };
@@ -52,7 +52,7 @@ impl Run {
         self.check_short_pauses(elections_before).await?;
 
         // If the cluster was too small for pauses, only the broken connections can be the cause.
-        self.check_elections(elections_before, "some connections of a client broke")
+        self.check_no_election_since(elections_before, "some connections of a client broke")
     }
 
     /// Pauses the leader and then a follower, and checks that no node starts an election.
@@ -70,14 +70,14 @@ impl Run {
         for (host_index, pause) in [(leader, LEADER_PAUSE), (follower, FOLLOWER_PAUSE)] {
             self.pause_for(host_index, pause).await?;
             let cause = format!("{} paused for {pause:?}", NodeName(host_index));
-            self.check_elections(elections_before, &cause)?;
+            self.check_no_election_since(elections_before, &cause)?;
         }
         Ok(())
     }
 
     /// Checks that the number of elections is still `count_before`. `cause` describes the latest
     /// fault, for the failure report.
-    fn check_elections(&self, count_before: u64, cause: &str) -> Result<(), Violation> {
+    fn check_no_election_since(&self, count_before: u64, cause: &str) -> Result<(), Violation> {
         if self.count_elections() == count_before {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl Run {
 
         // Give the nodes time to react to the pause.
         for _ in 0..SLOTS_AFTER_PAUSE {
-            self.advance_time_slot().await?;
+            self.run_cluster_briefly().await?;
         }
         Ok(())
     }
@@ -127,8 +127,10 @@ impl Run {
             self.proxy.cut(links.collect());
             match result_receiver.await {
                 Ok(Ok(())) => {}
-                Ok(Err(details)) => return Err(SERVES_OVER_CUTS.broken(details)),
-                Err(_) => return Err(SERVES_OVER_CUTS.broken("a call has panicked")),
+                Ok(Err(details)) => return Err(CALLS_SURVIVE_BROKEN_CONNECTIONS.broken(details)),
+                Err(_) => {
+                    return Err(CALLS_SURVIVE_BROKEN_CONNECTIONS.broken("a call has panicked"));
+                }
             }
         }
         Ok(())
@@ -138,11 +140,14 @@ impl Run {
 /// Makes a write for an even `call_number`, and a read for an odd one. Neither touches the keys of
 /// the other simulated clients.
 async fn perform_call(client: &Client, call_number: u32) -> Result<(), String> {
+    // Alternate between writes and reads, so that the broken connections hit both.
     if call_number.is_multiple_of(2) {
         // Opening a client session is a write that changes no key.
         let response = client.write(Command::new(Action::OpenSession), CALL_TIMEOUT).await;
         return response.answer.map(drop).map_err(|error| format!("opening a session: {error}"));
     }
+
+    // Read from a keyspace that no other client uses. Its name is arbitrary.
     let keyspace = Keyspace::new("steady").expect("the name is valid");
     let key = QualifiedKey::new(&keyspace, &Key::new("key").expect("the key is valid"));
     let result = client.has(key, CALL_TIMEOUT).await;
