@@ -17,12 +17,14 @@ use crate::faults::{FaultKind, Rates};
 use crate::rng::Rng;
 pub use plan::{HOSTS_MAX, Plan};
 use rates::{
-    CALM, CLOCKS, CRASHES, CRDT, DISKS, ELECTIONS, EVERYTHING, FOUNDING, LAGGARDS, LOST_MAJORITY,
-    MEMBERSHIP, NETWORK, RACES, RESTARTS, TTL,
+    CALM, CLOCKS, CRASHES, CRDT, DISKS, ELECTIONS, FOUNDING, LAGGARDS, LOST_MAJORITY, MEMBERSHIP,
+    NETWORK, NON_NETWORK, RACES, RESTARTS, TTL,
 };
 
 /// Salt that is mixed into the seed of a run to draw its settings.
 const PLAN_SALT: u64 = 0x706c_616e;
+/// Smallest number of nodes that tolerates the failure of one node.
+const FAULT_TOLERANT_NODES_MIN: u64 = 3;
 
 /// Kind of simulation, such as one in which many disks fail.
 #[derive(Clone, Debug)]
@@ -48,7 +50,7 @@ impl Scenario {
             }
             Self { name, about, rates, override_defaults }
         };
-        let all_raft_faults = [NETWORK, EVERYTHING].concat();
+        let all_raft_faults = [NETWORK, NON_NETWORK].concat();
         vec![
             new("elections", "leaders change often", ELECTIONS, overrides::none),
             new("crash-recovery", "nodes crash and restart", CRASHES, overrides::none),
@@ -61,10 +63,10 @@ impl Scenario {
             new("restarts", "nodes crash in quick succession", RESTARTS, overrides::none),
             new("calm", "faults are rare", CALM, overrides::none),
             new("races", "conditional writes race", RACES, overrides::contended_keys),
-            new("lost-majority", "one node survives", LOST_MAJORITY, overrides::spare_nodes),
+            new("lost-majority", "one node survives", LOST_MAJORITY, overrides::add_spare_nodes),
             new("founding", "nodes bootstrap a cluster", FOUNDING, overrides::bootstrap),
-            new("everything", "all faults at once", &all_raft_faults, overrides::everything),
-            new("crdt", "CRDT replicas instead of Raft", CRDT, overrides::crdt_nodes),
+            new("everything", "all faults at once", &all_raft_faults, overrides::mix_all_features),
+            new("crdt", "CRDT replicas instead of Raft", CRDT, overrides::switch_to_crdt),
         ]
     }
 
@@ -90,21 +92,26 @@ impl Scenario {
 
     /// Draws the settings of a run from its seed, such as the number of clients and the timeouts.
     ///
-    /// `nodes` overrides the drawn number of nodes.
+    /// `requested_nodes` overrides the drawn number of nodes, unless the scenario needs more.
     #[must_use]
-    pub fn plan(&self, seed: u64, nodes: Option<u64>) -> Plan {
+    pub fn plan(&self, seed: u64, requested_nodes: Option<u64>) -> Plan {
         let mut rng = Rng::for_purpose(seed, PLAN_SALT);
-        let mut plan = self.draw_default_plan(nodes, &mut rng);
+        let mut plan = self.draw_default_plan(requested_nodes, &mut rng);
         (self.override_defaults)(&mut plan, &mut rng);
 
-        // The scenario may have changed the number of nodes. A request for three or more nodes wins.
-        if let Some(requested_nodes) = nodes
-            && requested_nodes >= 3
+        // Restore the requested number of nodes if the scenario has changed it. A cluster that is
+        // too small to tolerate a failure keeps the size that the scenario has chosen.
+        if let Some(nodes) = requested_nodes
+            && nodes >= FAULT_TOLERANT_NODES_MIN
         {
-            plan.nodes = requested_nodes;
+            plan.nodes = nodes;
         }
-        plan.spares = plan.spares.min(HOSTS_MAX - plan.nodes);
-        // Nodes keep either no snapshot in memory, or every snapshot.
+
+        // Spare nodes join during the run, and also need a host.
+        let free_hosts = HOSTS_MAX - plan.nodes;
+        plan.spares = plan.spares.min(free_hosts);
+
+        // Nodes keep snapshots up to this size in memory. A limit of 0 forces them to use the disk.
         plan.snapshot_kept_bytes = rng.pick(&[0, RAFT_SNAPSHOT_KEPT_BYTES]);
         plan
     }
@@ -115,17 +122,17 @@ impl Scenario {
         let link_us_min = rng.pick(&[100, 300, 1_000]);
         let disk_us_min = rng.pick(&[100, 500, 2_000]);
         Plan {
-            scenario: self.name.to_owned(),
+            // The seed of the natural (fault-free) behavior, such as message delays and keys.
             natural: rng.next(),
             nodes: nodes.unwrap_or_else(|| rng.pick(&[3, 3, 3, 3, 5, 1])),
-            spares: 0,
-            founding: 0,
             duration_ms: 60_000,
             clients: rng.between(5, 7),
+            // A client starts a burst of operations at once, and then pauses.
             burst_max: 12,
             burst_period_ms: 600,
             keys: rng.between(2, 8),
             watches: rng.between(1, 3),
+            // The longest time that a client waits for a response.
             patience_ms: rng.pick(&[2_000, 3_000, 5_000]),
             ttl_percent: rng.pick(&[0, 10, 30]),
             ttl_ms_max: rng.pick(&[300, 2_000, 8_000]),
@@ -145,12 +152,8 @@ impl Scenario {
             link_us_max: link_us_min * rng.between(2, 6),
             disk_us_min,
             disk_us_max: disk_us_min * rng.between(2, 4),
-            crdt: 0,
-            tombstones_max: 0,
-            record_bytes_max: 0,
-            delete_percent: 0,
-            key_life_ms: 0,
-            shift_ms: 0,
+            // All other settings are 0, which turns off optional features such as CRDT nodes.
+            ..Plan::zeroed(self.name.to_owned())
         }
     }
 }

@@ -2,13 +2,8 @@
 //!
 //! The order of the random draws determines the settings of each seed.
 
-use super::plan::Plan;
+use super::plan::{BootstrapMode, Plan};
 use crate::rng::Rng;
-
-// Values of `Plan::founding`.
-const BOOTSTRAP_BEFORE_RUN: u64 = 0;
-const BOOTSTRAP_IN_RUN: u64 = 1;
-const BOOTSTRAP_WITH_EXTRA_NODE: u64 = 2;
 
 /// Probability that a CRDT run lasts four minutes instead of one, in parts per million.
 const LONG_RUN_PER_MILLION: u32 = 40_000;
@@ -31,14 +26,15 @@ pub(super) fn small_segments(plan: &mut Plan, rng: &mut Rng) {
     plan.snapshot_threshold = rng.pick(&[32, 128]);
 }
 
-pub(super) fn spare_nodes(plan: &mut Plan, rng: &mut Rng) {
+/// Adds nodes that may join the cluster during the run.
+pub(super) fn add_spare_nodes(plan: &mut Plan, rng: &mut Rng) {
     plan.nodes = plan.nodes.max(3);
     plan.spares = rng.between(2, 4);
     plan.snapshot_threshold = rng.pick(&[64, 256]);
 }
 
 pub(super) fn membership_changes(plan: &mut Plan, rng: &mut Rng) {
-    spare_nodes(plan, rng);
+    add_spare_nodes(plan, rng);
     plan.snapshot_threshold = rng.pick(&[8, 16, 64]);
 }
 
@@ -55,26 +51,29 @@ pub(super) fn contended_keys(plan: &mut Plan, rng: &mut Rng) {
     plan.transact_percent = 20;
 }
 
-pub(super) fn everything(plan: &mut Plan, rng: &mut Rng) {
-    spare_nodes(plan, rng);
+pub(super) fn mix_all_features(plan: &mut Plan, rng: &mut Rng) {
+    add_spare_nodes(plan, rng);
     plan.ttl_percent = 30;
     plan.segment_bytes = rng.pick(&[4 << 10, 16 << 10]);
-    plan.founding = rng.pick(&[
-        BOOTSTRAP_BEFORE_RUN,
-        BOOTSTRAP_BEFORE_RUN,
-        BOOTSTRAP_IN_RUN,
-        BOOTSTRAP_WITH_EXTRA_NODE,
-    ]);
+
+    // In half of the runs, the cluster already exists, so that mode is listed twice.
+    plan.set_bootstrap_mode(rng.pick(&[
+        BootstrapMode::BeforeRun,
+        BootstrapMode::BeforeRun,
+        BootstrapMode::DuringRun,
+        BootstrapMode::DuringRunWithExtraNode,
+    ]));
 }
 
 pub(super) fn bootstrap(plan: &mut Plan, rng: &mut Rng) {
-    spare_nodes(plan, rng);
-    plan.founding = rng.pick(&[BOOTSTRAP_IN_RUN, BOOTSTRAP_WITH_EXTRA_NODE]);
+    add_spare_nodes(plan, rng);
+    let mode = rng.pick(&[BootstrapMode::DuringRun, BootstrapMode::DuringRunWithExtraNode]);
+    plan.set_bootstrap_mode(mode);
 }
 
 /// Switches a run from Raft nodes to CRDT nodes, and draws their settings.
-pub(super) fn crdt_nodes(plan: &mut Plan, rng: &mut Rng) {
-    plan.crdt = true.into();
+pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
+    plan.use_crdt_nodes();
     if plan.nodes < 3 {
         plan.nodes = rng.pick(&[4, 7]);
     }

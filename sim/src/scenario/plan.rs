@@ -12,6 +12,17 @@ use plimsoll::storage::StorageOptions;
 /// With this limit, a set of directed links between the nodes fits into 64 bits.
 pub const HOSTS_MAX: u64 = 8;
 
+/// When the nodes of a simulated run form their cluster. Schedule files contain these numbers.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum BootstrapMode {
+    /// The cluster already exists when the run starts.
+    BeforeRun = 0,
+    /// The nodes bootstrap the cluster during the run.
+    DuringRun = 1,
+    /// The nodes bootstrap the cluster during the run, with one more node than they expect.
+    DuringRunWithExtraNode = 2,
+}
+
 macro_rules! plan {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
         /// Settings of one simulated run, such as the number of nodes.
@@ -23,7 +34,8 @@ macro_rules! plan {
         }
 
         impl Plan {
-            const fn empty(scenario: String) -> Self {
+            /// Returns a plan in which every setting is 0.
+            pub(super) const fn zeroed(scenario: String) -> Self {
                 Self { scenario, $($name: 0,)+ }
             }
 
@@ -123,7 +135,7 @@ plan! {
 impl Plan {
     /// Parses the settings of a run from the lines of a schedule file.
     pub(crate) fn parse(lines: &[&str]) -> Result<Self, String> {
-        let mut plan = Self::empty(String::new());
+        let mut plan = Self::zeroed(String::new());
         for line in lines {
             let Some((name, value)) = line.split_once(' ') else {
                 return Err(format!("expected a setting and its value, found {line:?}"));
@@ -147,6 +159,16 @@ impl Plan {
     /// Returns true if the run simulates CRDT nodes instead of Raft nodes.
     pub(crate) const fn is_crdt(&self) -> bool {
         self.crdt > 0
+    }
+
+    /// Makes the run simulate CRDT nodes instead of Raft nodes.
+    pub(super) const fn use_crdt_nodes(&mut self) {
+        self.crdt = 1;
+    }
+
+    /// Sets whether the cluster is bootstrapped before or during the run.
+    pub(super) const fn set_bootstrap_mode(&mut self, mode: BootstrapMode) {
+        self.founding = mode as u64;
     }
 
     /// Returns the Raft options of every node.

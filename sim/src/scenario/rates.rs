@@ -168,7 +168,7 @@ pub(super) const CRDT: &[(FaultKind, RatePerMillion)] = &[
 ];
 
 /// Faults that the scenario `everything` has in addition to [`NETWORK`].
-pub(super) const EVERYTHING: &[(FaultKind, RatePerMillion)] = &[
+pub(super) const NON_NETWORK: &[(FaultKind, RatePerMillion)] = &[
     (F::Pause, 6_000),
     (F::Crash, 8_000),
     (F::CrashAll, 800),
