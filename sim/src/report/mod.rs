@@ -14,7 +14,7 @@ use crate::invariants::Violation;
 use crate::trace::SimTime;
 use crate::world::Simulated;
 use text::Replacements;
-use timeline::{Event, MentionedNumbers};
+use timeline::{Event, NumbersInViolation};
 
 /// Cause of a failed run, in text form.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,49 +37,62 @@ impl Failure {
         replacements: &Replacements,
     ) -> Self {
         let run = world.state();
+        // The trace has one note for each event of the run.
         let recorded_events = run.trace.notes();
         let events: Vec<_> = recorded_events.iter().map(Event::from).collect();
 
         // Include the events that the violation refers to, such as those of "request 17".
-        let mentioned = MentionedNumbers::in_text(&violation.details);
+        let numbers_in_violation = NumbersInViolation::in_text(&violation.details);
 
-        // Format an event only if the report shows it.
         let format_event = |position: usize| {
             let line = recorded_events[position].format_line(|payload| world.describe(payload));
+            // Replace raw timestamps by the time since the start, and shorten long values.
             replacements.apply(&line)
         };
 
         let node_states = world.overview().lines().map(str::to_owned).collect();
         let is_final_check = run.is_over;
-        Self::new(run.time(), &events, &mentioned, is_final_check, format_event, node_states)
+        Self::new(
+            run.time(),
+            &events,
+            &numbers_in_violation,
+            is_final_check,
+            format_event,
+            node_states,
+        )
     }
 
     /// Creates a failure that contains only the events that explain the violation.
     ///
-    /// See [`timeline::select`] for `mentioned` and `is_final_check`.
+    /// `is_final_check` is true if the failed check examined the whole run at its end.
     pub(crate) fn new(
         time: SimTime,
         all_events: &[Event],
-        mentioned: &MentionedNumbers,
+        numbers_in_violation: &NumbersInViolation,
         is_final_check: bool,
         format_event: impl Fn(usize) -> String,
         node_states: Vec<String>,
     ) -> Self {
-        let relevant_positions = timeline::select(all_events, mentioned, is_final_check);
+        let relevant_positions =
+            timeline::select_relevant_events(all_events, numbers_in_violation, is_final_check);
         let events = relevant_positions.into_iter().map(format_event).collect();
+
+        // Only the final check examines the whole run. The other checks examine one step.
         Self { time, is_whole_run: is_final_check, events, nodes: node_states }
     }
 
     /// Returns the text of the failure report: the violation, the relevant events and the node states.
     #[must_use]
     pub fn report(&self, run_name: &str, violation: &Violation) -> String {
+        // A check of the whole run happens at its end, so its time says nothing about the cause.
         let when = if self.is_whole_run {
             "found at the end of the run".to_owned()
         } else {
             format!("at {}", self.time)
         };
         let mut text = format!("FAILED: {run_name}, {when}\n");
-        text += &format!("violated invariant \"{}\": {}\n", violation.name, violation.sentence);
+        let invariant_description = violation.sentence;
+        text += &format!("violated invariant \"{}\": {invariant_description}\n", violation.name);
         text += &indent(violation.details.lines());
         text += "events around the violation (--trace prints all events):\n";
         text += &format!("  {:>7} {:>11} node\n", "step", "seconds");

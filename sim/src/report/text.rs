@@ -9,6 +9,8 @@ const VALUE_CHARS_MAX: usize = 24;
 const LINE_CHARS_MAX: usize = 600;
 /// Milliseconds in a day.
 const DAY_MS: u64 = 86_400_000;
+/// Numbers up to this value are counts or indexes, not Unix timestamps.
+const LARGEST_ORDINARY_NUMBER: u64 = 86_400_000;
 
 /// Replaces numbers in the report of a failed run by text that is easier to read.
 ///
@@ -35,9 +37,10 @@ impl Replacements {
     fn relative_time(&self, word: &str) -> Option<String> {
         let unix_ms: u64 = word.strip_suffix("ms").unwrap_or(word).parse().ok()?;
 
-        // Only a large number within a day of the start of the run is taken as a timestamp.
+        // A timestamp is a large number within a day of the start of the run.
         let distance_ms = unix_ms.abs_diff(self.clock_start_ms);
-        if unix_ms <= DAY_MS || distance_ms >= DAY_MS {
+        let is_timestamp = unix_ms > LARGEST_ORDINARY_NUMBER && distance_ms < DAY_MS;
+        if !is_timestamp {
             return None;
         }
         let sign = if unix_ms < self.clock_start_ms { "-" } else { "" };

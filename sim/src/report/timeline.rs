@@ -48,13 +48,17 @@ impl From<&Note> for Event {
 
 /// Numbers of the requests, steps and log indexes that the text of a violation mentions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MentionedNumbers {
+pub(crate) struct NumbersInViolation {
     requests: BTreeSet<u64>,
     steps: BTreeSet<u64>,
     log_indexes: BTreeSet<u64>,
 }
 
-impl MentionedNumbers {
+#[cfg(madsim)]
+#[deprecated(note = "renamed to `NumbersInViolation`")] // TEMPORARY
+pub(crate) type MentionedNumbers = NumbersInViolation;
+
+impl NumbersInViolation {
     /// Extracts the request numbers, step numbers and log indexes from the text of a violation.
     pub fn in_text(text: &str) -> Self {
         // Extract, for example, 17 and 120 from "request 17 found nothing at index 120".
@@ -69,8 +73,9 @@ impl MentionedNumbers {
     }
 
     /// Returns true if the violation mentions the request, log index or step of an event.
-    fn mentions(&self, event: &Event) -> bool {
-        // One step can apply hundreds of commands, so match a command only by its log index.
+    fn refer_to(&self, event: &Event) -> bool {
+        // A violation names log indexes, requests and simulation steps. One step can apply hundreds
+        // of commands, so match a command only by its log index.
         if let Some(index) = event.applied_index {
             return self.log_indexes.contains(&index);
         }
@@ -80,21 +85,21 @@ impl MentionedNumbers {
         {
             return self.requests.contains(&request);
         }
+        // Match any other event by its step, but omit minor events such as ticks and messages.
         self.steps.contains(&event.time.step) && event.importance >= Importance::Normal
     }
 }
 
 /// Selects the events that explain a violation, and returns their positions in ascending order.
 ///
-/// `mentioned` has the requests, steps and log indexes that the violation names. `is_final_check`
-/// is true if the failed check examined the whole run at its end.
-pub(crate) fn select(
+/// `is_final_check` is true if the failed check examined the whole run at its end.
+pub(crate) fn select_relevant_events(
     events: &[Event],
-    mentioned: &MentionedNumbers,
+    numbers_in_violation: &NumbersInViolation,
     is_final_check: bool,
 ) -> Vec<usize> {
-    // Select the events that the violation refers to, each with its direct effects.
-    let mentioned_positions = mentioned_positions(events, mentioned);
+    // Select the events that the violation refers to, as in "request 17", and their direct effects.
+    let mentioned_positions = mentioned_positions(events, numbers_in_violation);
     let mut selected = BTreeSet::new();
     for &position in mentioned_positions.iter().rev().take(MENTIONED_EVENTS_MAX) {
         selected.insert(position);
@@ -110,7 +115,7 @@ pub(crate) fn select(
     } else {
         RECENT_EVENTS_MAX / 2
     };
-    selected.extend(latest_positions(events, Importance::Message).take(recent_count));
+    selected.extend(latest_positions(events, Importance::Minor).take(recent_count));
 
     // Add earlier faults, restarts and leader changes, which can cause a failure much later.
     let major_events_before =
@@ -130,7 +135,7 @@ fn latest_positions(events: &[Event], importance_min: Importance) -> impl Iterat
 }
 
 /// Returns the positions of the events whose request, step or log index the violation mentions.
-fn mentioned_positions(events: &[Event], mentioned: &MentionedNumbers) -> Vec<usize> {
+fn mentioned_positions(events: &[Event], numbers_in_violation: &NumbersInViolation) -> Vec<usize> {
     let mut applied_commands = BTreeSet::new();
     let mut positions = Vec::new();
     for (position, event) in events.iter().enumerate() {
@@ -141,7 +146,8 @@ fn mentioned_positions(events: &[Event], mentioned: &MentionedNumbers) -> Vec<us
                 continue;
             }
         }
-        if mentioned.mentions(event) {
+        // Keep an event if the text of the violation names its request, log index or step.
+        if numbers_in_violation.refer_to(event) {
             positions.push(position);
         }
     }
@@ -157,13 +163,17 @@ fn effect_positions(events: &[Event], cause_position: usize) -> Vec<usize> {
         return Vec::new();
     }
 
-    // The effects of a request end with its step, or at the next request or applied command.
-    let is_effect = |event: &Event| {
+    // The simulator handles a request in one step, and records the effects right after the request.
+    let mut positions = Vec::new();
+    for (position, event) in events.iter().enumerate().skip(cause_position + 1).take(EFFECTS_MAX) {
+        let is_in_later_step = event.time.step != cause.time.step;
         let is_new_cause = event.request.is_some() || event.applied_index.is_some();
-        event.time.step == cause.time.step && !is_new_cause
-    };
-    let later_positions = cause_position + 1..events.len();
-    later_positions.take(EFFECTS_MAX).take_while(|&position| is_effect(&events[position])).collect()
+        if is_in_later_step || is_new_cause {
+            break;
+        }
+        positions.push(position);
+    }
+    positions
 }
 
 #[cfg(test)]
@@ -192,17 +202,17 @@ mod tests {
 
     #[test]
     fn events_of_mentioned_requests_are_selected_with_earlier_faults() {
-        let mentioned = MentionedNumbers::in_text("request 7 of client 2 found nothing");
+        let numbers = NumbersInViolation::in_text("request 7 of client 2 found nothing");
         let is_final_check = true;
-        let selected = select(&sample_events(), &mentioned, is_final_check);
+        let selected = select_relevant_events(&sample_events(), &numbers, is_final_check);
         assert_eq!(selected, [FAULT_STEP, REQUEST_STEP, RESPONSE_STEP]);
     }
 
     #[test]
     fn recent_events_are_added_if_a_check_fails_during_the_run() {
-        let mentioned = MentionedNumbers::in_text("request 7 of client 2 found nothing");
+        let numbers = NumbersInViolation::in_text("request 7 of client 2 found nothing");
         let is_final_check = false;
-        let selected = select(&sample_events(), &mentioned, is_final_check);
+        let selected = select_relevant_events(&sample_events(), &numbers, is_final_check);
 
         let (earlier, recent) = selected.split_at(3);
         assert_eq!(earlier, [FAULT_STEP, REQUEST_STEP, RESPONSE_STEP]);
@@ -213,7 +223,11 @@ mod tests {
     #[test]
     fn recent_events_are_selected_if_the_violation_mentions_nothing() {
         let is_final_check = true;
-        let selected = select(&sample_events(), &MentionedNumbers::default(), is_final_check);
+        let selected = select_relevant_events(
+            &sample_events(),
+            &NumbersInViolation::default(),
+            is_final_check,
+        );
 
         let (earlier, recent) = selected.split_at(1);
         assert_eq!(earlier, [FAULT_STEP]);

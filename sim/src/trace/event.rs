@@ -8,6 +8,7 @@ use std::fmt;
 use super::fault::{FaultText, Links};
 use super::message::{CrdtMessage, RaftMessage, Received, Sent, replica_name};
 use crate::faults::{Fault, FaultKind};
+use EventKind::{Hear as ReceiveCrdt, Say as SendCrdt, SayLost as SendLostCrdt, Word as Milestone};
 
 /// Event of a simulated run, with its details.
 #[derive(Clone, Copy, Debug)]
@@ -128,7 +129,7 @@ pub(crate) enum Importance {
     /// Unimportant events, which occur all the time: ticks and heartbeats.
     Routine,
     /// Events of low importance: messages between nodes.
-    Message,
+    Minor,
     /// Events of medium importance: disk operations, client requests and applied commands.
     Normal,
     /// Events of high importance: faults, starts and changes of leaders. The report of a failure also shows
@@ -138,17 +139,15 @@ pub(crate) enum Importance {
 
 impl EventKind {
     pub(crate) fn importance(&self) -> Importance {
-        let message_importance =
-            |is_routine| if is_routine { Importance::Routine } else { Importance::Message };
         match self {
             Self::Tick => Importance::Routine,
-            Self::Receive(raft_message)
-            | Self::Send(raft_message)
-            | Self::SendLost(raft_message) => message_importance(raft_message.is_routine()),
-            Self::Hear(crdt_message) | Self::Say(crdt_message) | Self::SayLost(crdt_message) => {
-                message_importance(crdt_message.is_routine())
+            Self::Receive(message) | Self::Send(message) | Self::SendLost(message) => {
+                if message.is_routine() { Importance::Routine } else { Importance::Minor }
             }
-            // A network fault that affects no link has no effect.
+            ReceiveCrdt(message) | SendCrdt(message) | SendLostCrdt(message) => {
+                if message.is_routine() { Importance::Routine } else { Importance::Minor }
+            }
+            // A network fault has no effect if its bit set of affected links is empty.
             Self::Fault(Fault { kind, set: links, .. }) | Self::FaultEnds { kind, links }
                 if kind.has_links() && Links(*links).is_empty() =>
             {
@@ -160,7 +159,7 @@ impl EventKind {
             | Self::Crash(_)
             | Self::Fault(_)
             | Self::FaultEnds { .. }
-            | Self::Word(_) => Importance::Major,
+            | Milestone(_) => Importance::Major,
             _ => Importance::Normal,
         }
     }
@@ -193,9 +192,9 @@ impl fmt::Display for EventKind {
             Self::Troubled(message, fault) => {
                 write!(f, "fault: {} ({})", FaultText(*fault), Sent(message))
             }
-            Self::Hear(message) => write!(f, "receives {}", Received(message)),
-            Self::Say(message) => write!(f, "sends {}", Sent(message)),
-            Self::SayLost(message) => write!(f, "sends {}, lost in a partition", Sent(message)),
+            ReceiveCrdt(message) => write!(f, "receives {}", Received(message)),
+            SendCrdt(message) => write!(f, "sends {}", Sent(message)),
+            SendLostCrdt(message) => write!(f, "sends {}, lost in a partition", Sent(message)),
             Self::Disturbed(message, fault) => {
                 write!(f, "fault: {} ({})", FaultText(*fault), Sent(message))
             }
@@ -230,7 +229,7 @@ impl fmt::Display for EventKind {
                 write!(f, "end of fault: {} {}", kind.as_str(), Links(*links))
             }
             Self::FaultEnds { kind, .. } => write!(f, "end of fault: {}", kind.as_str()),
-            Self::Word(word) | Self::Detail(word) => f.write_str(word),
+            Milestone(text) | Self::Detail(text) => f.write_str(text),
         }
     }
 }

@@ -126,8 +126,9 @@ impl fmt::Display for Links {
             return f.write_str("on no link");
         };
 
-        // Most faults separate two groups. Derive the groups from the links of the first sender.
+        // Most faults separate two groups. One group is the receivers of the first sender.
         let receivers = self.receivers_of(first_sender);
+        // The other group is all nodes that send to exactly these receivers.
         let senders = node_set(|node| self.receivers_of(node) == receivers);
 
         // Name only the groups if the links run exactly between them.
@@ -171,9 +172,12 @@ mod tests {
         assert_eq!(Links(outbound | inbound).to_string(), "between n0 and n1, n2");
         assert_eq!(Links(outbound | inbound | loopback).to_string(), "between n0 and n1, n2");
         assert_eq!(Links(inbound).to_string(), "from n1, n2 to n0");
-        assert_eq!(Links(outbound | link(2, 0)).to_string(), "on n0>n1, n0-n2");
         assert_eq!(Links(loopback).to_string(), "on no link");
         assert!(Links(loopback).is_empty());
         assert!(!Links(link(1, 2)).is_empty());
+
+        // Irregular links are listed one by one: `>` is a one-way link, `-` a two-way link.
+        let n2_to_n0 = link(2, 0);
+        assert_eq!(Links(outbound | n2_to_n0).to_string(), "on n0>n1, n0-n2");
     }
 }

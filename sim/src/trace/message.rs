@@ -13,13 +13,56 @@ pub struct RaftMessage {
     pub(crate) from: u8,
     pub(crate) to: u8,
     pub(crate) kind: &'static str,
-    term: u64,
-    /// Log index, or a hash of the contents if the message is a bootstrap hello.
-    index_or_hash: u64,
-    /// Commit index of a Raft message, or byte offset of a snapshot chunk.
-    commit_or_offset: u64,
-    entry_count: usize,
-    is_rejection: bool,
+    contents: Contents,
+}
+
+/// Fields of a message between Raft nodes that a trace records.
+#[derive(Clone, Copy, Debug)]
+enum Contents {
+    /// A message of the Raft protocol itself, such as an append or a vote.
+    Raft { term: u64, log_index: u64, commit_index: u64, entry_count: usize, is_rejection: bool },
+    /// A chunk of the snapshot at `log_index`, or the acknowledgement of a chunk.
+    SnapshotChunk { log_index: u64, byte_offset: u64 },
+    /// A notice that the receiver is not a member of the cluster.
+    NotMember { log_index: u64 },
+    /// A message with which nodes find each other to bootstrap a cluster.
+    BootstrapHello { hash: u64 },
+    /// A forwarded request or its rejection, of which the trace records no fields.
+    Omitted,
+}
+
+impl Contents {
+    /// Returns a cheap hash of the fields.
+    const fn fingerprint(&self) -> u64 {
+        // Shift the fields by different amounts, so that they rarely cancel out.
+        match *self {
+            Self::Raft { term, log_index, commit_index, entry_count, is_rejection } => {
+                term << 40
+                    ^ (entry_count as u64) << 32
+                    ^ log_index << 16
+                    ^ commit_index
+                    ^ is_rejection as u64
+            }
+            Self::SnapshotChunk { log_index, byte_offset } => log_index << 16 ^ byte_offset,
+            Self::NotMember { log_index } => log_index << 16,
+            Self::BootstrapHello { hash } => hash << 16,
+            Self::Omitted => 0,
+        }
+    }
+
+    /// Returns the names and values of the terms, indexes and offsets that a trace prints.
+    fn labeled_numbers(&self) -> Vec<(&'static str, u64)> {
+        match *self {
+            Self::Raft { term, log_index, commit_index, .. } => {
+                vec![("term", term), ("index", log_index), ("commit", commit_index)]
+            }
+            Self::SnapshotChunk { log_index, byte_offset } => {
+                vec![("index", log_index), ("offset", byte_offset)]
+            }
+            Self::NotMember { log_index } => vec![("index", log_index)],
+            Self::BootstrapHello { .. } | Self::Omitted => Vec::new(),
+        }
+    }
 }
 
 impl RaftMessage {
@@ -32,18 +75,8 @@ impl RaftMessage {
         }
     }
 
-    /// Returns a summary that has only a sender, a receiver and a kind.
-    const fn header_only(from: RaftId, to: RaftId, kind: &'static str) -> Self {
-        Self {
-            from: host_of(from),
-            to: host_of(to),
-            kind,
-            term: 0,
-            index_or_hash: 0,
-            commit_or_offset: 0,
-            entry_count: 0,
-            is_rejection: false,
-        }
+    const fn new(from: RaftId, to: RaftId, kind: &'static str, contents: Contents) -> Self {
+        Self { from: host_of(from), to: host_of(to), kind, contents }
     }
 
     /// Summarizes a hello, the message with which nodes find each other to bootstrap a cluster.
@@ -54,41 +87,39 @@ impl RaftMessage {
             (None, Some(_)) => "hello-of-pledged",
             (None, None) => "hello",
         };
-        let content_hash = hello_fingerprint(hello);
-        Self { index_or_hash: content_hash, ..Self::header_only(hello.member.id, to, kind) }
+        let contents = Contents::BootstrapHello { hash: hello_fingerprint(hello) };
+        Self::new(hello.member.id, to, kind, contents)
     }
 
     fn from_envelope(envelope: &Envelope) -> Self {
-        let header = Self::header_only(envelope.from, envelope.to, envelope.body.kind());
-        match &envelope.body {
-            Body::Raft(message) => Self {
+        let contents = match &envelope.body {
+            Body::Raft(message) => Contents::Raft {
                 term: message.term,
-                index_or_hash: message.index,
-                commit_or_offset: message.commit,
+                log_index: message.index,
+                commit_index: message.commit,
                 entry_count: message.entries.len(),
                 is_rejection: message.reject,
-                ..header
             },
             Body::Chunk { snapshot, offset, .. } | Body::ChunkReceived { snapshot, offset } => {
-                Self { index_or_hash: snapshot.index, commit_or_offset: *offset, ..header }
+                Contents::SnapshotChunk { log_index: snapshot.index, byte_offset: *offset }
             }
-            Body::NotMember { index } => Self { index_or_hash: *index, ..header },
-            Body::Forward { .. } | Body::ForwardChange { .. } | Body::Decline { .. } => header,
-        }
+            Body::NotMember { index } => Contents::NotMember { log_index: *index },
+            Body::Forward { .. } | Body::ForwardChange { .. } | Body::Decline { .. } => {
+                Contents::Omitted
+            }
+        };
+        Self::new(envelope.from, envelope.to, envelope.body.kind(), contents)
     }
 
     /// Returns a cheap hash of the message, which serves to check that two runs are equal.
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
+        // The length of the kind's name is a cheap substitute for a hash of that name.
+        let kind_hash = self.kind.len() as u64;
+
         // Shift the fields by different amounts, so that they rarely cancel out.
-        let header =
-            (self.from as u64) << 60 | (self.to as u64) << 56 | (self.kind.len() as u64) << 50;
-        header
-            ^ self.term << 40
-            ^ (self.entry_count as u64) << 32
-            ^ self.index_or_hash << 16
-            ^ self.commit_or_offset
-            ^ self.is_rejection as u64
+        let header = (self.from as u64) << 60 | (self.to as u64) << 56 | kind_hash << 50;
+        header ^ self.contents.fingerprint()
     }
 
     /// Returns true for messages that nodes exchange all the time and that rarely explain a failure.
@@ -98,29 +129,21 @@ impl RaftMessage {
 
     /// Appends the nonzero fields of the message to its name, as in `append: term 4, index 120`.
     fn write_contents(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A hello (bootstrap message) has no term, index or entries.
-        if self.kind.starts_with("hello") {
-            return Ok(());
-        }
-        let is_snapshot_chunk = self.kind.starts_with("chunk");
-        let fields = [
-            ("term", self.term),
-            ("index", self.index_or_hash),
-            (if is_snapshot_chunk { "offset" } else { "commit" }, self.commit_or_offset),
-        ];
         let mut parts = Vec::new();
-        for (name, value) in fields {
-            if value > 0 {
-                parts.push(format!("{name} {value}"));
+        for (label, number) in self.contents.labeled_numbers() {
+            if number > 0 {
+                parts.push(format!("{label} {number}"));
             }
         }
-        match self.entry_count {
-            0 => {}
-            1 => parts.push("1 entry".to_owned()),
-            count => parts.push(format!("{count} entries")),
-        }
-        if self.is_rejection {
-            parts.push("rejected".to_owned());
+        if let Contents::Raft { entry_count, is_rejection, .. } = self.contents {
+            match entry_count {
+                0 => {}
+                1 => parts.push("1 entry".to_owned()),
+                count => parts.push(format!("{count} entries")),
+            }
+            if is_rejection {
+                parts.push("rejected".to_owned());
+            }
         }
         if parts.is_empty() { Ok(()) } else { write!(f, ": {}", parts.join(", ")) }
     }
@@ -146,20 +169,28 @@ pub struct CrdtMessage {
 }
 
 impl CrdtMessage {
+    /// Returns the header fields in the order that [`Self::numbers`] describes.
+    const fn header_fields(&self) -> [u64; 4] {
+        self.numbers
+    }
+
     /// Returns a cheap hash of the message, which serves to check that two runs are equal.
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
         let (from, to) = self.link;
-        let [incarnation, member_list_version, exchange_id, part] = self.numbers;
+        let [sender_incarnation, member_list_version, sync_id, position_in_sync] =
+            self.header_fields();
+        // The length of the kind's name is a cheap substitute for a hash of that name.
+        let kind_hash = self.kind.len() as u64;
 
         // Shift the fields by different amounts, so that they rarely cancel out.
         let header = (from as u64) << 60 | (to as u64) << 56 | self.bytes as u64;
         header
-            ^ (self.kind.len() as u64) << 50
-            ^ incarnation << 40
+            ^ kind_hash << 50
+            ^ sender_incarnation << 40
             ^ member_list_version << 32
-            ^ exchange_id << 24
-            ^ part << 20
+            ^ sync_id << 24
+            ^ position_in_sync << 20
     }
 
     /// Returns true for messages that nodes exchange all the time and that rarely explain a failure.
@@ -169,16 +200,17 @@ impl CrdtMessage {
 
     /// Appends the header fields and the size of the message to its name, after a colon.
     fn write_contents(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [incarnation, member_list_version, exchange_id, part] = self.numbers;
+        // The incarnation identifies one life of the sender's replica.
+        let [incarnation, member_list_version, sync_id, position_in_sync] = self.header_fields();
         f.write_str(": ")?;
         // SWIM (failure detection) messages concern the node, not one of its replicas.
         if self.kind != "swim" {
             let replica = replica_name(self.is_durable);
             write!(f, "{replica}, incarnation {incarnation}, member list {member_list_version}, ")?;
         }
-        let is_anti_entropy_exchange = exchange_id > 0;
-        if is_anti_entropy_exchange {
-            write!(f, "exchange {exchange_id}, part {part}, ")?;
+        // Two replicas sync their data in an exchange of numbered messages. Other messages have id 0.
+        if sync_id > 0 {
+            write!(f, "exchange {sync_id}, part {position_in_sync}, ")?;
         }
         write!(f, "{} bytes", self.bytes)
     }

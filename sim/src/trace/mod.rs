@@ -17,6 +17,7 @@ pub use message::{CrdtMessage, RaftMessage};
 use crate::names::NodeName;
 #[allow(deprecated)]
 pub use crate::old_names::{Said, Saying, What};
+use EventKind::Ask as ClientRequest;
 
 /// Maximum number of events in a trace; the oldest are dropped first.
 ///
@@ -73,14 +74,18 @@ pub struct Note {
 }
 
 impl Note {
+    const fn kind(&self) -> &EventKind {
+        &self.what
+    }
+
     /// Returns the event as a line of text, followed by the contents of its request or command.
     pub(crate) fn format_line(
         &self,
         look_up_contents: impl FnOnce(Payload) -> Option<String>,
     ) -> String {
         // An event stores only a request number or a log index, so look up the contents.
-        let contents = match self.what {
-            EventKind::Ask { request } => look_up_contents(Payload::Request(request)),
+        let contents = match *self.kind() {
+            ClientRequest { request } => look_up_contents(Payload::Request(request)),
             EventKind::Apply { index, .. } => look_up_contents(Payload::Command(index)),
             _ => None,
         };
@@ -94,7 +99,7 @@ impl Note {
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = SimTime { step: self.step, at_us: self.at_us };
-        f.write_str(&event_line(time, self.node, &self.what.to_string()))
+        f.write_str(&event_line(time, self.node, &self.kind().to_string()))
     }
 }
 
@@ -128,7 +133,7 @@ impl Filter {
 /// Record of the last events of a run, oldest first.
 #[derive(Debug)]
 pub struct Trace {
-    notes: VecDeque<Note>,
+    events: VecDeque<Note>,
     print_filter: Option<Filter>,
 }
 
@@ -136,7 +141,7 @@ impl Trace {
     /// Creates an empty trace. Events that match `print_filter` are also printed as they occur.
     #[must_use]
     pub fn new(print_filter: Option<Filter>) -> Self {
-        Self { notes: VecDeque::new(), print_filter }
+        Self { events: VecDeque::new(), print_filter }
     }
 
     /// Records an event, and prints it if the filter selects it.
@@ -144,26 +149,28 @@ impl Trace {
     /// Only a printed event needs `look_up_contents`, which describes its request or command.
     pub(crate) fn record(
         &mut self,
-        note: Note,
+        event: Note,
         look_up_contents: impl FnOnce(Payload) -> Option<String>,
     ) {
-        if self.notes.len() == EVENTS_MAX {
-            self.notes.pop_front();
+        if self.events.len() == EVENTS_MAX {
+            self.events.pop_front();
         }
-        self.notes.push_back(note);
-        if self.print_filter.is_some_and(|filter| filter.selects(note.step, note.node)) {
-            println!("{}", note.format_line(look_up_contents));
+        self.events.push_back(event);
+
+        if self.print_filter.is_some_and(|filter| filter.selects(event.step, event.node)) {
+            // An event stores only the number of its request or command, so look up the contents.
+            println!("{}", event.format_line(look_up_contents));
         }
     }
 
     pub(crate) const fn notes(&self) -> &VecDeque<Note> {
-        &self.notes
+        &self.events
     }
 
     /// Returns the latest events as text, oldest first.
     #[must_use]
     pub fn newest(&self) -> Vec<String> {
-        let first = self.notes.len().saturating_sub(NEWEST_MAX);
-        self.notes.range(first..).map(Note::to_string).collect()
+        let first = self.events.len().saturating_sub(NEWEST_MAX);
+        self.events.range(first..).map(Note::to_string).collect()
     }
 }
