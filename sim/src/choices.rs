@@ -19,9 +19,10 @@ use crate::faults::Fault;
 use crate::names::{NodeName, parse_node};
 use crate::rng::{Rng, mix};
 use crate::scenario::Plan;
+use Subject::{Joint as MembershipChange, Slot as TimeSlot};
 
-/// Version of the schedule file format.
-const FORMAT_VERSION: u32 = 1;
+/// First line of a schedule file. The number is the version of the file format.
+const FILE_HEADER: &str = "plimsoll schedule 1";
 
 /// Identifies what a random choice is about: one message, operation, node start or time slot.
 ///
@@ -74,14 +75,14 @@ impl Subject {
     /// Packs the subject into a unique 64-bit id, which seeds its random choices.
     #[must_use]
     pub const fn id(self) -> u64 {
-        // Each variant has its own tag, so that different subjects never share an id.
+        // `n` numbers the messages, operations and so on. The tag keeps the variants' ids apart.
         let (tag, node_or_client, receiver, n) = match self {
             Self::Message { from, to, n } => (1, from, to, n),
             Self::Operation { client, n } => (2, client, 0, n),
             Self::File { node, n } => (3, node, 0, n),
             Self::Start { node, n } => (4, node, 0, n),
-            Self::Slot { n } => (5, 0, 0, n),
-            Self::Joint { n } => (6, 0, 0, n),
+            TimeSlot { n } => (5, 0, 0, n),
+            MembershipChange { n } => (6, 0, 0, n),
         };
         (tag as u64) << 56 | (node_or_client as u64) << 48 | (receiver as u64) << 40 | n as u64
     }
@@ -89,7 +90,7 @@ impl Subject {
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Write the key of a line in a schedule file, such as `message n0>n2 17`.
+        // Write where a fault strikes, such as `message n0>n2 17`. `n` is a sequence number.
         match self {
             Self::Message { from, to, n } => {
                 write!(f, "message {}>{} {n}", NodeName(*from), NodeName(*to))
@@ -97,8 +98,8 @@ impl fmt::Display for Subject {
             Self::Operation { client, n } => write!(f, "operation {client} {n}"),
             Self::File { node, n } => write!(f, "file {} {n}", NodeName(*node)),
             Self::Start { node, n } => write!(f, "start {} {n}", NodeName(*node)),
-            Self::Slot { n } => write!(f, "slot {n}"),
-            Self::Joint { n } => write!(f, "joint {n}"),
+            TimeSlot { n } => write!(f, "slot {n}"),
+            MembershipChange { n } => write!(f, "joint {n}"),
         }
     }
 }
@@ -109,7 +110,7 @@ impl FromStr for Subject {
     /// Parses a subject such as `message n0>n2 17` (message 17 from node 0 to node 2).
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = || format!("{text:?} is not a fault target, such as `message n0>n2 17`");
-        let parse_node = |word: &str| parse_node(word).map_err(|_| invalid());
+        let node_index = |word: &str| parse_node(word).map_err(|_| invalid());
 
         // The last word is a sequence number.
         let mut words: Vec<_> = text.split_whitespace().collect();
@@ -117,15 +118,15 @@ impl FromStr for Subject {
         match words[..] {
             ["message", link] => {
                 let (from, to) = link.split_once('>').ok_or_else(invalid)?;
-                Ok(Self::Message { from: parse_node(from)?, to: parse_node(to)?, n })
+                Ok(Self::Message { from: node_index(from)?, to: node_index(to)?, n })
             }
             ["operation", client] => {
                 Ok(Self::Operation { client: client.parse().map_err(|_| invalid())?, n })
             }
-            ["file", node] => Ok(Self::File { node: parse_node(node)?, n }),
-            ["start", node] => Ok(Self::Start { node: parse_node(node)?, n }),
-            ["slot"] => Ok(Self::Slot { n }),   // time slot
-            ["joint"] => Ok(Self::Joint { n }), // membership change
+            ["file", node] => Ok(Self::File { node: node_index(node)?, n }),
+            ["start", node] => Ok(Self::Start { node: node_index(node)?, n }),
+            ["slot"] => Ok(TimeSlot { n }),
+            ["joint"] => Ok(MembershipChange { n }),
             _ => Err(invalid()),
         }
     }
@@ -140,12 +141,22 @@ pub struct Schedule {
     pub deviations: BTreeMap<Subject, Fault>,
 }
 
+impl Schedule {
+    const fn new(plan: Plan, faults: BTreeMap<Subject, Fault>) -> Self {
+        Self { plan, deviations: faults }
+    }
+
+    /// Returns the faults that were injected in the recorded run.
+    pub(crate) const fn faults(&self) -> &BTreeMap<Subject, Fault> {
+        &self.deviations
+    }
+}
+
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { plan, deviations: faults } = self;
-        writeln!(f, "plimsoll schedule {FORMAT_VERSION}")?;
-        write!(f, "{plan}")?;
-        for (subject, fault) in faults {
+        writeln!(f, "{FILE_HEADER}")?;
+        write!(f, "{}", self.plan)?;
+        for (subject, fault) in self.faults() {
             writeln!(f, "{subject}: {fault}")?;
         }
         Ok(())
@@ -159,9 +170,8 @@ impl FromStr for Schedule {
     fn from_str(text: &str) -> Result<Self, String> {
         let is_content = |line: &&str| !line.is_empty() && !line.starts_with('#');
         let mut lines = text.lines().map(str::trim).filter(is_content);
-        let header = format!("plimsoll schedule {FORMAT_VERSION}");
-        if lines.next() != Some(&header) {
-            return Err(format!("a schedule file must begin with `{header}`"));
+        if lines.next() != Some(FILE_HEADER) {
+            return Err(format!("a schedule file must begin with `{FILE_HEADER}`"));
         }
 
         let mut setting_lines = Vec::new();
@@ -174,7 +184,7 @@ impl FromStr for Schedule {
                 setting_lines.push(line);
             }
         }
-        Ok(Self { plan: Plan::parse(&setting_lines)?, deviations: faults })
+        Ok(Self::new(Plan::parse(&setting_lines)?, faults))
     }
 }
 
@@ -240,9 +250,12 @@ impl Choices {
         subject: Subject,
         draw: impl FnOnce(&mut Rng) -> Option<Fault>,
     ) -> Option<Fault> {
+        // The subject is the message, operation or time slot that the fault would hit.
         let fault = match &mut self.fault_mode {
             FaultMode::Random { seed } => {
-                let mut rng = Rng::for_purpose(mix(*seed), subject.id());
+                // Each subject has its own generator, so earlier draws do not affect this draw.
+                let hashed_seed = mix(*seed);
+                let mut rng = Rng::for_purpose(hashed_seed, subject.id());
                 draw(&mut rng)?
             }
             FaultMode::Replay { remaining } => remaining.remove(&subject)?,
@@ -282,7 +295,7 @@ mod tests {
     use crate::scenario::Scenario;
 
     /// Time slot in which a node of the sample schedule crashes.
-    const SLOT_WITH_CRASH: Subject = Subject::Slot { n: 30 };
+    const CRASH_TIME_SLOT: Subject = TimeSlot { n: 30 };
 
     /// Returns a schedule with five arbitrary faults.
     fn sample_schedule() -> Schedule {
@@ -292,14 +305,16 @@ mod tests {
         let pause = Fault { for_ms: 5, ..Fault::new(FaultKind::Pause) };
         // The values are arbitrary. The negative amount tests that the sign is parsed.
         let crash = Fault { node: 2, for_ms: 300, amount: -3, ..Fault::new(FaultKind::Crash) };
+
+        // Pair each fault with the place where it strikes, such as message number 17 from node 0.
         let faults = [
             (Subject::Message { from: 0, to: 2, n: 17 }, Fault::new(FaultKind::Drop)),
             (Subject::Operation { client: 3, n: 4 }, Fault::new(FaultKind::Drop)),
             (Subject::File { node: 1, n: 9 }, sync_error),
             (Subject::Start { node: 1, n: 2 }, pause),
-            (SLOT_WITH_CRASH, crash),
+            (CRASH_TIME_SLOT, crash),
         ];
-        Schedule { plan, deviations: faults.into() }
+        Schedule::new(plan, faults.into())
     }
 
     #[test]
@@ -328,19 +343,19 @@ mod tests {
     #[test]
     fn recorded_fault_is_replayed_and_unused_ones_are_counted() {
         let schedule = sample_schedule();
-        let recorded_crash = schedule.deviations[&SLOT_WITH_CRASH];
-        let slot_without_fault = Subject::Slot { n: 31 };
+        let recorded_crash = schedule.faults()[&CRASH_TIME_SLOT];
+        let slot_without_fault = TimeSlot { n: 31 };
         let mut choices = Choices::replay(&schedule);
         let never_draw = |_: &mut Rng| panic!("a replay draws no faults");
 
-        // Replay one of the five recorded faults.
-        assert_eq!(choices.choose_fault(SLOT_WITH_CRASH, never_draw), Some(recorded_crash));
+        // Replay one of the five recorded faults. The four unused faults count as skipped.
+        assert_eq!(choices.choose_fault(CRASH_TIME_SLOT, never_draw), Some(recorded_crash));
         assert_eq!(choices.choose_fault(slot_without_fault, never_draw), None);
         assert_eq!(choices.faults().len(), 1);
         assert_eq!(choices.skipped(), 4);
 
         // Withdraw the crash, as if the node were already down.
-        choices.skip(SLOT_WITH_CRASH);
+        choices.skip(CRASH_TIME_SLOT);
         assert_eq!(choices.faults().len(), 0);
         assert_eq!(choices.skipped(), 5);
     }
@@ -349,8 +364,8 @@ mod tests {
     fn random_choices_do_not_depend_on_their_order() {
         const SEED: u64 = 5;
         const FAULT_SEED: u64 = 6;
-        let first_slot = Subject::Slot { n: 1 };
-        let second_slot = Subject::Slot { n: 2 };
+        let first_slot = TimeSlot { n: 1 };
+        let second_slot = TimeSlot { n: 2 };
         let draw_pause = |rng: &mut Rng| {
             let random_ms = rng.between(1, 1_000_000);
             Some(Fault::new(FaultKind::Pause).lasting(random_ms))

@@ -40,15 +40,15 @@ const EXIT_CANNOT_START: u8 = 2;
 )]
 pub(crate) struct Args {
     /// Run this one seed.
-    #[arg(long, conflicts_with_all = ["seeds", "replay"])]
-    seed: Option<u64>,
+    #[arg(long = "seed", value_name = "SEED", conflicts_with_all = ["seed_count", "replay"])]
+    only_seed: Option<u64>,
     /// Number of seeds to run (default 20), or with --mutants, to try on each deliberate bug
     /// (default 3,000).
-    #[arg(long)]
-    seeds: Option<u64>,
+    #[arg(long = "seeds", value_name = "SEEDS")]
+    seed_count: Option<u64>,
     /// First of the seeds to run.
-    #[arg(long, default_value_t = 1)]
-    start: u64,
+    #[arg(long = "start", value_name = "START", default_value_t = 1)]
+    first_seed: u64,
     /// Run only this scenario; by default, all of them take turns.
     #[arg(long)]
     scenario: Option<String>,
@@ -83,11 +83,11 @@ pub(crate) struct Args {
     #[arg(long, default_value = "target/sim")]
     schedules: PathBuf,
     /// Enable this deliberate bug.
-    #[arg(long)]
-    mutant: Option<String>,
+    #[arg(long = "mutant", value_name = "MUTANT")]
+    deliberate_bug: Option<String>,
     /// Enable one deliberate bug after the other, and print how many seeds it takes to find each.
-    #[arg(long, conflicts_with = "mutant")]
-    mutants: bool,
+    #[arg(long = "mutants", conflicts_with = "deliberate_bug")]
+    try_all_deliberate_bugs: bool,
     /// Run each seed only once. By default, it runs twice, to check that both runs are equal.
     #[arg(long)]
     once: bool,
@@ -97,8 +97,8 @@ pub(crate) struct Args {
     coverage: bool,
     /// With --coverage: also print untested combinations, such as a full disk and a snapshot in the
     /// same run.
-    #[arg(long)]
-    pairs: bool,
+    #[arg(long = "pairs")]
+    print_untested_combinations: bool,
     /// Print results as JSON lines.
     #[arg(long)]
     json: bool,
@@ -119,15 +119,21 @@ impl Args {
 
     /// Returns the n-th simulation to run, counted from 0, or None after the last one.
     fn nth_job(&self, scenarios: &[Scenario], n: u64) -> Option<Job> {
-        let has_single_seed = self.seed.is_some();
-        let seed_count = if has_single_seed { 1 } else { self.seeds.unwrap_or(DEFAULT_SEED_COUNT) };
-        let runs_until_time_limit = self.duration.is_some() && !has_single_seed;
-        if n >= seed_count && !runs_until_time_limit {
-            return None;
-        }
+        let seed = if let Some(only_seed) = self.only_seed {
+            if n > 0 {
+                return None;
+            }
+            only_seed
+        } else {
+            // With a time limit, the number of seeds is unlimited.
+            let has_time_limit = self.duration.is_some();
+            if !has_time_limit && n >= self.seed_count.unwrap_or(DEFAULT_SEED_COUNT) {
+                return None;
+            }
+            self.first_seed + n
+        };
 
         // Consecutive seeds cycle through the scenarios.
-        let seed = self.seed.unwrap_or(self.start) + n;
         let index = usize::try_from(seed % scenarios.len() as u64).expect("an index fits in usize");
         Some(Job::Seed { scenario: scenarios[index].clone(), seed, nodes: self.nodes })
     }
@@ -136,7 +142,7 @@ impl Args {
         let trace_filter = Filter { from: self.from, to: self.to, node: self.node };
         RunOptions {
             printed: self.trace.then_some(trace_filter),
-            mutant: self.mutant.clone(),
+            mutant: self.deliberate_bug.clone(),
             is_repeated: !self.once && !self.trace,
         }
     }
@@ -161,9 +167,10 @@ pub fn main() -> ExitCode {
     }
 
     // Deliberate bugs exist only in a build with the feature `mutants`.
-    let needs_deliberate_bugs = args.mutant.is_some() || args.mutants;
+    let needs_deliberate_bugs = args.deliberate_bug.is_some() || args.try_all_deliberate_bugs;
     if needs_deliberate_bugs && !cfg!(feature = "mutants") {
-        return mutants::run_again("target/mutants", &[]);
+        let extra_cargo_args = [];
+        return mutants::rebuild_with_bugs_and_rerun("target/mutants", &extra_cargo_args);
     }
 
     runner::quiet_panics();
@@ -181,7 +188,7 @@ fn run(args: &Args) -> Result<ExitCode, String> {
     }
 
     let scenarios = args.selected_scenarios()?;
-    if args.mutants {
+    if args.try_all_deliberate_bugs {
         return Ok(mutants::search_for_all_bugs(args, &scenarios));
     }
     Ok(run_jobs(args, |n| args.nth_job(&scenarios, n)))

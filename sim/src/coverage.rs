@@ -1,10 +1,10 @@
 //! Counts the faults, situations and operations that occurred in a set of runs.
 //!
 //! A simulator cannot find bugs in situations that it never produces. It therefore counts every fault,
-//! every [`Situation`] and every combination of operation and outcome ([`Cell`]). A count of zero
-//! after many seeds is an error of the simulator.
+//! every [`Situation`] and every combination of operation and outcome ([`OperationOutcome`]).
+//! A count of zero after many seeds is an error of the simulator.
 
-use crate::client::table::{CELLS, Cell};
+use crate::client::table::{CELLS, Cell as OperationOutcome};
 use crate::faults::FaultKind;
 pub use crate::old_names::Mark;
 
@@ -169,7 +169,7 @@ impl Coverage {
     }
 
     /// Counts one client operation with its outcome.
-    pub fn count_operation(&mut self, operation: Cell) {
+    pub fn count_operation(&mut self, operation: OperationOutcome) {
         self.operations[operation.counter_index()] += 1;
     }
 
@@ -191,7 +191,7 @@ impl Coverage {
         self.situations[situation as usize]
     }
 
-    fn operation_count(&self, operation: Cell) -> u64 {
+    fn operation_count(&self, operation: OperationOutcome) -> u64 {
         self.operations[operation.counter_index()]
     }
 
@@ -236,11 +236,12 @@ impl Coverage {
         }
         for situation in Situation::ALL {
             if is_expected_situation(*situation) && self.situation_count(*situation) == 0 {
+                // The output calls a situation, such as a change of leader, a "mark".
                 missing.push(format!("mark: {}", situation.as_str()));
             }
         }
-        for operation in Cell::all() {
-            let is_possible = operation.excluded().is_none();
+        for operation in OperationOutcome::all() {
+            let is_possible = why_impossible(operation).is_none();
             if expects_operations && is_possible && self.operation_count(operation) == 0 {
                 missing.push(format!("operation {operation}"));
             }
@@ -281,10 +282,9 @@ impl Coverage {
             text += &format!("  {:>9}  {}\n", self.situation_count(*situation), situation.as_str());
         }
         text += "operations\n";
-        for operation in Cell::all() {
+        for operation in OperationOutcome::all() {
             let count = self.operation_count(operation);
-            let why_impossible = operation.excluded();
-            text += &match why_impossible {
+            text += &match why_impossible(operation) {
                 None => format!("  {count:>9}  {operation}\n"),
                 Some(reason) if count == 0 => format!("          -  {operation}: {reason}\n"),
                 Some(reason) => format!("  {count:>9}  {operation}, although: {reason}\n"),
@@ -292,6 +292,11 @@ impl Coverage {
         }
         text
     }
+}
+
+/// Returns the reason why a simulated operation cannot have this outcome, or None if it can.
+fn why_impossible(operation: OperationOutcome) -> Option<&'static str> {
+    operation.excluded()
 }
 
 fn add_counts(sums: &mut [u64], counts: &[u64]) {

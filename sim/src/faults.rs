@@ -180,17 +180,19 @@ impl Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Write a text such as `pause node=n2 for_ms=900`. Omit unused parameters, which are 0.
-        let Self { kind, node, set: bit_set, for_ms, amount } = self;
+        let Self { kind, node, set, for_ms, amount } = self;
         write!(f, "{}", kind.as_str())?;
         if kind.has_node_parameter() || *node != 0 {
             write!(f, " node={}", NodeName(*node))?;
         }
-        if *bit_set != 0 {
-            write!(f, " set={bit_set:x}")?;
+        // `set` is a bit set of the affected links or nodes, or the random seed of a crash.
+        if *set != 0 {
+            write!(f, " set={set:x}")?;
         }
         if *for_ms != 0 {
             write!(f, " for_ms={for_ms}")?;
         }
+        // `amount` is the size of the fault, such as the milliseconds by which a clock jumps.
         if *amount != 0 {
             write!(f, " amount={amount}")?;
         }

@@ -37,8 +37,9 @@ pub fn quiet_panics() {
     // because `catch_unwind` returns only the message.
     panic::set_hook(Box::new(|info| {
         let location = info.location().map(ToString::to_string).unwrap_or_default();
-        let frames = plimsoll_frames(&Backtrace::force_capture().to_string());
+        let frames = engine_stack_frames(&Backtrace::force_capture().to_string());
         LAST_PANIC.set(PanicSite {
+            // Only the simulated async runtime, madsim, runs several processes on one thread.
             #[cfg(madsim)]
             process: current_process(&location),
             location,
@@ -90,7 +91,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
 }
 
 /// Returns the innermost function names in a backtrace that belong to the crate `plimsoll`.
-fn plimsoll_frames(backtrace: &str) -> Vec<String> {
+fn engine_stack_frames(backtrace: &str) -> Vec<String> {
     // A frame looks like `12: plimsoll::raft::start`.
     backtrace
         .lines()
@@ -117,6 +118,6 @@ mod tests {
     #[test]
     fn frames_of_other_crates_are_omitted() {
         let backtrace = "   0: std::panicking::panic\n   1: plimsoll::kv::machine::StateMachine::apply\n             at ./src/kv/machine.rs:12:5\n   2: plimsoll_sim::world::World::step\n";
-        assert_eq!(plimsoll_frames(backtrace), ["plimsoll::kv::machine::StateMachine::apply"]);
+        assert_eq!(engine_stack_frames(backtrace), ["plimsoll::kv::machine::StateMachine::apply"]);
     }
 }

@@ -82,6 +82,26 @@ pub struct RunOptions {
     pub is_repeated: bool,
 }
 
+impl RunOptions {
+    /// Returns the filter for the events to print, or None if the run prints nothing.
+    const fn trace_filter(&self) -> Option<Filter> {
+        self.printed
+    }
+
+    fn deliberate_bug(&self) -> Option<&str> {
+        self.mutant.as_deref()
+    }
+
+    const fn checks_determinism(&self) -> bool {
+        self.is_repeated
+    }
+
+    /// Returns the same options for a run that prints no events.
+    fn without_trace(&self) -> Self {
+        Self { printed: None, ..self.clone() }
+    }
+}
+
 /// Result of a run.
 #[derive(Debug)]
 pub struct Report {
@@ -145,16 +165,16 @@ pub fn run_with(
     prepare: impl Fn(&mut World) + Sync,
 ) -> Report {
     let run_once = |options: &RunOptions| {
-        let deliberate_bug = options.mutant.as_deref();
-        in_new_thread(deliberate_bug, || run_on_this_thread(job, options, &new_workload, &prepare))
+        let simulate = || run_on_this_thread(job, options, &new_workload, &prepare);
+        in_new_thread(options.deliberate_bug(), simulate)
     };
     let first = run_once(options);
-    if !options.is_repeated || first.result.is_err() {
+    if !options.checks_determinism() || first.result.is_err() {
         return first;
     }
 
     // Check determinism: a second, silent run must have the same effects.
-    let second = run_once(&RunOptions { printed: None, ..options.clone() });
+    let second = run_once(&options.without_trace());
     if (first.hash, first.steps) == (second.hash, second.steps) {
         return first;
     }
@@ -167,15 +187,18 @@ pub fn run_with(
     Report { result: Err(REPEATABLE.broken(details)), failure: Some(failure), ..first }
 }
 
-/// Calls `run` in a new thread, with the deliberate bug `mutant` enabled if one is given.
-pub(crate) fn in_new_thread<T: Send>(mutant: Option<&str>, run: impl FnOnce() -> T + Send) -> T {
+/// Calls `simulate` in a new thread, with a deliberate bug enabled if one is given.
+pub(crate) fn in_new_thread<T: Send>(
+    deliberate_bug: Option<&str>,
+    simulate: impl FnOnce() -> T + Send,
+) -> T {
     // A new thread has fresh thread-local state, so earlier runs cannot influence this run.
     thread::scope(|scope| {
-        let run = move || {
-            enable_deliberate_bug(mutant);
-            run()
-        };
-        let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run);
+        let thread =
+            thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, move || {
+                enable_deliberate_bug(deliberate_bug);
+                simulate()
+            });
         let thread = thread.expect("failed to spawn the simulation thread");
         thread.join().expect("a simulated run catches its own panics")
     })
@@ -190,8 +213,9 @@ fn run_on_this_thread(
 ) -> Report {
     let started_at = Instant::now();
     let plan = job.plan();
-    let trace_filter = options.printed;
+    let trace_filter = options.trace_filter();
 
+    // A CRDT run always uses its built-in clients. `new_workload` and `prepare` are only for Raft.
     if plan.is_crdt() {
         let world = CrdtWorld::new(plan, job.fault_source(), trace_filter);
         return run_to_end(world, started_at);
@@ -206,29 +230,31 @@ fn run_on_this_thread(
 
 /// Runs a simulated cluster to its end. `started_at` is the real time at which its setup began.
 fn run_to_end(mut world: impl Simulated, started_at: Instant) -> Report {
-    // Show timestamps such as 1700000012345 as the time since the start, such as 12.345 s.
+    // Replace timestamps such as 1700000012345 by the time since the start, such as 12.345 s.
     let replacements = Replacements { clock_start_ms: WALL_START_MS, ..Replacements::default() };
     let result = world.run().map_err(|violation| Violation {
         details: replacements.apply(&violation.details),
         ..violation
     });
-    let wall = started_at.elapsed();
+    let real_duration = started_at.elapsed();
     let failure = match &result {
         Ok(_) => None,
         Err(violation) => Some(Failure::from_world(&world, violation, &replacements)),
     };
     let state = world.state();
+    let skipped_fault_count = state.choices.skipped();
+    let last_events = state.trace.newest();
     Report {
         failure,
         result,
         hash: state.hash,
         steps: state.steps,
         simulated: Duration::from_micros(state.now_us),
-        wall,
+        wall: real_duration,
         coverage: state.coverage.clone(),
         schedule: state.schedule(),
-        skipped: state.choices.skipped(),
-        newest: state.trace.newest(),
+        skipped: skipped_fault_count,
+        newest: last_events,
         overview: world.overview(),
     }
 }

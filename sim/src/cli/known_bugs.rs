@@ -129,7 +129,7 @@ const GOSSIP_TEST: &str =
     "sim/tests/gossip_mutants.rs::every_mutant_is_caught_and_unchanged_gossip_passes";
 
 /// Returns the name of the scenario that finds a deliberate bug fastest, or None if it is unknown.
-pub(super) fn fastest_scenario(bug: &str) -> Option<&'static str> {
+pub(super) fn scenario_that_finds_bug_fastest(bug: &str) -> Option<&'static str> {
     if is_crdt_bug(bug) {
         return Some(CRDT_SCENARIO);
     }

@@ -11,6 +11,9 @@ use crate::scenario::Scenario;
 
 /// Default number of seeds after which a deliberate bug counts as not found.
 const DEFAULT_SEEDS_PER_BUG: u64 = 3_000;
+/// Header of the result table: the bug, the scenario, the seeds tried and the violated invariant.
+const TABLE_HEADER: &str =
+    "| mutant | scenario | seeds to catch | broken promise |\n|---|---|---|---|";
 
 /// How the simulator has found a deliberate bug.
 struct Detection {
@@ -21,9 +24,11 @@ struct Detection {
 /// Rebuilds this program with the feature `mutants`, and runs it with the same arguments.
 ///
 /// The build goes to `target_dir`, so that it does not replace the usual build.
-pub(crate) fn run_again(target_dir: &str, extra_cargo_args: &[&str]) -> ExitCode {
+pub(crate) fn rebuild_with_bugs_and_rerun(target_dir: &str, extra_cargo_args: &[&str]) -> ExitCode {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let own_args = std::env::args().skip(1);
+
+    // The feature `mutants` compiles the deliberate bugs into the engine.
     let status = Command::new(cargo)
         .args(["run", "--quiet", "--release", "--package", "plimsoll-sim", "--features", "mutants"])
         .args(extra_cargo_args)
@@ -42,12 +47,20 @@ pub(crate) fn run_again(target_dir: &str, extra_cargo_args: &[&str]) -> ExitCode
     }
 }
 
+#[cfg(madsim)]
+#[deprecated(note = "renamed to `rebuild_with_bugs_and_rerun`")] // TEMPORARY
+pub(crate) fn run_again(target_dir: &str, extra_cargo_args: &[&str]) -> ExitCode {
+    rebuild_with_bugs_and_rerun(target_dir, extra_cargo_args)
+}
+
 /// Prints a table of how many seeds it takes to find each deliberate bug. Fails if a bug is missed.
 pub(super) fn search_for_all_bugs(args: &Args, selected_scenarios: &[Scenario]) -> ExitCode {
-    let seeds_max = args.seeds.unwrap_or(DEFAULT_SEEDS_PER_BUG);
-    let args = Args { seeds: Some(seeds_max), ..args.clone() };
+    let seeds_max = args.seed_count.unwrap_or(DEFAULT_SEEDS_PER_BUG);
+    let args = Args { seed_count: Some(seeds_max), ..args.clone() };
     let mut exit_code = ExitCode::SUCCESS;
-    println!("| mutant | scenario | seeds to catch | broken promise |\n|---|---|---|---|");
+
+    // Print a Markdown table with one row for each deliberate bug.
+    println!("{TABLE_HEADER}");
     for bug in known_bugs::all_bugs() {
         if !affects_selected_scenario(bug, &args) {
             continue;
@@ -88,10 +101,11 @@ fn scenarios_to_search(bug: &str, args: &Args, selected: &[Scenario]) -> Vec<Sce
     if args.scenario.is_some() {
         return selected.to_vec();
     }
-    if let Some(fastest) = known_bugs::fastest_scenario(bug).and_then(Scenario::named) {
-        return vec![fastest];
+    let best_scenario = known_bugs::scenario_that_finds_bug_fastest(bug).and_then(Scenario::named);
+    if let Some(scenario) = best_scenario {
+        return vec![scenario];
     }
-    // All remaining bugs are in Raft nodes, so skip the CRDT scenario.
+    // Each CRDT bug has a best scenario, so this bug is in Raft nodes. Try all Raft scenarios.
     selected.iter().filter(|scenario| scenario.name != CRDT_SCENARIO).cloned().collect()
 }
 

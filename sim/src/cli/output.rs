@@ -38,29 +38,40 @@ pub(super) fn print_failure(args: &Args, job: &Job, report: &Report, violation: 
     let schedule_path = save_schedule(args, job, report);
     let command = reproduction_command(args, job, &schedule_path);
     if args.json {
-        println!(
-            "{{\"failed\":{},\"step\":{},\"promise\":{},\"sentence\":{},\"details\":{},\"schedule\":{},\
-             \"reproduce\":{}}}",
-            json_string(&run_name(job)),
-            report.steps,
-            json_string(violation.name),
-            json_string(violation.sentence),
-            json_string(&violation.details),
-            json_string(&schedule_path),
-            json_string(&command),
-        );
+        print_failure_as_json(job, report, violation, &schedule_path, &command);
         return;
     }
 
     let failure = report.failure.clone().unwrap_or_default();
     print!("{}", failure.report(&run_name(job), violation));
-    let fault_count = report.schedule.deviations.len();
+    let fault_count = report.schedule.faults().len();
     println!("faults: {fault_count}, listed in {schedule_path}");
     // A seed reproduces the run only at this commit, but the saved file survives code changes.
     if let Job::Seed { .. } = job {
         println!("reproduce at a later commit: {}", replay_command(args, &schedule_path));
     }
     println!("reproduce: {command}");
+}
+
+fn print_failure_as_json(
+    job: &Job,
+    report: &Report,
+    violation: &Violation,
+    schedule_path: &str,
+    reproduction_command: &str,
+) {
+    let fields = [
+        ("failed", json_string(&run_name(job))),
+        ("step", report.steps.to_string()),
+        // The next two fields are the name and the description of the violated invariant.
+        ("promise", json_string(violation.name)),
+        ("sentence", json_string(violation.sentence)),
+        ("details", json_string(&violation.details)),
+        ("schedule", json_string(schedule_path)),
+        ("reproduce", json_string(reproduction_command)),
+    ];
+    let members = fields.map(|(key, value)| format!("\"{key}\":{value}"));
+    println!("{{{}}}", members.join(","));
 }
 
 /// Returns the shell command that repeats a run.
@@ -81,7 +92,7 @@ fn replay_command(args: &Args, schedule_path: &str) -> String {
 
 /// Returns the `--mutant` argument of the command line, or an empty string if it has no such argument.
 fn mutant_argument(args: &Args) -> String {
-    args.mutant.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"))
+    args.deliberate_bug.as_ref().map_or(String::new(), |name| format!(" --mutant {name:?}"))
 }
 
 /// Saves the settings and faults of a run for `--replay`. Returns the path or an error message.
@@ -111,13 +122,13 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
             has_failed = true;
         }
     }
-    if args.pairs {
+    if args.print_untested_combinations {
         for combination in untested_combinations(args, &totals.coverage) {
             println!("never together: {combination}");
         }
     }
 
-    // Weak runs (no faults, or mostly unknown outcomes) prove nothing.
+    // Each seed is one run. A weak run (no faults, or mostly unknown outcomes) proves little.
     if totals.has_too_many_weak_runs() {
         let examples = totals.weak_run_examples.join(", ");
         println!("too many weak seeds: {} of {}: {examples}", totals.weak_runs, totals.runs);

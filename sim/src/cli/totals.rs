@@ -65,6 +65,7 @@ impl Totals {
 
     /// Returns the totals as a line of text. `elapsed` is the real time since the program started.
     pub fn to_line(&self, elapsed: Duration) -> String {
+        // A weak run had no faults, or mostly unknown outcomes.
         format!(
             "seeds={} failed={} weak={} steps={} ops={} faults={} simulated={}s wall={:.1}s ratio={:.0}x",
             self.runs,
@@ -81,6 +82,7 @@ impl Totals {
 
     /// Returns the summary as a JSON object.
     pub fn to_json(&self, elapsed: Duration) -> String {
+        // A weak run had no faults, or mostly unknown outcomes. "ratio" is simulated to real time.
         format!(
             "{{\"seeds\":{},\"failed\":{},\"weak\":{},\"steps\":{},\"ops\":{},\"faults\":{},\
              \"simulated_s\":{},\"wall_s\":{:.1},\"ratio\":{:.0}}}",
