@@ -42,7 +42,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
                 puts: 2,
                 durable_restarts: 1,
                 empty_restarts: 1,
-                omitted_messages: OMIT_RARE_MESSAGES,
+                message_omission_level: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 7_935_273,
@@ -67,7 +67,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 empty_restarts: 1,
                 snapshot_restarts: 1,
-                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+                message_omission_level: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 739_136,
@@ -77,7 +77,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
                 empty_restarts: 1,
                 snapshot_restarts: 1,
                 durable_restarts: 1,
-                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+                message_omission_level: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 2_339_053,
@@ -89,7 +89,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
         standard: SearchScope {
             bounds: Bounds {
                 empty_restarts: 2,
-                omitted_messages: OMIT_RARE_MESSAGES,
+                message_omission_level: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 313_336,
@@ -106,7 +106,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 empty_restarts: 1,
                 delayed_messages: 1,
-                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+                message_omission_level: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 1_471_723,
@@ -115,7 +115,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 empty_restarts: 1,
                 delayed_messages: 1,
-                omitted_messages: OMIT_RARE_MESSAGES,
+                message_omission_level: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 3_059_185,
@@ -126,15 +126,15 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
         about: "the same; all start for the first time, and one restarts empty",
         standard: SearchScope {
             bounds: Bounds {
-                first_start: 1,
+                starts_as_new_cluster: 1,
                 empty_restarts: 1,
-                omitted_messages: OMIT_RARE_MESSAGES,
+                message_omission_level: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 109_563,
         },
         deep: SearchScope {
-            bounds: Bounds { first_start: 1, empty_restarts: 2, ..TOMBSTONE_BOUNDS },
+            bounds: Bounds { starts_as_new_cluster: 1, empty_restarts: 2, ..TOMBSTONE_BOUNDS },
             unique_states: 2_026_300,
         },
     },
@@ -146,7 +146,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
                 expiring_puts: 1,
                 deletes: 0,
                 empty_restarts: 1,
-                omitted_messages: OMIT_RARE_MESSAGES,
+                message_omission_level: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 344_117,
@@ -162,7 +162,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
         standard: SearchScope {
             bounds: Bounds {
                 empty_restarts: 3,
-                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+                message_omission_level: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 754_066,
@@ -170,7 +170,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
         deep: SearchScope {
             bounds: Bounds {
                 empty_restarts: 3,
-                omitted_messages: OMIT_RARE_MESSAGES,
+                message_omission_level: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 1_320_321,
@@ -183,7 +183,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
             bounds: Bounds {
                 removals: 1,
                 empty_restarts: 1,
-                omitted_messages: OMIT_RARE_MESSAGES,
+                message_omission_level: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 543_583,
@@ -201,7 +201,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
                 members: 2,
                 additions: 1,
                 empty_restarts: 1,
-                omitted_messages: OMIT_RARE_MESSAGES,
+                message_omission_level: OMIT_RARE_MESSAGES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 532_445,
@@ -212,7 +212,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
                 additions: 1,
                 removals: 1,
                 empty_restarts: 1,
-                omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+                message_omission_level: OMIT_ALL_BUT_FULL_STATES,
                 ..TOMBSTONE_BOUNDS
             },
             unique_states: 3_479_700,
@@ -238,11 +238,11 @@ pub const EXCHANGE: &[NamedModel<ExchangeBounds>] = &[
         name: "exchange-anew",
         about: "the same; the server restarts empty",
         standard: SearchScope {
-            bounds: ExchangeBounds { server_restarts: 1, ..EXCHANGE_BOUNDS },
+            bounds: ExchangeBounds { empty_server_restarts: 1, ..EXCHANGE_BOUNDS },
             unique_states: 960_920,
         },
         deep: SearchScope {
-            bounds: ExchangeBounds { authors: 2, server_restarts: 1, ..EXCHANGE_BOUNDS },
+            bounds: ExchangeBounds { authors: 2, empty_server_restarts: 1, ..EXCHANGE_BOUNDS },
             unique_states: 3_430_200,
         },
     },

@@ -18,6 +18,10 @@ use crate::search::{SearchOptions, SearchResult, Violation, search};
 /// Address of the web server for `--explore`. Only this machine can reach it.
 const EXPLORER_ADDRESS: &str = "127.0.0.1:3000";
 
+// Last word of the result line for a deliberate bug.
+const BUG_DETECTED: &str = "refuted";
+const BUG_UNDETECTED: &str = "survived";
+
 const EXIT_CHECK_FAILED: u8 = 1;
 const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
@@ -181,15 +185,17 @@ fn check_model<G: ModelGroup>(
             result.unique_states, preset.unique_states
         );
     }
-    for event in &result.missing_events {
-        println!("it never happened that {event}");
+    // A model must also reach its listed situations. Otherwise, its invariants could hold vacuously.
+    for situation in &result.unreached_situations {
+        println!("it never happened that {situation}");
     }
+    let is_vacuous = !result.unreached_situations.is_empty();
 
     let name = named_model.name;
     let statistics = format_statistics(&result);
-    if result.violation.is_some() || has_wrong_state_count || !result.missing_events.is_empty() {
+    if result.violation.is_some() || has_wrong_state_count || is_vacuous {
         println!("{name} {statistics} violated");
-        eprintln!("again: cargo models {name}{}", if args.deep { " --deep" } else { "" });
+        print_rerun_command(name, if args.deep { " --deep" } else { "" });
         return Verdict::Failed;
     }
     println!("{name} {statistics} holds");
@@ -208,6 +214,7 @@ fn check_mutant<G: ModelGroup>(
     let result = search(buggy_model.clone(), options);
 
     let summary = format!("{} mutant={} {}", test.model, test.name, format_statistics(&result));
+    // The test passes only if the model checker detects the injected bug as a violation.
     let verdict = if let Some(violation) = &result.violation {
         print_counterexample(&buggy_model, violation);
         // The expected counterexample is only known for the test's own bounds.
@@ -215,17 +222,22 @@ fn check_mutant<G: ModelGroup>(
             Some(_) => Verdict::Passed,
             None => compare_with_expected(test, violation.invariant, result.depth),
         };
-        println!("{summary} refuted");
+        println!("{summary} {BUG_DETECTED}");
         verdict
     } else {
-        println!("{summary} survived");
+        println!("{summary} {BUG_UNDETECTED}");
         Verdict::Failed
     };
 
     if verdict == Verdict::Failed {
-        eprintln!("again: cargo models {} --mutant {}", test.model, test.name);
+        print_rerun_command(test.model, &format!(" --mutant {}", test.name));
     }
     verdict
+}
+
+fn print_rerun_command(model_name: &str, options: &str) {
+    // Show the user how to run only the failed check again.
+    eprintln!("again: cargo models {model_name}{options}");
 }
 
 /// Checks that a counterexample violates the expected invariant and has the expected length.

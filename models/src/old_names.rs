@@ -5,7 +5,7 @@ use std::sync::Arc;
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::WriteIdSet;
 
-use crate::collection::types::{EpochSet, Stamp, WriteSet};
+use crate::collection::types::{EpochSet, MemberSet, Stamp, WriteSet};
 use crate::lww_map::history::Writes;
 use crate::{collection, exchange, lww_map};
 
@@ -18,12 +18,52 @@ pub mod catalogue {
     pub const COLLECTION: &[NamedModel<Bounds>] = TOMBSTONE_COLLECTION;
 }
 
+pub mod collection_effects {
+    use crate::collection::effects::state_after_event;
+    use crate::collection::events::Event;
+    use crate::collection::state::State;
+    use crate::collection::weakened_rules::Rules;
+
+    /// Former name of [`state_after_event`].
+    #[deprecated(note = "renamed to `state_after_event`")]
+    #[must_use]
+    pub fn after(state: &State, rules: Rules, event: Event) -> State {
+        state_after_event(state, rules, event)
+    }
+}
+
 pub mod collection_types {
     pub use crate::collection::types::WriteSet as Coverage;
 }
 
+pub mod exchange_events {
+    use crate::exchange::events::{Event, state_after_event};
+    use crate::exchange::state::State;
+    use crate::exchange::weakened_rules::Rules;
+
+    /// Former name of [`state_after_event`].
+    #[deprecated(note = "renamed to `state_after_event`")]
+    #[must_use]
+    pub fn after(state: &State, rules: Rules, event: Event) -> State {
+        state_after_event(state, rules, event)
+    }
+}
+
 pub mod exchange_rule {
     pub use crate::exchange::rule::Requester as Asker;
+}
+
+pub mod lww_map_events {
+    use crate::lww_map::events::{Event, state_after_event};
+    use crate::lww_map::operations::MapImplementation;
+    use crate::lww_map::state::State;
+
+    /// Former name of [`state_after_event`].
+    #[deprecated(note = "renamed to `state_after_event`")]
+    #[must_use]
+    pub fn after(state: &State, map_impl: MapImplementation, event: Event) -> State {
+        state_after_event(state, map_impl, event)
+    }
 }
 
 pub mod lww_map_operations {
@@ -72,6 +112,15 @@ impl WriteSet {
     #[must_use]
     pub fn is_within(self, other: Self) -> bool {
         self.is_subset_of(other)
+    }
+}
+
+impl MemberSet {
+    /// Former name of [`Self::with_first_members`].
+    #[deprecated(note = "renamed to `with_first_members`")]
+    #[must_use]
+    pub fn first(count: u8) -> Self {
+        Self::with_first_members(count)
     }
 }
 

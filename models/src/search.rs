@@ -46,10 +46,10 @@ pub struct SearchResult<S> {
     pub duration: Duration,
     /// The violation with the shortest counterexample, or None if all invariants hold.
     pub violation: Option<Violation<S>>,
-    /// Names of the events that the model expects to be reachable, but that the checker never reached.
+    /// Names of the situations that the model expects to be reachable, but that the checker never reached.
     ///
     /// Empty after a violation, because the checker then stops early.
-    pub missing_events: Vec<&'static str>,
+    pub unreached_situations: Vec<&'static str>,
 }
 
 /// A violated invariant, with its counterexample.
@@ -84,7 +84,7 @@ impl RunMode {
     /// The checker runs on briefly after a violation, and would overwrite the first counterexample with a
     /// longer one.
     #[must_use]
-    pub fn require(&self, invariant_holds: bool) -> bool {
+    pub fn holds_or_already_failed(&self, invariant_holds: bool) -> bool {
         if invariant_holds {
             return true;
         }
@@ -119,18 +119,18 @@ where
 
     let paths = checker.discoveries();
     let violation = shortest_violation(&properties, &paths);
-    let (states_on_path, missing_events) = match &violation {
-        // A violation stops the search early, so unreached events mean nothing.
+    let (states_on_path, unreached_situations) = match &violation {
+        // A violation stops the search early, so it is unknown which situations are unreachable.
         Some(violation) => (violation.states.len(), Vec::new()),
-        None => (checker.max_depth(), unreached_events(&properties, &paths)),
+        None => (checker.max_depth(), unreached_situations(&properties, &paths)),
     };
+    let steps_on_path = states_on_path - 1;
     SearchResult {
         unique_states: checker.unique_state_count(),
-        // The depth counts the events between the states.
-        depth: states_on_path - 1,
+        depth: steps_on_path,
         duration: started_at.elapsed(),
         violation,
-        missing_events,
+        unreached_situations,
     }
 }
 
@@ -150,8 +150,8 @@ fn shortest_violation<M: Model<State: Clone, Action: Clone>>(
     violations.into_iter().min_by_key(|violation| violation.states.len())
 }
 
-/// Returns the names of the events that must be reachable, but to which the checker found no path.
-fn unreached_events<M: Model>(
+/// Returns the names of the situations that must be reachable, but to which the checker found no path.
+fn unreached_situations<M: Model>(
     properties: &[Property<M>],
     paths: &PathsByProperty<M>,
 ) -> Vec<&'static str> {

@@ -22,7 +22,7 @@ use support::{
 fn tombstone_rule_holds_without_restarts() {
     let result = check_model::<TombstoneModel>(None, bounds("puts=1,deletes=1,plain=1"));
     assert_eq!(result.violation, None);
-    assert_eq!(result.missing_events, Vec::<&str>::new());
+    assert_eq!(result.unreached_situations, Vec::<&str>::new());
     assert_eq!(result.unique_states, 8_370);
 }
 
@@ -36,20 +36,20 @@ fn tombstone_rule_holds_when_all_members_start_for_the_first_time() {
 #[test]
 fn events_that_never_happen_are_reported() {
     let result = check_model::<TombstoneModel>(None, bounds("puts=1"));
-    let missing = result.missing_events;
+    let missing = result.unreached_situations;
     assert!(missing.contains(&"a tombstone is collected"), "{missing:?}");
 }
 
 /// Deliberate bugs that the model checker finds within a second; `cargo models --all` runs the others.
 const QUICK_MUTANTS: &[Mutant] = &[
-    Mutant::SnapshotCountsAsLatest,
+    Mutant::SnapshotRestartHidesDataLoss,
     Mutant::LateWritesRejected,
     Mutant::JoinWithoutData,
     Mutant::JoinNeedsJoinedMember,
     Mutant::DigestsStopAtGaps,
     Mutant::CoverageBeforeEntries,
     Mutant::DroppedAfterOneReport,
-    Mutant::DroppedByAge,
+    Mutant::DroppedWithoutPeerReports,
     Mutant::NewMembersIgnored,
     Mutant::ReplacedWritesReturn,
     Mutant::OtherEpochPushes,

@@ -19,7 +19,7 @@ use support::{
 fn sync_in_many_messages_equals_a_sync_in_one_step() {
     let result = check_model::<ExchangeModel>(None, bounds("puts=2,deletes=1"));
     assert_eq!(result.violation, None);
-    assert_eq!(result.missing_events, Vec::<&str>::new());
+    assert_eq!(result.unreached_situations, Vec::<&str>::new());
     assert_eq!(result.unique_states, 66_698);
 }
 
@@ -30,7 +30,7 @@ const QUICK_MUTANTS: &[Mutant] = &[
     Mutant::ServerCoverageIgnored,
     Mutant::KeysNotCompared,
     Mutant::DroppedBeforeEnd,
-    Mutant::AlwaysRestarted,
+    Mutant::RestartedForEarlierDrops,
     Mutant::OtherIncarnationsAccepted,
 ];
 
@@ -75,7 +75,10 @@ fn counterexample_is_printed_as_one_run() {
 #[test]
 fn invalid_search_bounds_are_rejected() {
     let parsed: Bounds = bounds("puts=2,anew=1");
-    assert_eq!((parsed.puts, parsed.deletes, parsed.authors, parsed.server_restarts), (2, 0, 1, 1));
+    assert_eq!(
+        (parsed.puts, parsed.deletes, parsed.authors, parsed.empty_server_restarts),
+        (2, 0, 1, 1)
+    );
     assert_bounds_are_rejected::<Bounds>(&[
         "",
         "puts",

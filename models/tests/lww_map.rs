@@ -20,7 +20,7 @@ fn lww_map_keeps_its_guarantees_in_any_order_of_events() {
     {
         let result = check_model::<LwwMapModel>(None, bounds(text));
         assert_eq!(result.violation, None, "{text}");
-        assert_eq!(result.missing_events, Vec::<&str>::new(), "{text}");
+        assert_eq!(result.unreached_situations, Vec::<&str>::new(), "{text}");
         assert_eq!(result.unique_states, unique, "{text}");
     }
 }

@@ -11,12 +11,12 @@ pub struct Bounds {
     /// Initial number of members, from 1 to 4.
     pub members: u8,
     /// Flag (0 or 1): the model begins with the first start of the cluster, not with a running cluster.
-    pub first_start: u8,
+    pub starts_as_new_cluster: u8,
     /// How many kinds of messages the model omits to shrink the state space, as a level from 0 to 2.
     ///
     /// Level 0 omits nothing. Level 1 omits forwarded writes, partial transfers and reports of received
     /// writes. Level 2 also omits the pushes of new writes, which leaves only transfers of the full state.
-    pub omitted_messages: u8,
+    pub message_omission_level: u8,
     /// Maximum number of puts without a deadline.
     pub puts: u8,
     /// Maximum number of puts with a deadline (0 or 1).
@@ -41,8 +41,8 @@ impl Bounds {
     /// Bounds for three members without any writes or faults.
     pub const NO_EVENTS: Self = Self {
         members: 3,
-        first_start: 0,
-        omitted_messages: OMIT_NOTHING,
+        starts_as_new_cluster: 0,
+        message_omission_level: OMIT_NOTHING,
         puts: 0,
         expiring_puts: 0,
         deletes: 0,
@@ -57,31 +57,35 @@ impl Bounds {
     /// Returns true if the model begins with the first start of the cluster.
     #[must_use]
     pub fn is_new_cluster(&self) -> bool {
-        self.first_start != 0
+        self.starts_as_new_cluster != 0
     }
 
     /// Returns true if members push each new write to their peers.
     #[must_use]
     pub fn includes_pushes(&self) -> bool {
-        self.omitted_messages < OMIT_ALL_BUT_FULL_STATES
+        self.message_omission_level < OMIT_ALL_BUT_FULL_STATES
     }
 
     /// Returns true if the model includes all kinds of messages.
     #[must_use]
     pub fn includes_all_messages(&self) -> bool {
-        self.omitted_messages == OMIT_NOTHING
+        self.message_omission_level == OMIT_NOTHING
     }
 
     /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
-        // The option names are part of the command line, so some differ from the newer field names.
+        // Unless noted otherwise, an option sets the maximum number of events of one kind.
         Some(match name {
+            // The initial cluster size.
             "members" => &mut self.members,
-            "first" => &mut self.first_start,
-            "plain" => &mut self.omitted_messages,
+            // 1 begins with the cluster's first start, and 0 with a running cluster.
+            "first" => &mut self.starts_as_new_cluster,
+            // 0 models all kinds of messages. 1 and 2 make the protocol plainer, with fewer kinds.
+            "plain" => &mut self.message_omission_level,
             "puts" => &mut self.puts,
             "leases" => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
+            // These restarts keep all data, no data, or only an older snapshot.
             "durable" => &mut self.durable_restarts,
             "empty" => &mut self.empty_restarts,
             "older" => &mut self.snapshot_restarts,
@@ -95,7 +99,7 @@ impl Bounds {
     /// Checks that the writes and the delayed messages fit into the model's fixed-size arrays.
     fn validate_capacity(&self) -> Result<(), String> {
         if self.expiring_puts > 1 {
-            return Err("at most 1 expiring put (leases=1)".to_owned());
+            return Err("too many expiring puts; set their option `leases` to 0 or 1".to_owned());
         }
         if usize::from(self.puts + self.expiring_puts + self.deletes) > WRITES_MAX {
             return Err(format!("at most {WRITES_MAX} writes"));
@@ -109,14 +113,18 @@ impl Bounds {
     /// Checks that the model supports the number of members and of membership changes.
     fn validate_membership(&self) -> Result<(), String> {
         if self.members == 0 || usize::from(self.members + self.additions) > MEMBERS_MAX {
-            return Err(format!("1 to {MEMBERS_MAX} members, including added ones"));
+            return Err(format!(
+                "the cluster must have 1 to {MEMBERS_MAX} members, including added ones"
+            ));
         }
         if usize::from(self.removals + self.additions) > MEMBERSHIP_CHANGES_MAX {
-            return Err(format!("at most {MEMBERSHIP_CHANGES_MAX} removals and additions"));
+            return Err(format!("use at most {MEMBERSHIP_CHANGES_MAX} removals and additions"));
         }
         // The clock of an added member could lag behind, which would revive an expired value.
         if self.expiring_puts > 0 && self.additions > 0 {
-            return Err("expiring puts (leases) cannot be combined with additions".to_owned());
+            return Err(
+                "expiring puts cannot be combined with additions; set additions=0".to_owned()
+            );
         }
         Ok(())
     }
@@ -135,13 +143,13 @@ impl FromStr for Bounds {
     }
 }
 
-/// Value of [`Bounds::omitted_messages`] with which members send every kind of message.
+/// Value of [`Bounds::message_omission_level`] with which members send every kind of message.
 pub(crate) const OMIT_NOTHING: u8 = 0;
 
-/// Value of [`Bounds::omitted_messages`] with which members send only full states and their own new writes.
+/// Value of [`Bounds::message_omission_level`] with which members send only full states and their own new writes.
 pub(crate) const OMIT_RARE_MESSAGES: u8 = 1;
 
-/// Value of [`Bounds::omitted_messages`] with which members send only full states.
+/// Value of [`Bounds::message_omission_level`] with which members send only full states.
 pub(crate) const OMIT_ALL_BUT_FULL_STATES: u8 = 2;
 
 /// Maximum number of writes in the model.

@@ -13,12 +13,14 @@ use super::types::{
 };
 use super::weakened_rules::Rules;
 
+pub use crate::old_names::collection_effects::*;
+
 /// Returns the state of the cluster after an event.
 #[must_use]
-pub fn after(state: &State, rules: Rules, event: Event) -> State {
+pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     let mut next = state.clone();
     apply_event(&mut next, rules, event);
-    update_final_delete(&mut next);
+    update_fully_replicated_delete(&mut next);
     next.normalize();
     next
 }
@@ -31,7 +33,7 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
             accept_write(state, member, WriteKind::ExpiryDelete, stamp);
         }
         Event::DropTombstone { member } => drop_tombstone(state, member),
-        Event::PassDeadline { member } => state.clocks_past_deadline.insert(member),
+        Event::PassDeadline { member } => state.members_past_deadline.insert(member),
 
         // Messages that arrive immediately.
         Event::Push { stamp, to } => receive_write_from_author(state, rules, to, stamp),
@@ -45,7 +47,7 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
         }
         Event::Exchange { from, to } => exchange(state, rules, from, to),
         Event::PartialExchange { from, to } => {
-            let answer = request_state(state, rules, from, to);
+            let answer = answer_state_request(state, rules, from, to);
             rules.merge_partial_state(&mut state.replicas[to], to, &answer.sender);
         }
 
@@ -55,7 +57,7 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
             delay_message(state, message);
         }
         Event::DelayAnswer { from, to } => {
-            let answer = request_state(state, rules, from, to);
+            let answer = answer_state_request(state, rules, from, to);
             delay_message(state, answer);
         }
         Event::ReceiveDelayed { message: index, to, payload } => {
@@ -83,10 +85,12 @@ fn accept_write(state: &mut State, member: usize, kind: WriteKind, stamp: Stamp)
         member: member_byte(member),
         incarnation: author.incarnations[member],
         kind,
+        // The set grows if the author resends the write after a membership change.
         epochs: EpochSet::single(author.list.epoch),
     };
     state.insert_write(stamp, write);
 
+    // The model has a single key, so the write replaces the author's only entry.
     let author = &mut state.replicas[member];
     author.entry = Some(stamp);
     author.mark_received(WriteSet::single(stamp));
@@ -103,21 +107,27 @@ fn accept_write(state: &mut State, member: usize, kind: WriteKind, stamp: Stamp)
 /// Drops a member's tombstone. From then on, no member may serve a value that is older than the tombstone.
 pub fn drop_tombstone(state: &mut State, member: usize) {
     let tombstone = state.replicas[member].entry.take();
-    state.final_delete = state.final_delete.max(tombstone);
+    state.fully_replicated_delete = state.fully_replicated_delete.max(tombstone);
 }
 
 /// Copies the full state of member `from` to member `to`, with one request and its answer.
 pub fn exchange(state: &mut State, rules: Rules, from: usize, to: usize) {
-    let answer = request_state(state, rules, from, to);
+    let answer = answer_state_request(state, rules, from, to);
     receive_message(state, rules, to, Payload::Sync, answer);
 }
 
-/// Sends a request for the server's full state, and returns the server's answer.
-fn request_state(state: &mut State, rules: Rules, server: usize, requester: usize) -> Message {
+/// Lets the server handle a request for its full state, and returns the server's answer.
+fn answer_state_request(
+    state: &mut State,
+    rules: Rules,
+    server: usize,
+    requester: usize,
+) -> Message {
     let requester_replica = state.replicas[requester];
     let request = Request::new(&requester_replica, requester);
 
-    // The requester may have lost its data. The server must record that before it builds the answer.
+    // The requester may be rejoining the cluster after a data loss. The server records such a joiner
+    // before it answers, to stop relying on the writes that the joiner had before.
     rules.record_joiner(&mut state.replicas[server], requester, request.incarnation);
 
     let epoch =
@@ -134,6 +144,9 @@ fn unrequested_message(state: &State, rules: Rules, from: usize) -> Message {
 /// Copies the parts of a member's state that go into an outgoing message.
 fn sender_state(state: &State, rules: Rules, from: usize) -> SenderState {
     let replica = &state.replicas[from];
+
+    // A message lists the sender's writes twice: its coverage belongs to a copy of the full state, and its
+    // report lets peers drop tombstones. Without a bug, both contain all received writes.
     let received_writes = replica.received_writes();
     let reported_writes = if rules.has_injected_bug(Mutant::DigestsStopAtGaps) {
         // Bug: omit all writes that follow a missing write.
@@ -199,14 +212,16 @@ fn receive_message(state: &mut State, rules: Rules, to: usize, payload: Payload,
 }
 
 fn receive_full_state(state: &mut State, rules: Rules, to: usize, message: Message) {
-    // If the receiver has lost its data since its request, the answer counts as unrequested.
-    let current_incarnation = state.replicas[to].incarnations[to];
+    // Each restart with data loss begins a new incarnation. An answer to an earlier incarnation's request
+    // counts as unrequested.
+    let current_incarnation = state.current_incarnation(to);
     let request = message.request.filter(|request| request.incarnation == current_incarnation);
 
     let mut sender = message.sender;
     if rules.has_injected_bug(Mutant::LateWritesRejected) {
-        // Bug: ignore the writes of authors that have since lost their data.
-        late_writes::remove_from_message(&mut sender, late_writes::find(state, to));
+        // Bug: ignore the writes of authors that have since restarted with data loss.
+        let rejected_writes = late_writes::missing_writes_of_restarted_authors(state, to);
+        late_writes::remove_from_message(&mut sender, rejected_writes);
     }
     rules.receive_sync(&mut state.replicas[to], to, &sender, request);
 }
@@ -219,7 +234,7 @@ fn receive_write_from_author(state: &mut State, rules: Rules, to: usize, stamp: 
 
 fn merge_write(state: &mut State, rules: Rules, to: usize, write: Stamp) {
     if rules.has_injected_bug(Mutant::LateWritesRejected)
-        && late_writes::find(state, to).contains(write)
+        && late_writes::missing_writes_of_restarted_authors(state, to).contains(write)
     {
         // Bug: ignore the write because its author has since lost its data.
         return;
@@ -234,8 +249,9 @@ fn take_snapshot(state: &mut State, rules: Rules, member: usize) {
     replica.reported_writes = Default::default();
     replica.list = MemberList::default();
 
-    // A restart reads `exchanged_with` only if this bug is injected.
-    if !rules.has_injected_bug(Mutant::SnapshotCountsAsLatest) {
+    // A correct restart forgets with which peers the member has exchanged state. A restart that hides
+    // the data loss restores this set from the snapshot, so keep the set only for that bug.
+    if !rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
         replica.exchanged_with = MemberSet::default();
     }
     state.snapshot = Some(Snapshot { member: member_byte(member), replica });
@@ -302,27 +318,26 @@ pub fn adopt_list(state: &mut State, rules: Rules, member: usize, list: MemberLi
     rules.set_list(&mut state.replicas[member], member, list);
 
     // The member can resend its own writes in the new epoch, except those from before a data loss.
-    let current_incarnation = state.replicas[member].incarnations[member];
+    let current_incarnation = state.current_incarnation(member);
     for write in state.writes.iter_mut().flatten() {
         if write.author() == member && write.incarnation == current_incarnation {
-            write.epochs.insert(list.epoch);
+            write.allow_resending_in(list.epoch);
         }
     }
 }
 
-/// Advances [`State::final_delete`] to the newest delete that all members have received.
-fn update_final_delete(state: &mut State) {
+/// Advances [`State::fully_replicated_delete`] to the newest delete that all members have received.
+fn update_fully_replicated_delete(state: &mut State) {
     // Wait until all members have caught up, because a lagging member may still receive an older value.
     let has_caught_up = |replica: &Replica| replica.has_joined && replica.list.epoch == state.epoch;
     if !state.current_replicas().all(has_caught_up) {
         return;
     }
 
-    // A delete is final once all members have received it.
     let is_received_by_all =
         |stamp: Stamp| state.current_replicas().all(|replica| replica.has_received(stamp));
     let stamps = state.stamped_writes().map(|(stamp, _)| stamp);
     let newest_delete =
         stamps.filter(|stamp| state.is_tombstone(*stamp) && is_received_by_all(*stamp)).max();
-    state.final_delete = state.final_delete.max(newest_delete);
+    state.fully_replicated_delete = state.fully_replicated_delete.max(newest_delete);
 }

@@ -68,20 +68,21 @@ pub enum RestartData {
 ///
 /// The order of the events decides which of several equally short counterexamples the model checker finds.
 pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
+    // Most messages arrive immediately. A delayed message takes two events: its sending and its arrival.
     let members = state.all_members();
     for member in members.iter() {
         add_possible_client_writes(state, member, events);
-        add_possible_push_arrivals(state, rules, member, events);
-        add_possible_delayed_arrivals(state, rules, member, events);
+        add_possible_arrivals_of_writes(state, rules, member, events);
+        add_possible_arrivals_of_delayed_messages(state, rules, member, events);
         for peer in members.iter().filter(|peer| *peer != member) {
             add_possible_immediate_messages(state, rules, peer, member, events);
-            add_possible_delayed_answer(state, rules, peer, member, events);
+            add_possible_sending_of_delayed_answer(state, rules, peer, member, events);
         }
-        add_possible_deadline(state, member, events);
-        add_possible_delayed_broadcast(state, member, events);
+        add_possible_value_expiry(state, member, events);
+        add_possible_sending_of_delayed_broadcast(state, member, events);
         add_possible_tombstone_events(state, rules, member, events);
         add_possible_restarts(state, member, events);
-        add_possible_list_adoptions(state, member, events);
+        add_possible_member_list_updates(state, member, events);
     }
     add_possible_membership_changes(state, events);
 }
@@ -110,8 +111,14 @@ fn add_possible_client_writes(state: &State, member: usize, events: &mut Vec<Eve
 }
 
 /// Appends to `events` each write that could arrive at member `to` directly from its author.
-fn add_possible_push_arrivals(state: &State, rules: Rules, to: usize, events: &mut Vec<Event>) {
-    if !state.remaining_events.includes_pushes() {
+fn add_possible_arrivals_of_writes(
+    state: &State,
+    rules: Rules,
+    to: usize,
+    events: &mut Vec<Event>,
+) {
+    // Small models omit the messages that push single writes, to shrink the state space.
+    if !state.bounds().includes_pushes() {
         return;
     }
 
@@ -119,8 +126,9 @@ fn add_possible_push_arrivals(state: &State, rules: Rules, to: usize, events: &m
     let receiver = &state.replicas[to];
     for (stamp, write) in state.stamped_writes() {
         let author = write.author();
-        let is_accepted = rules.accepts_sender(receiver, author, write.epochs, Payload::Push)
-            && rules.accepts_incarnation(receiver, author, write.incarnation, Payload::Push);
+        let is_accepted =
+            rules.accepts_sender(receiver, author, write.epochs_when_sent(), Payload::Push)
+                && rules.accepts_message(receiver, author, write.incarnation, Payload::Push);
         if author != to && is_accepted {
             events.push(Event::Push { stamp, to });
         }
@@ -128,7 +136,12 @@ fn add_possible_push_arrivals(state: &State, rules: Rules, to: usize, events: &m
 }
 
 /// Appends to `events` each delayed message that could arrive at member `to`.
-fn add_possible_delayed_arrivals(state: &State, rules: Rules, to: usize, events: &mut Vec<Event>) {
+fn add_possible_arrivals_of_delayed_messages(
+    state: &State,
+    rules: Rules,
+    to: usize,
+    events: &mut Vec<Event>,
+) {
     let receiver = &state.replicas[to];
     for (index, slot) in state.delayed_messages.iter().enumerate() {
         let Some(message) = slot else { continue };
@@ -136,17 +149,13 @@ fn add_possible_delayed_arrivals(state: &State, rules: Rules, to: usize, events:
             continue;
         }
 
-        // Try each kind of message that the sender could have sent, unless the receiver would reject it.
+        // To save states, a stored message has no kind yet, only a copy of its sender's state. Try it as a
+        // single write (push), a full state (sync) and a report of received writes (digest).
         let sender = &message.sender;
         let epochs = EpochSet::single(sender.epoch);
         for payload in [Payload::Push, Payload::Sync, Payload::Digest] {
             if rules.accepts_sender(receiver, sender.index(), epochs, payload)
-                && rules.accepts_incarnation(
-                    receiver,
-                    sender.index(),
-                    sender.incarnation(),
-                    payload,
-                )
+                && rules.accepts_message(receiver, sender.index(), sender.incarnation(), payload)
             {
                 events.push(Event::ReceiveDelayed { message: index, to, payload });
             }
@@ -164,8 +173,9 @@ fn add_possible_immediate_messages(
 ) {
     let sender = &state.replicas[from];
     let receiver = &state.replicas[to];
-    let receiver_accepts = |epoch: u8, payload: Payload| {
-        rules.accepts_sender(receiver, from, EpochSet::single(epoch), payload)
+    // Each message names an epoch (version of the member list), which must match the receiver's epoch.
+    let receiver_accepts = |message_epoch: u8, payload: Payload| {
+        rules.accepts_sender(receiver, from, EpochSet::single(message_epoch), payload)
     };
 
     // The receiver requests the sender's full state, and accepts the answer.
@@ -176,15 +186,15 @@ fn add_possible_immediate_messages(
         events.push(Event::Exchange { from, to });
     }
 
-    // The remaining messages are optional in the model, and only joined members use them.
+    // Only joined members send the messages below. Small models omit these to shrink the state space.
     let have_both_joined = sender.has_joined && receiver.has_joined;
-    if !have_both_joined || !state.remaining_events.includes_all_messages() {
+    if !have_both_joined || !state.bounds().includes_all_messages() {
         return;
     }
 
     // The sender forwards the write that it stores.
     let accepts_push = receiver_accepts(sender.list.epoch, Payload::Push)
-        && rules.accepts_incarnation(receiver, from, sender.incarnations[from], Payload::Push);
+        && rules.accepts_message(receiver, from, sender.incarnations[from], Payload::Push);
     if sender.entry.is_some() && accepts_push {
         events.push(Event::Relay { from, to });
     }
@@ -199,7 +209,7 @@ fn add_possible_immediate_messages(
 }
 
 /// Appends a delayed answer to `events`, if the server would answer a request for its state.
-fn add_possible_delayed_answer(
+fn add_possible_sending_of_delayed_answer(
     state: &State,
     rules: Rules,
     server: usize,
@@ -214,17 +224,21 @@ fn add_possible_delayed_answer(
 }
 
 /// Appends an expiry event to `events`, if the member's clock has yet to pass the deadline of a value.
-fn add_possible_deadline(state: &State, member: usize, events: &mut Vec<Event>) {
+fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Event>) {
     // Clocks differ, so each member passes the deadline in a separate event.
     let has_expiring_value =
         state.stamped_writes().any(|(_, write)| write.kind == WriteKind::ExpiringPut);
-    if has_expiring_value && !state.clocks_past_deadline.contains(member) {
+    if has_expiring_value && !state.members_past_deadline.contains(member) {
         events.push(Event::PassDeadline { member });
     }
 }
 
 /// Appends a delayed broadcast of the member's full state to `events`, if the bounds allow another delay.
-fn add_possible_delayed_broadcast(state: &State, member: usize, events: &mut Vec<Event>) {
+fn add_possible_sending_of_delayed_broadcast(
+    state: &State,
+    member: usize,
+    events: &mut Vec<Event>,
+) {
     if state.remaining_events.delayed_messages > 0 && state.replicas[member].has_joined {
         events.push(Event::DelaySync { from: member });
     }
@@ -243,6 +257,7 @@ fn add_possible_tombstone_events(
         events.push(Event::DropTombstone { member });
     }
 
+    // An expiring put acts as a tombstone once its deadline has passed on all clocks.
     let has_expired =
         state.write(entry).kind == WriteKind::ExpiringPut && state.is_tombstone(entry);
     if has_expired && rules.has_injected_bug(Mutant::ExpiryWritesDelete) {
@@ -278,7 +293,7 @@ fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) 
 }
 
 /// Appends to `events` each newer member list that the member could adopt.
-fn add_possible_list_adoptions(state: &State, member: usize, events: &mut Vec<Event>) {
+fn add_possible_member_list_updates(state: &State, member: usize, events: &mut Vec<Event>) {
     let own_epoch = state.replicas[member].list.epoch;
     for epoch in own_epoch + 1..=state.epoch {
         // Skip lists without the member: after adopting one, the member would only stay idle.

@@ -10,16 +10,17 @@ use super::types::{SenderState, WriteSet};
 
 /// Returns the writes that a member still lacks and whose authors are known to have lost their data since.
 #[must_use]
-pub fn find(state: &State, member: usize) -> WriteSet {
+pub fn missing_writes_of_restarted_authors(state: &State, member: usize) -> WriteSet {
     let replica = &state.replicas[member];
-    let mut late_writes = WriteSet::default();
+    let mut missing_writes = WriteSet::default();
     for (stamp, write) in state.stamped_writes() {
-        let has_author_lost_data = write.incarnation < replica.incarnations[write.author()];
-        if has_author_lost_data && !replica.has_received(stamp) {
-            late_writes.insert(stamp);
+        // An author's incarnation number increases whenever the author restarts with data loss.
+        let has_author_restarted = write.incarnation < replica.incarnations[write.author()];
+        if has_author_restarted && !replica.has_received(stamp) {
+            missing_writes.insert(stamp);
         }
     }
-    late_writes
+    missing_writes
 }
 
 /// Removes the given writes from a message, as if its sender had never received them.

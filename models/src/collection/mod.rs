@@ -62,14 +62,14 @@ pub struct TombstoneModel {
     pub rules: Rules,
     /// Limits for the number of writes and faults, which keep the state space finite.
     pub bounds: Bounds,
-    mode: RunMode,
+    run_mode: RunMode,
 }
 
 impl TombstoneModel {
     /// Creates a model for the model checker.
     #[must_use]
     pub fn new(rules: Rules, bounds: Bounds) -> Self {
-        Self { rules, bounds, mode: RunMode::new_search() }
+        Self { rules, bounds, run_mode: RunMode::new_search() }
     }
 }
 
@@ -87,12 +87,12 @@ impl Model for TombstoneModel {
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
         // Skip events that change nothing.
-        let next = effects::after(state, self.rules, event);
+        let next = effects::state_after_event(state, self.rules, event);
         if next == *state {
             return None;
         }
 
-        match self.mode {
+        match self.run_mode {
             // Symmetry reduction: treat states that differ only in their member ids as one state.
             RunMode::Search(_) => Some(next.canonical()),
             // Keep the member ids stable for a person who explores the states by hand.
@@ -126,7 +126,7 @@ impl ModelGroup for TombstoneModel {
     }
 
     fn for_browser(&self) -> Self {
-        Self { mode: RunMode::Browser, ..self.clone() }
+        Self { run_mode: RunMode::Browser, ..self.clone() }
     }
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {

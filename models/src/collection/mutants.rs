@@ -31,12 +31,12 @@ pub enum Mutant {
     /// Deliberate bug: a restarted member accepts all messages before it has rejoined the cluster.
     MessagesBeforeJoin,
     /// Deliberate bug: members accept pushed writes from an earlier incarnation of the sender.
-    PushesOfEndedIncarnations,
+    StaleWritesAccepted,
     /// Deliberate bug: members accept syncs (full states) from an earlier incarnation of the sender.
-    SyncsOfEndedIncarnations,
+    StaleFullStatesAccepted,
     /// Deliberate bug: members accept digests (lists of received writes) from an earlier incarnation of the
     /// sender.
-    DigestsOfEndedIncarnations,
+    StaleReportsAccepted,
     /// Deliberate bug: members reject late writes whose author has since lost its data.
     LateWritesRejected,
     /// Deliberate bug: a member's digest (list of received writes) stops at the first missing write.
@@ -50,13 +50,13 @@ pub enum Mutant {
     /// Deliberate bug: a member drops a tombstone although a peer's digest lists unknown writes.
     ///
     /// One of the unknown writes may be the deleted value, which can then arrive and reappear.
-    DigestsWithUnknownWrites,
+    DroppedDespiteMissingWrites,
     /// Deliberate bug: a member drops a tombstone as soon as one peer reports it, instead of all peers.
     DroppedAfterOneReport,
     /// Deliberate bug: a member drops a tombstone after a timeout, even if peers have not received it.
-    DroppedByAge,
+    DroppedWithoutPeerReports,
     /// Deliberate bug: a member that restarts from an old snapshot behaves as if it had lost nothing.
-    SnapshotCountsAsLatest,
+    SnapshotRestartHidesDataLoss,
     /// Deliberate bug: a member restarts from a snapshot that is older than its previous incarnation.
     OldSnapshotAccepted,
     /// Deliberate bug: a member drops an expired value by its own clock, while slower peers still serve it.
@@ -82,7 +82,7 @@ pub enum Mutant {
     /// Deliberate bug: digests (lists of received writes) still count after the member list has changed.
     DigestsOfOldList,
     /// Deliberate bug: a change of the member list lets a restarted member join before it has caught up.
-    JoinAtListChange,
+    ListChangeLetsMemberJoin,
     /// Deliberate bug: a member drops a tombstone before newly added members have received it.
     NewMembersIgnored,
 }
@@ -90,7 +90,7 @@ pub enum Mutant {
 /// One test for each deliberate bug, with the violation that the model checker must find.
 pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
     MutantTest {
-        mutant: Mutant::SnapshotCountsAsLatest,
+        mutant: Mutant::SnapshotRestartHidesDataLoss,
         name: "old-snapshot-counts-as-the-latest-state",
         model: "collection",
         weakens: "rule 1",
@@ -106,7 +106,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         bounds: Bounds {
             empty_restarts: 1,
             snapshot_restarts: 1,
-            omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+            message_omission_level: OMIT_ALL_BUT_FULL_STATES,
             ..DEFAULT_BOUNDS
         },
         events: 10,
@@ -131,7 +131,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "buried",
     },
     MutantTest {
-        mutant: Mutant::PushesOfEndedIncarnations,
+        mutant: Mutant::StaleWritesAccepted,
         name: "write-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
@@ -140,7 +140,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::SyncsOfEndedIncarnations,
+        mutant: Mutant::StaleFullStatesAccepted,
         name: "answer-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
@@ -149,7 +149,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "buried",
     },
     MutantTest {
-        mutant: Mutant::DigestsOfEndedIncarnations,
+        mutant: Mutant::StaleReportsAccepted,
         name: "report-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
@@ -189,7 +189,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "new-replicas-wait-for-each-other-forever",
         model: "collection",
         weakens: "rule 4",
-        bounds: Bounds { first_start: 1, ..Bounds::NO_EVENTS },
+        bounds: Bounds { starts_as_new_cluster: 1, ..Bounds::NO_EVENTS },
         events: 0,
         violates: "joins",
     },
@@ -261,16 +261,16 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "writes-count-as-received-before-they-arrive",
         model: "collection",
         weakens: "rule 7",
-        bounds: Bounds { omitted_messages: OMIT_NOTHING, ..DEFAULT_BOUNDS },
+        bounds: Bounds { message_omission_level: OMIT_NOTHING, ..DEFAULT_BOUNDS },
         events: 2,
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::DigestsWithUnknownWrites,
+        mutant: Mutant::DroppedDespiteMissingWrites,
         name: "replica-drops-tombstones-while-it-lacks-reported-writes",
         model: "collection",
         weakens: "rule 8",
-        bounds: Bounds { omitted_messages: OMIT_NOTHING, ..DEFAULT_BOUNDS },
+        bounds: Bounds { message_omission_level: OMIT_NOTHING, ..DEFAULT_BOUNDS },
         events: 7,
         violates: "covered",
     },
@@ -284,7 +284,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "buried",
     },
     MutantTest {
-        mutant: Mutant::DroppedByAge,
+        mutant: Mutant::DroppedWithoutPeerReports,
         name: "tombstone-is-dropped-before-other-members-have-it",
         model: "collection",
         weakens: "rule 8",
@@ -354,7 +354,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         bounds: Bounds {
             removals: 1,
             empty_restarts: 1,
-            omitted_messages: OMIT_NOTHING,
+            message_omission_level: OMIT_NOTHING,
             ..DEFAULT_BOUNDS
         },
         events: 9,
@@ -388,14 +388,14 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "buried",
     },
     MutantTest {
-        mutant: Mutant::JoinAtListChange,
+        mutant: Mutant::ListChangeLetsMemberJoin,
         name: "new-member-list-lets-a-waiting-replica-accept-reads",
         model: "removal",
         weakens: "rule 12",
         bounds: Bounds {
             removals: 1,
             empty_restarts: 2,
-            omitted_messages: OMIT_ALL_BUT_FULL_STATES,
+            message_omission_level: OMIT_ALL_BUT_FULL_STATES,
             ..DEFAULT_BOUNDS
         },
         events: 10,
@@ -423,8 +423,11 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
 
 /// Default bounds for the tests that inject a bug: one put and one delete.
 const DEFAULT_BOUNDS: Bounds =
-    Bounds { puts: 1, deletes: 1, omitted_messages: OMIT_RARE_MESSAGES, ..Bounds::NO_EVENTS };
+    Bounds { puts: 1, deletes: 1, message_omission_level: OMIT_RARE_MESSAGES, ..Bounds::NO_EVENTS };
 
 /// Bounds for bugs that need a delayed message to cause harm.
-const DELAYED_MESSAGE_BOUNDS: Bounds =
-    Bounds { delayed_messages: 1, omitted_messages: OMIT_ALL_BUT_FULL_STATES, ..DEFAULT_BOUNDS };
+const DELAYED_MESSAGE_BOUNDS: Bounds = Bounds {
+    delayed_messages: 1,
+    message_omission_level: OMIT_ALL_BUT_FULL_STATES,
+    ..DEFAULT_BOUNDS
+};

@@ -29,12 +29,12 @@ const ALL_TOMBSTONES_ARE_DROPPED: &str = "collected";
 
 // Names of the required situations in the output.
 const TOMBSTONE_DROPPED: &str = "a tombstone is collected";
-const VALUE_AFTER_DROP: &str = "a tombstone is collected, and a value is there again";
-const RESTARTED_MEMBER_DROPS_FIRST: &str = "a new incarnation is the first to collect";
+const VALUE_AFTER_TOMBSTONE_DROP: &str = "a tombstone is collected, and a value is there again";
+const RESTARTED_MEMBER_DROPS_TOMBSTONE: &str = "a new incarnation is the first to collect";
 const DROP_AFTER_MEMBERSHIP_CHANGE: &str = "what was deleted in a later epoch is collected";
 const REMOVED_MEMBER_COULD_REVIVE: &str =
     "who collected may hear from a removed member, and must not";
-const ADDED_MEMBER_DROPS_FIRST: &str = "an added member is the first to collect";
+const ADDED_MEMBER_DROPS_TOMBSTONE: &str = "an added member is the first to collect";
 const EXPIRED_VALUE_DROPPED: &str = "an expired entry is collected";
 
 /// Maximum number of all-to-all exchange rounds before the model concludes that the replicas never converge.
@@ -74,26 +74,31 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 }
 
 fn invariants() -> Vec<Property<TombstoneModel>> {
+    // A search reports only its first violation, so all conditions pass once the search has failed.
     vec![
         // Safety: these conditions hold in every state.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &TombstoneModel, state| {
-            model.mode.require(is_newest_write_stored(state))
+            model.run_mode.holds_or_already_failed(is_newest_write_stored(state))
         }),
         Property::always(NO_DELETED_VALUE_RETURNS, |model: &TombstoneModel, state| {
-            model.mode.require(!has_deleted_value_returned(state))
+            model.run_mode.holds_or_already_failed(!has_deleted_value_returned(state))
         }),
-        // Liveness: from every state, these conditions become true once all faults have ended.
+        // Liveness: from every state, simulate a recovery without further faults, and check its outcome.
         Property::always(ALL_MEMBERS_JOIN, |model: &TombstoneModel, state| {
-            model.mode.require(cached_recovery(model.rules, state).have_all_joined)
+            let recovery = cached_recovery(model.rules, state);
+            model.run_mode.holds_or_already_failed(recovery.have_all_joined)
         }),
         Property::always(REPLICAS_CONVERGE, |model: &TombstoneModel, state| {
-            model.mode.require(cached_recovery(model.rules, state).are_all_equal)
+            let recovery = cached_recovery(model.rules, state);
+            model.run_mode.holds_or_already_failed(recovery.are_all_equal)
         }),
         Property::always(NEWEST_WRITE_SURVIVES, |model: &TombstoneModel, state| {
-            model.mode.require(cached_recovery(model.rules, state).is_newest_write_kept)
+            let recovery = cached_recovery(model.rules, state);
+            model.run_mode.holds_or_already_failed(recovery.is_newest_write_kept)
         }),
         Property::always(ALL_TOMBSTONES_ARE_DROPPED, |model: &TombstoneModel, state| {
-            model.mode.require(cached_recovery(model.rules, state).are_tombstones_dropped)
+            let recovery = cached_recovery(model.rules, state);
+            model.run_mode.holds_or_already_failed(recovery.are_tombstones_dropped)
         }),
     ]
 }
@@ -105,10 +110,13 @@ fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
         checks.push(Property::sometimes(name, condition));
     };
 
+    // Tombstones must really be dropped, in combination with each kind of event that the bounds allow.
     must_reach(TOMBSTONE_DROPPED, |_, state| is_any_tombstone_dropped(state));
-    must_reach(VALUE_AFTER_DROP, |_, state| has_value_after_drop(state));
+    must_reach(VALUE_AFTER_TOMBSTONE_DROP, |_, state| has_value_after_drop(state));
     if bounds.empty_restarts + bounds.snapshot_restarts > 0 {
-        must_reach(RESTARTED_MEMBER_DROPS_FIRST, |_, state| restarted_member_dropped_first(state));
+        must_reach(RESTARTED_MEMBER_DROPS_TOMBSTONE, |_, state| {
+            restarted_member_dropped_before_peers(state)
+        });
     }
     if bounds.removals + bounds.additions > 0 {
         must_reach(DROP_AFTER_MEMBERSHIP_CHANGE, |_, state| {
@@ -121,7 +129,9 @@ fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
         });
     }
     if bounds.additions > 0 {
-        must_reach(ADDED_MEMBER_DROPS_FIRST, |_, state| added_member_dropped_first(state));
+        must_reach(ADDED_MEMBER_DROPS_TOMBSTONE, |_, state| {
+            added_member_dropped_before_peers(state)
+        });
     }
     if bounds.expiring_puts > 0 {
         must_reach(EXPIRED_VALUE_DROPPED, |_, state| is_expired_value_dropped(state));
@@ -141,11 +151,11 @@ fn is_newest_write_stored(state: &State) -> bool {
     })
 }
 
-/// Returns true if any member serves a value that is older than a delete that was already final.
+/// Returns true if any member serves a value that is older than a fully replicated delete.
 fn has_deleted_value_returned(state: &State) -> bool {
     state.current_replicas().any(|replica| {
         let serves_value = replica.has_joined && stored_value(state, replica).is_some();
-        let is_older_than_delete = replica.entry < state.final_delete;
+        let is_older_than_delete = replica.entry < state.fully_replicated_delete;
         serves_value && is_older_than_delete
     })
 }
@@ -192,7 +202,7 @@ fn cached_recovery(rules: Rules, state: &State) -> Recovery {
 /// Runs a copy of the cluster without further writes or faults until it is stable, and returns the outcome.
 fn simulate_recovery(rules: Rules, start: &State) -> Recovery {
     let mut cluster = start.clone();
-    adopt_latest_list(rules, &mut cluster);
+    adopt_latest_member_list(rules, &mut cluster);
 
     // Exchange state until a round changes nothing.
     let mut is_stable = false;
@@ -221,7 +231,7 @@ fn simulate_recovery(rules: Rules, start: &State) -> Recovery {
 }
 
 /// Switches all members to the latest member list, so that they accept each other's messages.
-fn adopt_latest_list(rules: Rules, state: &mut State) {
+fn adopt_latest_member_list(rules: Rules, state: &mut State) {
     let latest_list = state.latest_list();
     for member in latest_list.members.iter() {
         if state.replicas[member].list != latest_list {
@@ -256,10 +266,11 @@ fn drop_all_droppable_tombstones(rules: Rules, state: &mut State) {
 fn expected_final_value(state: &State) -> Option<Stamp> {
     // The newest client write wins, among the writes that at least one member has received.
     let is_received = |stamp| state.current_replicas().any(|replica| replica.has_received(stamp));
-    let (winner, _) = state
+    let winner = state
         .stamped_writes()
         .filter(|(stamp, write)| write.kind.is_by_client() && is_received(*stamp))
-        .last()?;
+        .map(|(stamp, _)| stamp)
+        .max()?;
 
     // If a delete wins, no value remains.
     if state.is_tombstone(winner) { None } else { Some(winner) }
@@ -301,19 +312,20 @@ fn is_expired_value_dropped(state: &State) -> bool {
 
 /// Returns true if a member has dropped a tombstone that was written after a membership change.
 fn is_later_epoch_tombstone_dropped(state: &State) -> bool {
-    dropped_tombstones(state).any(|stamp| !state.write(stamp).epochs.contains(INITIAL_EPOCH))
+    dropped_tombstones(state)
+        .any(|stamp| !state.write(stamp).epochs_when_sent().contains(INITIAL_EPOCH))
 }
 
 /// Returns true if a member that once lost its data is the first to drop a tombstone.
-fn restarted_member_dropped_first(state: &State) -> bool {
+fn restarted_member_dropped_before_peers(state: &State) -> bool {
     state.all_members().iter().any(|member| {
-        let has_lost_data = state.replicas[member].incarnations[member] > Incarnation::default();
+        let has_lost_data = state.current_incarnation(member) > Incarnation::default();
         has_lost_data && is_first_to_drop(state, member)
     })
 }
 
 /// Returns true if a member that was added to the cluster later is the first to drop a tombstone.
-fn added_member_dropped_first(state: &State) -> bool {
+fn added_member_dropped_before_peers(state: &State) -> bool {
     let initial_members = state.list_of(INITIAL_EPOCH).members;
     let mut added_members =
         state.all_members().iter().filter(|member| !initial_members.contains(*member));
@@ -336,9 +348,10 @@ fn could_removed_member_revive_value(state: &State) -> bool {
         // Without the tombstone, the member would store an older value that it sees for the first time.
         state.stamped_writes().any(|(stamp, write)| {
             let is_author_removed = !current_members.contains(write.author());
-            let is_deleted_value = !state.is_tombstone(stamp) && stamp < tombstone;
+            let is_put = !state.is_tombstone(stamp);
+            let is_older_than_tombstone = stamp < tombstone;
             let is_unseen = !state.replicas[member].has_received(stamp);
-            is_author_removed && is_deleted_value && is_unseen
+            is_author_removed && is_put && is_older_than_tombstone && is_unseen
         })
     })
 }

@@ -43,7 +43,7 @@
 //! | rules | functions |
 //! |---|---|
 //! | 1, 4 | [`new_incarnation`], [`may_join`] |
-//! | 2, 3, 5 | [`record_incarnations`], [`accepts_incarnation`], [`record_joiner`] |
+//! | 2, 3, 5 | [`record_incarnations`], [`accepts_message`], [`record_joiner`] |
 //! | 6, 8 | [`record_reported_writes`], [`may_drop_tombstone`] |
 //! | 7, 9 | [`merge_partial_state`], [`merge_state`], [`merge_entry`] |
 //! | 11, 12 | [`accepts_sender`], [`set_list`] |
@@ -73,7 +73,7 @@ use super::weakened_rules::Rules;
 pub fn set_list(replica: &mut Replica, own_index: usize, list: MemberList) {
     // Discard what the peers reported under the old list. All peers must report again.
     replica.reported_writes = Default::default();
-    replica.reset_join_rounds();
+    replica.reset_new_cluster_detection();
 
     // Completed exchanges remain valid for the peers that stay in the cluster.
     replica.exchanged_with = replica.exchanged_with.intersection(list.members);
@@ -104,18 +104,19 @@ pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet
 /// Messages from before the sender's last data loss are stale. Until the receiver has joined, it accepts
 /// only full states.
 #[must_use]
-pub fn accepts_incarnation(
+pub fn accepts_message(
     receiver: &Replica,
     sender: usize,
     incarnation: Incarnation,
     payload: Payload,
 ) -> bool {
+    // Each data loss begins a new incarnation. Reject messages from before the sender's last data loss.
     let is_stale = incarnation < receiver.incarnations[sender];
     if is_stale {
         return false;
     }
     // Until the receiver has joined the cluster, it accepts only full states.
-    receiver.has_joined || payload == Payload::Sync
+    receiver.has_joined || payload.is_full_state()
 }
 
 /// Records a peer's incarnation (data loss counter), if it is newer than the known one.
@@ -152,15 +153,16 @@ pub fn merge_state(
     peer_entry: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) {
-    // If the peer received our entry but stores nothing as new, a delete has replaced the entry, and the peer
-    // has already dropped the tombstone.
-    let was_deleted_on_peer = replica.entry.is_some_and(|own_entry| {
-        let peer_stores_nothing_as_new = peer_entry.is_none_or(|entry| entry < own_entry);
-        peer_received_writes.contains(own_entry) && peer_stores_nothing_as_new
+    // If the peer once received our write, but now stores only an older write or nothing, then a delete
+    // has replaced our write, and the peer has already dropped the tombstone.
+    let was_deleted_on_peer = replica.entry.is_some_and(|own_stamp| {
+        let is_peer_entry_older_or_absent =
+            peer_entry.is_none_or(|peer_stamp| peer_stamp < own_stamp);
+        peer_received_writes.contains(own_stamp) && is_peer_entry_older_or_absent
     });
 
-    if let Some(entry) = peer_entry {
-        rules.merge_entry(replica, entry);
+    if let Some(peer_stamp) = peer_entry {
+        rules.merge_entry(replica, peer_stamp);
     }
     if was_deleted_on_peer {
         replica.entry = None;
@@ -200,45 +202,60 @@ pub fn receive_sync(
     sender: &SenderState,
     answered_request: Option<Request>,
 ) {
-    // Until the receiver has joined the cluster, it accepts only answers to its own requests.
-    let was_requested = answered_request.is_some();
-    if !receiver.has_joined && !was_requested {
+    if receiver.has_joined {
+        let was_requested = answered_request.is_some();
+        receive_state_as_joined_member(rules, receiver, own_index, sender, was_requested);
         return;
     }
+    // Until the receiver has joined the cluster, it accepts only answers to its own requests.
+    if let Some(request) = answered_request {
+        receive_state_while_joining(rules, receiver, own_index, sender, &request);
+    }
+}
+
+fn receive_state_as_joined_member(
+    rules: Rules,
+    receiver: &mut Replica,
+    own_index: usize,
+    sender: &SenderState,
+    was_requested: bool,
+) {
+    // Learn which members have lost their data, as far as the sender knows.
     rules.record_incarnations(receiver, own_index, sender);
     if was_requested {
         receiver.exchanged_with.insert(sender.index());
     }
 
-    // A joined receiver ignores a sender that is still catching up, which may store deleted values.
-    if receiver.has_joined && !sender.has_joined {
-        return;
+    // Ignore the data of a sender that is still catching up, which may store deleted values.
+    if sender.has_joined {
+        rules.merge_state(receiver, sender.entry, sender.received_writes());
+        rules.record_reported_writes(receiver, sender);
     }
-    rules.merge_state(receiver, sender.entry, sender.received_writes());
-    if !receiver.has_joined
-        && let Some(request) = answered_request
-    {
-        try_to_join(rules, receiver, own_index, sender, &request);
-    }
-    rules.record_reported_writes(receiver, sender);
 }
 
-/// Lets a member join the cluster if it has caught up by copying the sender's state.
-fn try_to_join(
+/// Copies the sender's state, and lets the receiver join the cluster if it has now caught up.
+fn receive_state_while_joining(
     rules: Rules,
-    replica: &mut Replica,
+    receiver: &mut Replica,
     own_index: usize,
     sender: &SenderState,
     request: &Request,
 ) {
-    // Track the peers that have not joined either. If that holds for all peers, the cluster is new.
+    // Learn which members have lost their data, as far as the sender knows.
+    rules.record_incarnations(receiver, own_index, sender);
+    receiver.exchanged_with.insert(sender.index());
+    rules.merge_state(receiver, sender.entry, sender.received_writes());
+
+    // The receiver may join after it has copied a joined peer, or once it knows that no peer has joined,
+    // which means that the cluster is new.
     if !sender.has_joined {
-        record_unjoined_peer(replica, own_index, sender, request);
+        record_unjoined_peer(receiver, own_index, sender, request);
     }
-    if rules.may_join(replica, own_index, sender) {
-        replica.has_joined = true;
-        replica.reset_join_rounds();
+    if rules.may_join(receiver, own_index, sender) {
+        receiver.has_joined = true;
+        receiver.reset_new_cluster_detection();
     }
+    rules.record_reported_writes(receiver, sender);
 }
 
 /// Returns true if a member may join the cluster: it has copied a joined peer, or the cluster is new.
@@ -246,7 +263,7 @@ fn try_to_join(
 pub fn may_join(replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
     // If all peers have confirmed that they have not joined, the cluster is new and has no data to copy.
     let is_new_cluster =
-        peers(replica, own_index).all(|peer| replica.confirmed_unjoined.contains(peer));
+        peers(replica, own_index).all(|peer| replica.unjoined_in_round_two.contains(peer));
     sender.has_joined || is_new_cluster
 }
 
@@ -259,22 +276,28 @@ fn record_unjoined_peer(
     peer: &SenderState,
     request: &Request,
 ) {
-    let first_round_at_request = request.unjoined_members;
-    let is_first_round_unchanged = first_round_at_request == replica.unjoined_members;
+    // A cluster counts as new once all peers have answered "not joined" in two rounds of requests. One
+    // round is not enough, because a peer can join right after its answer.
 
-    // Round one collects a "not joined" answer from each peer. A new or restarted peer resets round two.
-    let first_round = &mut replica.unjoined_members;
-    if first_round[peer.index()] != Some(peer.incarnation()) {
-        first_round[peer.index()] = Some(peer.incarnation());
-        replica.confirmed_unjoined = MemberSet::default();
+    // The request holds a copy of the round-one answers. If these have changed since, this answer is outdated.
+    let is_outdated = request.unjoined_in_round_one != replica.unjoined_in_round_one;
+    record_round_one_answer(replica, peer);
+
+    let is_round_one_complete =
+        peers(replica, own_index).all(|index| replica.unjoined_in_round_one[index].is_some());
+    if is_round_one_complete && !is_outdated {
+        replica.unjoined_in_round_two.insert(peer.index());
     }
+}
 
-    // Round two confirms the answers, because a peer could have joined during round one. An answer counts
-    // only if round one is complete and no other answer has changed it since the request was sent.
-    let is_first_round_complete =
-        peers(replica, own_index).all(|index| replica.unjoined_members[index].is_some());
-    if is_first_round_complete && is_first_round_unchanged {
-        replica.confirmed_unjoined.insert(peer.index());
+/// Records a peer's "not joined" answer for the first of the two rounds that detect a new cluster.
+fn record_round_one_answer(replica: &mut Replica, peer: &SenderState) {
+    let recorded_incarnation = &mut replica.unjoined_in_round_one[peer.index()];
+    let is_new_or_restarted_peer = *recorded_incarnation != Some(peer.incarnation());
+    if is_new_or_restarted_peer {
+        *recorded_incarnation = Some(peer.incarnation());
+        // Round two only confirms the answers of round one, so it must start over.
+        replica.unjoined_in_round_two = MemberSet::default();
     }
 }
 
@@ -290,16 +313,17 @@ pub fn record_reported_writes(replica: &mut Replica, sender: &SenderState) {
 /// Returns true if a member may drop its tombstone, because no peer can bring the deleted value back.
 #[must_use]
 pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeyState) -> bool {
-    let Some(tombstone) = replica.entry else { return false };
     let has_caught_up = replica.has_joined && has_exchanged_with_all(replica, own_index);
     if key_state != KeyState::Tombstone || !has_caught_up {
         return false;
     }
+    // The entry identifies the write that deleted the key.
+    let Some(deleting_write) = replica.entry else { return false };
 
     peers(replica, own_index).all(|peer| {
         let peer_writes = replica.reported_writes[peer];
         // A peer without the tombstone may still store the deleted value.
-        let peer_has_tombstone = peer_writes.contains(tombstone);
+        let peer_has_tombstone = peer_writes.contains(deleting_write);
         // A write that we have not received yet could be the deleted value, and arrive later.
         let has_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
         peer_has_tombstone && has_all_peer_writes
@@ -317,11 +341,13 @@ pub fn new_incarnation(
     own_index: usize,
     list: MemberList,
 ) -> Replica {
+    // An incarnation number counts a member's data losses. Only this counter survives the restart for sure.
     let last_incarnation = before_restart.incarnations[own_index];
     let mut replica = Replica { list, ..Replica::default() };
 
     // Restore the snapshot only if it is from the last incarnation. Otherwise, start empty.
     if snapshot.incarnations[own_index] == last_incarnation {
+        // The model has a single key, and thus a single entry.
         replica.entry = snapshot.entry;
         replica.mark_received(snapshot.received_writes());
         replica.incarnations = snapshot.incarnations;
@@ -339,7 +365,7 @@ pub fn restart_with_latest_state(before_restart: &Replica) -> Replica {
     // What the peers have reported is kept only in memory, so it is lost.
     let mut replica = *before_restart;
     replica.reported_writes = Default::default();
-    replica.reset_join_rounds();
+    replica.reset_new_cluster_detection();
     replica
 }
 

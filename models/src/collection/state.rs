@@ -26,16 +26,16 @@ pub struct State {
     /// All writes so far, from the oldest to the newest.
     pub writes: [Option<Write>; WRITES_MAX],
     /// Members whose clocks have passed the expiry deadline. The model has at most one expiring value.
-    pub clocks_past_deadline: MemberSet,
+    pub members_past_deadline: MemberSet,
     /// Delayed messages, which can arrive at any time.
     pub delayed_messages: [Option<Message>; DELAYED_MAX],
     /// Snapshot of one member, from which this member can restart.
     pub snapshot: Option<Snapshot>,
-    /// Newest delete that is final, which means that no member may serve an older value again.
+    /// Newest delete that counts as fully replicated. No member may serve an older value again.
     ///
-    /// A delete becomes final once all members have received it, or once any member drops its tombstone.
-    pub final_delete: Option<Stamp>,
-    /// Number of events of each kind that can still happen.
+    /// A delete counts once all members have received it, or once any member drops its tombstone.
+    pub fully_replicated_delete: Option<Stamp>,
+    /// The bounds of the model, minus the events that have already happened.
     pub remaining_events: Bounds,
 }
 
@@ -87,7 +87,7 @@ impl State {
     /// Returns a cluster before its first write.
     #[must_use]
     pub fn new(bounds: &Bounds) -> Self {
-        let members = MemberSet::first(bounds.members);
+        let members = MemberSet::with_first_members(bounds.members);
         let mut lists = [MemberSet::default(); LISTS_MAX];
         lists[usize::from(INITIAL_EPOCH)] = members;
 
@@ -107,12 +107,18 @@ impl State {
             lists,
             epoch: INITIAL_EPOCH,
             writes: [None; WRITES_MAX],
-            clocks_past_deadline: MemberSet::default(),
+            members_past_deadline: MemberSet::default(),
             delayed_messages: [None; DELAYED_MAX],
             snapshot: None,
-            final_delete: None,
+            fully_replicated_delete: None,
+            // The bounds are a budget of writes and faults, which the events count down.
             remaining_events: *bounds,
         }
+    }
+
+    /// Returns the bounds that still apply, including the choice of modelled messages.
+    pub(super) fn bounds(&self) -> &Bounds {
+        &self.remaining_events
     }
 
     /// Returns the latest member list.
@@ -136,6 +142,11 @@ impl State {
     /// Returns the replicas of the current members, without removed members.
     pub fn current_replicas(&self) -> impl Iterator<Item = &Replica> {
         self.latest_list().members.iter().map(|member| &self.replicas[member])
+    }
+
+    /// Returns a member's current incarnation, which counts its restarts with data loss.
+    pub(super) fn current_incarnation(&self, member: usize) -> Incarnation {
+        self.replicas[member].incarnations[member]
     }
 
     /// Returns the write with the given stamp.
@@ -171,7 +182,7 @@ impl State {
             return KeyState::Tombstone;
         }
         let has_deadline = self.write(entry).kind == WriteKind::ExpiringPut;
-        if has_deadline && self.clocks_past_deadline.contains(member) {
+        if has_deadline && self.members_past_deadline.contains(member) {
             return KeyState::Expired;
         }
         KeyState::Live
@@ -182,7 +193,7 @@ impl State {
     pub fn is_tombstone(&self, stamp: Stamp) -> bool {
         match self.write(stamp).kind {
             WriteKind::Put => false,
-            WriteKind::ExpiringPut => self.clocks_past_deadline == self.all_members(),
+            WriteKind::ExpiringPut => self.members_past_deadline == self.all_members(),
             WriteKind::Delete | WriteKind::ExpiryDelete => true,
         }
     }
@@ -201,18 +212,20 @@ impl State {
             snapshot.replica.shift_stamps_from(stamp);
         }
         for message in self.delayed_messages.iter_mut().flatten() {
-            message.sender.shift_stamps_from(stamp);
+            let copy_of_sender_state = &mut message.sender;
+            copy_of_sender_state.shift_stamps_from(stamp);
         }
-        self.final_delete = self.final_delete.map(|delete| delete.shifted_from(stamp));
+        self.fully_replicated_delete =
+            self.fully_replicated_delete.map(|delete| delete.shifted_from(stamp));
     }
 
     /// Resets details without any further effect, so that the model checker sees equivalent states as equal.
     pub fn normalize(&mut self) {
         // A delete no longer matters once every member that received it has lost its data.
-        if let Some(delete) = self.final_delete
+        if let Some(delete) = self.fully_replicated_delete
             && !self.current_replicas().any(|replica| replica.has_received(delete))
         {
-            self.final_delete = None;
+            self.fully_replicated_delete = None;
         }
 
         // The snapshot no longer matters once no member can restart from it.
@@ -230,6 +243,16 @@ impl Write {
     #[must_use]
     pub fn author(&self) -> usize {
         usize::from(self.member)
+    }
+
+    /// Returns each membership epoch in which the author may have sent this write to its peers.
+    pub(super) fn epochs_when_sent(self) -> EpochSet {
+        self.epochs
+    }
+
+    /// Records that the author may send this write again, in a message with the given membership epoch.
+    pub(super) fn allow_resending_in(&mut self, epoch: u8) {
+        self.epochs.insert(epoch);
     }
 }
 
@@ -250,7 +273,7 @@ impl Request {
         Self {
             member: member_byte(requester_index),
             incarnation: requester.incarnations[requester_index],
-            unjoined_members: requester.unjoined_members,
+            unjoined_in_round_one: requester.unjoined_in_round_one,
         }
     }
 }

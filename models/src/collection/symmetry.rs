@@ -31,8 +31,10 @@ impl State {
         let replicas = self.replicas.map(|replica| replica.permuted(permutation));
         state.replicas = permute_array(&replicas, permutation);
 
+        // Permute the sets of members: each version of the member list, and those past the expiry deadline.
         state.lists = self.lists.map(|members| members.permuted(permutation));
-        state.clocks_past_deadline = self.clocks_past_deadline.permuted(permutation);
+        state.members_past_deadline = self.members_past_deadline.permuted(permutation);
+
         if let Some(snapshot) = &mut state.snapshot {
             snapshot.member = permute_id(snapshot.member, permutation);
             snapshot.replica = snapshot.replica.permuted(permutation);
@@ -56,8 +58,8 @@ impl Replica {
         Self {
             incarnations: permute_array(&self.incarnations, permutation),
             exchanged_with: self.exchanged_with.permuted(permutation),
-            unjoined_members: permute_array(&self.unjoined_members, permutation),
-            confirmed_unjoined: self.confirmed_unjoined.permuted(permutation),
+            unjoined_in_round_one: permute_array(&self.unjoined_in_round_one, permutation),
+            unjoined_in_round_two: self.unjoined_in_round_two.permuted(permutation),
             list: MemberList { members: self.list.members.permuted(permutation), ..self.list },
             reported_writes: permute_array(&self.reported_writes, permutation),
             // The remaining fields contain no member ids.
@@ -73,7 +75,8 @@ impl Message {
         self.sender.incarnations = permute_array(&self.sender.incarnations, permutation);
         if let Some(request) = &mut self.request {
             request.member = permute_id(request.member, permutation);
-            request.unjoined_members = permute_array(&request.unjoined_members, permutation);
+            request.unjoined_in_round_one =
+                permute_array(&request.unjoined_in_round_one, permutation);
         }
     }
 }

@@ -4,14 +4,12 @@
 //! the writes in the order of the events. `n1.0 holds T2 {X1 T2}, n0.0: {X1}` means that member 1 stores the
 //! delete T2, has received X1 and T2, and knows that member 0 has received X1.
 
-use stateright::Model;
-
-use super::TombstoneModel;
-use super::events::{Event, RestartData};
+use super::events::{Event, RestartData, add_possible_events};
 use super::properties::INVARIANTS;
 use super::state::{Message, State, WriteKind};
 use super::types::{Incarnation, Payload, Replica, Stamp, WriteSet};
-use crate::group::{ModelGroup as _, violation_line};
+use super::{TombstoneModel, effects};
+use crate::group::violation_line;
 use crate::trace_format::{
     DELETE_LETTER, EXPIRING_PUT_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line,
 };
@@ -78,16 +76,14 @@ fn describe_initial_state(state: &State) -> &'static str {
 ///
 /// Returns the event and the resulting state, which keeps the member ids of `state`.
 fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event, State) {
-    let model_with_stable_ids = model.for_browser();
     let mut events = Vec::new();
-    model_with_stable_ids.actions(state, &mut events);
+    add_possible_events(state, model.rules, &mut events);
 
     // Compare canonical forms, because the member ids of `target` may be permuted.
     let canonical_target = target.canonical();
     for event in events {
-        if let Some(next_state) = model_with_stable_ids.next_state(state, event)
-            && next_state.canonical() == canonical_target
-        {
+        let next_state = effects::state_after_event(state, model.rules, event);
+        if next_state.canonical() == canonical_target {
             return (event, next_state);
         }
     }
@@ -150,7 +146,8 @@ impl TraceFormatter {
 
     /// Describes an event in which a member sends or receives a message.
     fn describe_message_event(&self, state: &State, event: Event) -> String {
-        let name = |member: usize| current_member_name(state, member);
+        // A receiver is printed as "n1". The full name "n1.2" adds the incarnation (data loss counter).
+        let full_name = |member: usize| current_member_name(state, member);
         match event {
             // Single writes, sent by their author or forwarded by another member.
             Event::Push { stamp, to } => {
@@ -160,22 +157,22 @@ impl TraceFormatter {
             }
             Event::Relay { from, to } => {
                 let entry = self.entry_name(state.replicas[from].entry);
-                format!("n{to} gets a push of {entry} from {}", name(from))
+                format!("n{to} gets a push of {entry} from {}", full_name(from))
             }
-            // Transfers of the full state.
-            Event::Exchange { from, to } => format!("n{to} exchanges with {}", name(from)),
+            // In an exchange, member `to` copies the full state of member `from`.
+            Event::Exchange { from, to } => format!("n{to} exchanges with {}", full_name(from)),
             Event::PartialExchange { from, to } => {
-                format!("n{to} exchanges with {}, and is cut off", name(from))
+                format!("n{to} exchanges with {}, and is cut off", full_name(from))
             }
-            // Reports of received writes.
-            Event::Digest { from, to } => format!("n{to} gets a digest of {}", name(from)),
-            // Delayed messages.
+            // A digest lists the writes that its sender has received.
+            Event::Digest { from, to } => format!("n{to} gets a digest of {}", full_name(from)),
+            // The network delays a message. A sync is a broadcast of the sender's full state.
             Event::DelaySync { from } => {
                 let data = self.describe_data(&state.replicas[from]);
-                format!("{} sends a sync that will be late: {data}", name(from))
+                format!("{} sends a sync that will be late: {data}", full_name(from))
             }
             Event::DelayAnswer { from, to } => {
-                format!("{} answers {}, which will be late", name(from), name(to))
+                format!("{} answers {}, which will be late", full_name(from), full_name(to))
             }
             Event::ReceiveDelayed { message: index, to, payload } => {
                 let message = state.delayed_messages[index].expect("the message is in transit");
@@ -200,7 +197,8 @@ impl TraceFormatter {
 
     /// Describes the members that an event changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
-        // A write changes only its author. A comparison would also list members whose stamps merely shifted.
+        // A write changes only its author. But it renumbers all newer writes in the timestamp order, so a
+        // comparison of the states would wrongly list other members too.
         if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
             return self.describe_member(after, member);
         }
@@ -255,8 +253,7 @@ impl TraceFormatter {
 }
 
 fn current_member_name(state: &State, member: usize) -> String {
-    let current_incarnation = state.replicas[member].incarnations[member];
-    member_name(member, current_incarnation)
+    member_name(member, state.current_incarnation(member))
 }
 
 /// Formats a member's index and incarnation (data loss counter), such as `n1.2`.

@@ -59,11 +59,11 @@ pub struct Replica {
     /// Peers that answered "not joined yet" in the first round of this member's join requests.
     ///
     /// Empty once this member has joined.
-    pub unjoined_members: UnjoinedMembers,
+    pub unjoined_in_round_one: UnjoinedMembers,
     /// Peers that have confirmed "not joined yet" in a second round of join requests.
     ///
     /// Once all peers have confirmed, the cluster is known to be new, with no data to copy.
-    pub confirmed_unjoined: MemberSet,
+    pub unjoined_in_round_two: MemberSet,
     /// Latest member list that this member knows.
     pub list: MemberList,
     /// The writes that each peer has reported as received. Reset when the peer loses its data.
@@ -99,7 +99,7 @@ pub struct Request {
     /// The requester's incarnation (data loss counter) when it sent the request, to detect stale answers.
     pub incarnation: Incarnation,
     /// Peers that had already answered "not joined yet" when the request was sent.
-    pub unjoined_members: UnjoinedMembers,
+    pub unjoined_in_round_one: UnjoinedMembers,
 }
 
 /// Whether a key is live, expired or deleted, from one member's point of view.
@@ -143,9 +143,9 @@ impl Replica {
     }
 
     /// Discards the progress of both rounds of requests by which a member detects a new cluster.
-    pub(super) fn reset_join_rounds(&mut self) {
-        self.unjoined_members = Default::default();
-        self.confirmed_unjoined = MemberSet::default();
+    pub(super) fn reset_new_cluster_detection(&mut self) {
+        self.unjoined_in_round_one = Default::default();
+        self.unjoined_in_round_two = MemberSet::default();
     }
 }
 
@@ -166,6 +166,13 @@ impl SenderState {
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {
         self.coverage
+    }
+}
+
+impl Payload {
+    /// Returns true for a message that contains the sender's full state.
+    pub(super) fn is_full_state(self) -> bool {
+        self == Self::Sync
     }
 }
 
@@ -257,7 +264,7 @@ impl WriteSet {
 impl MemberSet {
     /// Creates a set with the first `count` members.
     #[must_use]
-    pub fn first(count: u8) -> Self {
+    pub fn with_first_members(count: u8) -> Self {
         Self((1 << count) - 1)
     }
 

@@ -36,9 +36,12 @@ impl Rules {
         match self.mutant {
             // Bug: keep trusting the writes that peers reported under the old member list.
             Some(Mutant::DigestsOfOldList) => replica.reported_writes = old_reported_writes,
-            // Bug: join after copying from all peers, even if none of the peers had the data.
-            Some(Mutant::JoinAtListChange) => {
-                replica.has_joined |= has_exchanged_with_all(replica, own_index);
+            // Bug: join the cluster because all remaining peers were copied. The correct rule also
+            // requires that one of these peers had the cluster's data.
+            Some(Mutant::ListChangeLetsMemberJoin)
+                if has_exchanged_with_all(replica, own_index) =>
+            {
+                replica.has_joined = true;
             }
             _ => {}
         }
@@ -89,15 +92,16 @@ impl Rules {
             (Some(Mutant::OtherEpochPushes), Payload::Push)
             | (Some(Mutant::OtherEpochSyncs), Payload::Sync)
             | (Some(Mutant::OtherEpochDigests), Payload::Digest) => is_member,
+            // A message that was resent after a membership change has several epochs, of which one must match.
             _ => rule::accepts_sender(receiver, sender, sender_epochs),
         }
     }
 
     /// Returns true if the receiver accepts a message from the given incarnation of the sender.
     ///
-    /// Calls [`rule::accepts_incarnation`] and applies any injected bug.
+    /// Calls [`rule::accepts_message`] and applies any injected bug.
     #[must_use]
-    pub fn accepts_incarnation(
+    pub fn accepts_message(
         self,
         receiver: &Replica,
         sender: usize,
@@ -108,16 +112,16 @@ impl Rules {
         let mut receiver = *receiver;
         match (self.mutant, payload) {
             // Bug: pretend that the sender never restarted, so that its stale messages pass.
-            (Some(Mutant::PushesOfEndedIncarnations), Payload::Push)
-            | (Some(Mutant::SyncsOfEndedIncarnations), Payload::Sync)
-            | (Some(Mutant::DigestsOfEndedIncarnations), Payload::Digest) => {
+            (Some(Mutant::StaleWritesAccepted), Payload::Push)
+            | (Some(Mutant::StaleFullStatesAccepted), Payload::Sync)
+            | (Some(Mutant::StaleReportsAccepted), Payload::Digest) => {
                 receiver.incarnations[sender] = Incarnation::default();
             }
             // Bug: pretend that the receiver has already joined the cluster.
             (Some(Mutant::MessagesBeforeJoin), _) => receiver.has_joined = true,
             _ => {}
         }
-        rule::accepts_incarnation(&receiver, sender, incarnation, payload)
+        rule::accepts_message(&receiver, sender, incarnation, payload)
     }
 
     /// Records a peer's incarnation (data loss counter).
@@ -185,7 +189,8 @@ impl Rules {
         sender: &SenderState,
     ) {
         if self.has_injected_bug(Mutant::CoverageBeforeEntries) {
-            // Bug: mark all of the sender's writes as received, although none has arrived.
+            // Bug: copy the sender's coverage (its set of received writes) before its entry. The connection
+            // fails in between, so the writes count as received although the entry never arrives.
             self.record_incarnations(replica, own_index, sender);
             replica.mark_received(sender.received_writes());
             return;
@@ -277,10 +282,12 @@ impl Rules {
             Some(Mutant::NewMembersIgnored) => {
                 replica.list.members = replica.list.members.intersection(replica.exchanged_with);
             }
-            // Bug: pretend that all peers have received our writes by now.
-            Some(Mutant::DroppedByAge) => replica.reported_writes = [own_writes; MEMBERS_MAX],
-            // Bug: ignore the reported writes that we have not received.
-            Some(Mutant::DigestsWithUnknownWrites) => {
+            // Bug: pretend that all peers have reported our writes as received.
+            Some(Mutant::DroppedWithoutPeerReports) => {
+                replica.reported_writes = [own_writes; MEMBERS_MAX]
+            }
+            // Bug: hide the writes that peers have reported but that we are still missing.
+            Some(Mutant::DroppedDespiteMissingWrites) => {
                 replica.reported_writes =
                     replica.reported_writes.map(|writes| writes.intersection(own_writes));
             }
@@ -305,6 +312,8 @@ impl Rules {
         own_index: usize,
         list: MemberList,
     ) -> Replica {
+        // An incarnation number counts a member's data losses. The correct rule increments this number,
+        // and restores only a snapshot that carries the last number.
         let last_incarnation = before_restart.incarnations[own_index];
         let mut snapshot = *snapshot;
         if self.has_injected_bug(Mutant::OldSnapshotAccepted) {
@@ -316,8 +325,8 @@ impl Rules {
         match self.mutant {
             // Bug: rejoin the cluster without copying a peer's state first.
             Some(Mutant::JoinWithoutData) => replica.has_joined = true,
-            // Bug: continue from the snapshot as if no data had been lost.
-            Some(Mutant::SnapshotCountsAsLatest) => {
+            // Bug: undo the increment, and continue from the snapshot as if no data had been lost.
+            Some(Mutant::SnapshotRestartHidesDataLoss) => {
                 replica.incarnations[own_index] = last_incarnation;
                 replica.has_joined = snapshot.has_joined;
                 replica.exchanged_with = snapshot.exchanged_with;

@@ -16,11 +16,11 @@ pub struct Bounds {
     /// Maximum number of times that the requesting replica restarts from a snapshot.
     pub snapshot_restarts: u8,
     /// Maximum number of times that the server restarts without its data.
-    pub server_restarts: u8,
+    pub empty_server_restarts: u8,
     /// Flag (0 or 1): the server drops only tombstones that are known to the requesting replica.
     ///
     /// The flag has no effect while the requesting replica has not joined the cluster.
-    pub known_drops_only: u8,
+    pub drops_wait_for_requester: u8,
 }
 
 impl Bounds {
@@ -30,25 +30,21 @@ impl Bounds {
         deletes: 0,
         authors: 1,
         snapshot_restarts: 0,
-        server_restarts: 0,
-        known_drops_only: 0,
+        empty_server_restarts: 0,
+        drops_wait_for_requester: 0,
     };
-
-    /// Returns true if the server may drop tombstones that the requesting replica has not received.
-    pub(super) fn allows_unknown_drops(self) -> bool {
-        self.known_drops_only == 0
-    }
 
     /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
-        // The option names are part of the command line, so some differ from the newer field names.
         Some(match name {
             "puts" => &mut self.puts,
             "deletes" => &mut self.deletes,
             "authors" => &mut self.authors,
             "snapshots" => &mut self.snapshot_restarts,
-            "anew" => &mut self.server_restarts,
-            "heard" => &mut self.known_drops_only,
+            // How often the server can restart without its data.
+            "anew" => &mut self.empty_server_restarts,
+            // A flag: with 1, the server drops a tombstone only after the requester has heard of it.
+            "heard" => &mut self.drops_wait_for_requester,
             _ => return None,
         })
     }

@@ -9,20 +9,22 @@ use super::state::{Server, State};
 use super::weakened_rules::Rules;
 use crate::collection::types::{Stamp, WriteSet};
 
-/// An event in a state transfer, either at the requesting replica (the asker) or at the serving replica.
+pub use crate::old_names::exchange_events::*;
+
+/// An event in a state transfer, either at the requesting replica or at the serving replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum Event {
-    /// A write arrives at the asker (the requesting replica).
+    /// A write arrives at the requester.
     ///
-    /// If `lists_older_writes` is true, all older writes to the same key also count as received.
-    AskerWrite { write: Stamp, lists_older_writes: bool },
+    /// If `lists_overwritten_writes` is true, all older writes to the same key also count as received.
+    RequesterReceivesWrite { write: Stamp, lists_overwritten_writes: bool },
     /// A write arrives at the server.
-    ServerWrite { write: Stamp },
-    /// The server drops the tombstone `write`, or learns that another replica has dropped it.
-    ServerDrop { write: Stamp },
-    /// The asker (the requesting replica) drops the tombstone of a key.
-    AskerDrop { key: usize },
+    ServerReceivesWrite { write: Stamp },
+    /// The server drops the tombstone of the delete `write`, or learns that another replica has dropped it.
+    ServerDropsTombstone { write: Stamp },
+    /// The requester drops the tombstone of a key.
+    RequesterDropsTombstone { key: usize },
     /// The requester starts a new exchange (state transfer), and abandons any running one.
     StartExchange,
     /// The server answers the latest request.
@@ -31,15 +33,15 @@ pub enum Event {
     ReceiveAnswer,
     /// A stale answer arrives at the requester. Only a deliberate bug causes this event.
     ReceiveLateAnswer,
-    /// The asker (the requesting replica) restarts from a snapshot, and must join the cluster again.
-    RestartAsker,
+    /// The requester restarts from a snapshot, and must join the cluster again.
+    RestartRequester,
     /// The server restarts without its data.
     RestartServer,
 }
 
 /// Appends all events that can happen next to `events`. Some of the events may have no effect.
 pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
-    // The requester can abandon the state transfer and start again at any time.
+    // An exchange copies the server's state. The requester can abandon it and start again at any time.
     events.push(Event::StartExchange);
 
     // Pause the server while its answer is in transit. This shrinks the state space but loses no behavior,
@@ -53,11 +55,11 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
         events.push(Event::ReceiveLateAnswer);
     }
     if state.remaining_events.snapshot_restarts > 0 {
-        events.push(Event::RestartAsker);
+        events.push(Event::RestartRequester);
     }
 
     // The requester accepts writes and drops tombstones only after it has joined the cluster.
-    let requester = &state.asker;
+    let requester = state.requester();
     if requester.has_joined {
         add_possible_requester_events(state, events);
     }
@@ -65,29 +67,29 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
 
 /// Appends to `events` each write that the requester could receive, and each tombstone that it could drop.
 fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
-    let requester = &state.asker;
+    let requester = state.requester();
     for write in state.history.writes() {
         // The write arrives on its own.
         if !requester.map.has_received(write) {
-            events.push(Event::AskerWrite { write, lists_older_writes: false });
+            events.push(Event::RequesterReceivesWrite { write, lists_overwritten_writes: false });
         }
         // The write arrives with a list of the older writes that it overwrote.
-        let older_writes = state.history.same_key_up_to(write).difference(WriteSet::single(write));
-        if !requester.map.has_received_all(older_writes) {
-            events.push(Event::AskerWrite { write, lists_older_writes: true });
+        if !requester.map.has_received_all(state.history.writes_overwritten_by(write)) {
+            events.push(Event::RequesterReceivesWrite { write, lists_overwritten_writes: true });
         }
     }
 
     for key in 0..KEYS {
         if can_requester_drop_tombstone(state, key) {
-            events.push(Event::AskerDrop { key });
+            events.push(Event::RequesterDropsTombstone { key });
         }
     }
 }
 
 /// Appends to `events` each possible step of the server: an answer, a write, a tombstone drop or a restart.
 fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
-    let State { asker: requester, server, history, remaining_events, .. } = state;
+    let State { server, history, remaining_events, .. } = state;
+    let requester = state.requester();
 
     // Answer each request that the requester could have sent.
     if let Some(exchange) = &requester.exchange {
@@ -99,32 +101,35 @@ fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Even
 
     for write in history.writes() {
         if !server.map.has_received(write) {
-            events.push(Event::ServerWrite { write });
+            events.push(Event::ServerReceivesWrite { write });
         }
         if history.deletes.contains(write) && can_server_drop_tombstone(state, write) {
-            events.push(Event::ServerDrop { write });
+            events.push(Event::ServerDropsTombstone { write });
         }
     }
-    if remaining_events.server_restarts > 0 {
+    if remaining_events.empty_server_restarts > 0 {
         events.push(Event::RestartServer);
     }
 }
 
 fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
-    let State { asker: requester, server, remaining_events: bounds, .. } = state;
-    let is_already_dropped = server.dropped_deletes.contains(tombstone);
+    let is_already_dropped = state.server.dropped_tombstones.contains(tombstone);
     if is_already_dropped {
         return false;
     }
 
-    // Some bounds make the server wait until a joined requester has received the tombstone.
-    let must_wait_for_requester = requester.has_joined && !bounds.allows_unknown_drops();
-    !must_wait_for_requester || requester.map.has_received(tombstone)
+    // By default, the server can drop at any time. An option of the model makes it wait for the requester.
+    let requester = state.requester();
+    if state.must_drops_wait_for_requester() && requester.has_joined {
+        return requester.map.has_received(tombstone);
+    }
+    true
 }
 
 /// Returns true if the requester stores a tombstone for the key, and has received all older writes to the key.
 fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
-    let State { asker: requester, history, .. } = state;
+    let requester = state.requester();
+    let history = &state.history;
     let Some(entry) = requester.map.entries[key] else { return false };
     let is_tombstone = history.deletes.contains(entry);
     is_tombstone && requester.map.has_received_all(history.same_key_up_to(entry))
@@ -132,25 +137,27 @@ fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
 
 /// Returns the state of both replicas after an event.
 #[must_use]
-pub fn after(state: &State, rules: Rules, event: Event) -> State {
+pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     let mut next = *state;
-    let State { asker: requester, server, history, .. } = &mut next;
+    let history = &state.history;
     match event {
-        Event::AskerWrite { write, lists_older_writes } => {
-            let listed_writes = if lists_older_writes {
+        Event::RequesterReceivesWrite { write, lists_overwritten_writes } => {
+            let listed_writes = if lists_overwritten_writes {
                 history.same_key_up_to(write)
             } else {
                 WriteSet::default()
             };
-            rules.receive_push(requester, history.key_of(write), write, listed_writes);
+            rules.receive_push(next.requester_mut(), history.key_of(write), write, listed_writes);
         }
-        Event::ServerWrite { write } => server.map.merge(history.key_of(write), write),
-        Event::ServerDrop { write } => drop_tombstone_at_server(&mut next, write),
-        Event::AskerDrop { key } => {
-            let tombstone = requester.map.entries[key].take().expect("the key has a tombstone");
-            next.dropped_deletes.insert(tombstone);
+        Event::ServerReceivesWrite { write } => next.server.map.merge(history.key_of(write), write),
+        Event::ServerDropsTombstone { write } => drop_tombstone_at_server(&mut next, write),
+        Event::RequesterDropsTombstone { key } => {
+            let tombstone =
+                next.requester_mut().map.entries[key].take().expect("the key has a tombstone");
+            next.tombstones_dropped_anywhere.insert(tombstone);
         }
         Event::StartExchange => {
+            let requester = next.requester_mut();
             requester.exchange = Some(Exchange::new(&requester.map));
             clear_answer_in_transit(&mut next, rules);
         }
@@ -163,15 +170,17 @@ pub fn after(state: &State, rules: Rules, event: Event) -> State {
             let answer = state.late_answer.expect("a late answer is in transit");
             deliver_answer(&mut next, rules, &answer);
         }
-        Event::RestartAsker => {
+        Event::RestartRequester => {
+            let requester = next.requester_mut();
             requester.has_joined = false;
             requester.exchange = None;
             next.remaining_events.snapshot_restarts -= 1;
             clear_answer_in_transit(&mut next, rules);
         }
         Event::RestartServer => {
-            *server = Server { incarnation: server.incarnation.next(), ..Server::default() };
-            next.remaining_events.server_restarts -= 1;
+            next.server =
+                Server { incarnation: state.server.incarnation.next(), ..Server::default() };
+            next.remaining_events.empty_server_restarts -= 1;
         }
     }
     next
@@ -179,11 +188,11 @@ pub fn after(state: &State, rules: Rules, event: Event) -> State {
 
 /// Delivers the server's answer to the requester, and flags a finished state transfer that missed a write.
 fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
-    let requester = &mut state.asker;
+    let requester = state.requester_mut();
     let Some(exchange) = requester.exchange else { return };
 
     // The transfer must deliver all writes that the server had when it first answered.
-    let server_at_start = exchange.first_answer.unwrap_or(answer.server);
+    let server_at_start = exchange.initial_server_status.unwrap_or(answer.server_status);
     let expected_writes = server_at_start.received_writes();
 
     rules.receive_answer(requester, answer);
@@ -209,9 +218,10 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
     // Mark all older writes to the key as received, so that a late one cannot revive the value.
     server.map.mark_received(state.history.same_key_up_to(tombstone));
 
-    // The server reports its own drops in its answers. The invariants need the drops of both replicas.
-    server.dropped_deletes.insert(tombstone);
-    state.dropped_deletes.insert(tombstone);
+    // The server reports its dropped tombstones in its answers.
+    server.dropped_tombstones.insert(tombstone);
+    // The model keeps a separate record for checking its invariants, which survives a server restart.
+    state.tombstones_dropped_anywhere.insert(tombstone);
 }
 
 /// Removes the answer in transit, because the requester no longer waits for it.

@@ -50,7 +50,7 @@ pub struct ExchangeModel {
     pub rules: Rules,
     /// Limits for the number of writes and faults, which keep the state space finite.
     pub bounds: Bounds,
-    mode: RunMode,
+    run_mode: RunMode,
 }
 
 impl Model for ExchangeModel {
@@ -69,7 +69,7 @@ impl Model for ExchangeModel {
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
         // Skip events that change nothing.
-        let next = events::after(state, self.rules, event);
+        let next = events::state_after_event(state, self.rules, event);
         (next != *state).then_some(next)
     }
 
@@ -87,11 +87,11 @@ impl ModelGroup for ExchangeModel {
     const MUTANTS: &'static [MutantTest<Mutant, Bounds>] = mutants::MUTANTS;
 
     fn for_search(mutant: Option<Mutant>, bounds: Bounds) -> Self {
-        Self { rules: Rules { mutant }, bounds, mode: RunMode::new_search() }
+        Self { rules: Rules { mutant }, bounds, run_mode: RunMode::new_search() }
     }
 
     fn for_browser(&self) -> Self {
-        Self { mode: RunMode::Browser, ..self.clone() }
+        Self { run_mode: RunMode::Browser, ..self.clone() }
     }
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {

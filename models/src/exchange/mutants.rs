@@ -36,7 +36,7 @@ pub enum Mutant {
     /// Deliberate bug: a state transfer never restarts, even if the server drops tombstones during it.
     NeverRestarted,
     /// Deliberate bug: a state transfer restarts endlessly because of tombstones dropped before it began.
-    AlwaysRestarted,
+    RestartedForEarlierDrops,
     /// Deliberate bug: a state transfer continues although the server has restarted without its data.
     OtherIncarnationsAccepted,
 }
@@ -134,7 +134,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::AlwaysRestarted,
+        mutant: Mutant::RestartedForEarlierDrops,
         name: "always-anew",
         model: "exchange",
         weakens: "rule 5",
@@ -147,7 +147,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "other-incarnations",
         model: "exchange-anew",
         weakens: "rule 6",
-        bounds: Bounds { deletes: 0, server_restarts: 1, ..DEFAULT_BOUNDS },
+        bounds: Bounds { deletes: 0, empty_server_restarts: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "covered",
     },

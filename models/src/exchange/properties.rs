@@ -44,15 +44,16 @@ const REQUESTS_MAX: usize = 16;
 #[must_use]
 pub fn properties() -> Vec<Property<ExchangeModel>> {
     vec![
-        // These invariants must hold in every state.
+        // These invariants must hold in every state. A search reports only its first violation, so they
+        // all pass once the search has failed.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &ExchangeModel, state| {
-            model.mode.require(is_newest_write_stored(state))
+            model.run_mode.holds_or_already_failed(is_newest_write_stored(state))
         }),
         Property::always(NO_WRITE_IS_MISSED, |model: &ExchangeModel, state: &State| {
-            model.mode.require(!state.has_missed_write)
+            model.run_mode.holds_or_already_failed(!state.has_missed_write)
         }),
         Property::always(EXCHANGE_TERMINATES, |model: &ExchangeModel, state| {
-            model.mode.require(exchange_terminates(model.rules, state))
+            model.run_mode.holds_or_already_failed(exchange_terminates(model.rules, state))
         }),
         // These situations must be reachable, so that the invariants do not hold vacuously.
         Property::sometimes(DELETED_KEY_FOUND, |_, state| has_found_deleted_key(state)),
@@ -63,12 +64,12 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
 
 /// Returns true if the requester stores its newest received write for each key, except dropped tombstones.
 fn is_newest_write_stored(state: &State) -> bool {
-    let requester = &state.asker;
+    let requester = state.requester();
     (0..KEYS).all(|key| {
         let entry = requester.map.entries[key];
         let newest_received = state.history.newest(key, requester.map.received_writes());
         let is_dropped_tombstone =
-            newest_received.is_some_and(|write| state.dropped_deletes.contains(write));
+            newest_received.is_some_and(|write| state.tombstones_dropped_anywhere.contains(write));
         entry == newest_received || (entry.is_none() && is_dropped_tombstone)
     })
 }
@@ -76,7 +77,7 @@ fn is_newest_write_stored(state: &State) -> bool {
 /// Returns true if the running state transfer finishes, provided that no further writes or faults happen.
 fn exchange_terminates(rules: Rules, state: &State) -> bool {
     // Simulate requests and answers on a copy of the requester.
-    let mut requester = state.asker;
+    let mut requester = *state.requester();
     for _ in 0..REQUESTS_MAX {
         // The requester clears `exchange` when the state transfer is complete.
         let Some(exchange) = &requester.exchange else { return true };
@@ -92,21 +93,21 @@ fn exchange_terminates(rules: Rules, state: &State) -> bool {
 
 /// Returns true if the requester has found one of its keys to be deleted on the server.
 fn has_found_deleted_key(state: &State) -> bool {
-    let requester = &state.asker;
+    let requester = state.requester();
     let Some(exchange) = &requester.exchange else { return false };
-    exchange.dropped_by_server.iter().any(Option::is_some)
+    exchange.deleted_on_server.iter().any(Option::is_some)
 }
 
 fn is_requesting_new_writes(state: &State) -> bool {
-    let requester = &state.asker;
+    let requester = state.requester();
     requester.exchange.is_some_and(|exchange| exchange.requests_new_writes)
 }
 
 /// Returns true if, during a state transfer, the server has dropped a tombstone that the requester may lack.
 fn has_server_dropped_needed_tombstone(state: &State) -> bool {
-    let requester = &state.asker;
+    let requester = state.requester();
     let Some(exchange) = &requester.exchange else { return false };
-    let Some(server_at_start) = exchange.first_answer else { return false };
+    let Some(server_at_start) = exchange.initial_server_status else { return false };
     let server_now = state.server.status(&state.history);
     server_now.drop_count > server_at_start.drop_count
         && requester.map.may_have_missed_delete(&server_now)

@@ -51,7 +51,7 @@ pub struct Exchange {
     /// Writes that the requester had before the transfer began. The server does not send them again.
     received_at_start: WriteSet,
     /// The server's status in its first answer. It defines the writes that the transfer must deliver.
-    pub first_answer: Option<ServerStatus>,
+    pub initial_server_status: Option<ServerStatus>,
     /// Pagination cursor: the key of the last received entry.
     last_key: Option<usize>,
     /// Buffer for the received entries of a requester that has not joined the cluster yet.
@@ -61,7 +61,7 @@ pub struct Exchange {
     /// True in the final phase, which fetches the writes that reached the server during the transfer.
     pub requests_new_writes: bool,
     /// The requester's entries that the server has deleted. They are removed when the transfer completes.
-    pub dropped_by_server: [Option<Stamp>; KEYS],
+    pub deleted_on_server: [Option<Stamp>; KEYS],
 }
 
 /// Metadata about itself that the server attaches to every answer.
@@ -94,7 +94,7 @@ pub enum Request {
         /// Index of the key.
         key: usize,
         /// The requester's own entry for the key, if any.
-        own_entry: Option<Stamp>,
+        requester_entry: Option<Stamp>,
     },
 }
 
@@ -102,7 +102,7 @@ pub enum Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
     /// The server's status at the time of the answer.
-    pub server: ServerStatus,
+    pub server_status: ServerStatus,
     /// The requested data.
     pub reply: Reply,
 }
@@ -140,15 +140,16 @@ enum Progress {
 ///
 /// `overwritten` lists older writes to the same key, which then count as received too.
 pub fn receive_push(requester: &mut Requester, key: usize, write: Stamp, overwritten: WriteSet) {
-    // Ignore a new write that the server has already seen, because the server may have deleted it since.
-    // The running state transfer delivers the write if it is still valid.
-    let server_at_start = requester.exchange.and_then(|exchange| exchange.first_answer);
+    // While the requester copies the server's state, it ignores a write that it lacks but that the server had
+    // received. The server may have deleted that write since. If not, the copy will contain the write.
+    let server_at_start = requester.exchange.and_then(|exchange| exchange.initial_server_status);
     let has_server_seen_write = server_at_start.is_some_and(|server| server.has_received(write));
     if has_server_seen_write && !requester.map.has_received(write) {
         return;
     }
 
     requester.map.merge(key, write);
+    // The push can list older writes to the key that this write has overwritten. They count as received.
     requester.map.mark_received(overwritten);
 }
 
@@ -157,14 +158,15 @@ pub fn receive_push(requester: &mut Requester, key: usize, write: Stamp, overwri
 pub fn reply(server_map: &Map, request: Request) -> Reply {
     match request {
         // Page through the entries in key order, which concurrent writes cannot disturb.
-        Request::NextEntry { known: requester_writes, last_key } => {
-            let mut remaining = entries_to_send(server_map, requester_writes, last_key);
+        Request::NextEntry { known, last_key } => {
+            // Skip the writes that are already known to the requester.
+            let mut remaining = entries_to_send(server_map, known, last_key);
             let entry = remaining.next();
             let is_last = remaining.next().is_none();
             Reply::NextEntry { entry, is_last }
         }
         // A key that only the requester has may have been deleted and garbage-collected on the server.
-        Request::CompareKey { key, own_entry: requester_entry } => {
+        Request::CompareKey { key, requester_entry } => {
             let is_missing = requester_entry.is_some() && server_map.entries[key].is_none();
             Reply::ComparedKey { key, is_missing }
         }
@@ -203,8 +205,8 @@ fn process_answer(
     answer: &Answer,
 ) -> Progress {
     // Remember the server's status from its first answer, to detect changes during the transfer.
-    let server_now = &answer.server;
-    let server_at_start = *exchange.first_answer.get_or_insert(*server_now);
+    let server_now = &answer.server_status;
+    let server_at_start = *exchange.initial_server_status.get_or_insert(*server_now);
     let has_server_lost_data = server_at_start.incarnation != server_now.incarnation;
     if has_server_lost_data {
         return Progress::Restart;
@@ -234,13 +236,13 @@ fn receive_entry(
     entry: Option<(usize, Stamp)>,
     is_last: bool,
 ) -> Progress {
-    if let Some((key, write)) = entry {
+    if let Some((key, stamp)) = entry {
         exchange.last_key = Some(key);
         if requester.has_joined {
-            requester.map.merge(key, write);
+            requester.map.merge(key, stamp);
         } else {
             // A joining replica must not use a partial copy, so buffer the entry until the end.
-            exchange.buffered.merge(key, write);
+            exchange.buffered.merge(key, stamp);
         }
     }
     if !is_last {
@@ -249,7 +251,7 @@ fn receive_entry(
 
     // The server cannot send tombstones that it has dropped. Compare the keys to find those deletes.
     if rules.must_compare_keys(requester, exchange) {
-        exchange.uncompared_keys = Some([true; KEYS]);
+        exchange.start_comparing_keys();
         return Progress::Continue;
     }
     Progress::Complete
@@ -284,8 +286,8 @@ fn receive_comparison(
     }
     exchange.uncompared_keys = None;
 
-    // A key that was deleted and then rewritten still exists on the server, so the comparison overlooks it.
-    // Fetch all writes that reached the server during the transfer, to catch such keys.
+    // The comparison detects a delete only if the key is missing on the server. A newer write to the key hides
+    // the delete, and the requester would keep the deleted value. So fetch the server's new writes too.
     if rules.has_new_writes(&exchange.server_at_start(), server_now) {
         exchange.start_requesting_new_writes();
         return Progress::Continue;
@@ -305,7 +307,7 @@ pub fn mark_if_deleted(
     let had_server_received_entry =
         entry.is_some_and(|write| exchange.server_at_start().has_received(write));
     let was_deleted = is_missing_on_server && had_server_received_entry;
-    exchange.dropped_by_server[key] = if was_deleted { entry } else { None };
+    exchange.deleted_on_server[key] = if was_deleted { entry } else { None };
 }
 
 /// Returns true if the server has received writes since the state transfer began.
@@ -335,8 +337,9 @@ pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
             map.merge(key, write);
         }
         // Remove the entry that the server has deleted, unless a newer write has replaced it since.
-        let deleted_entry = exchange.dropped_by_server[key];
-        if map.entries[key] == deleted_entry {
+        if let Some(deleted_write) = exchange.deleted_on_server[key]
+            && map.entries[key] == Some(deleted_write)
+        {
             map.entries[key] = None;
         }
     }
@@ -365,7 +368,7 @@ impl Exchange {
             // In the comparison phase, compare the remaining keys in any order.
             Some(uncompared_keys) => (0..KEYS)
                 .filter(|key| uncompared_keys[*key])
-                .map(|key| Request::CompareKey { key, own_entry: requester_map.entries[key] })
+                .map(|key| Request::CompareKey { key, requester_entry: requester_map.entries[key] })
                 .collect(),
         }
     }
@@ -379,6 +382,12 @@ impl Exchange {
         self.received_at_start
     }
 
+    /// Begins the phase in which the requester compares each of its keys with the server.
+    fn start_comparing_keys(&mut self) {
+        // Each key has a flag that stays true until the key has been compared.
+        self.uncompared_keys = Some([true; KEYS]);
+    }
+
     /// Begins a second pass over all keys, for the writes that reached the server during the transfer.
     fn start_requesting_new_writes(&mut self) {
         self.requests_new_writes = true;
@@ -387,7 +396,7 @@ impl Exchange {
 
     /// Returns the server's status from its first answer, or an empty status before any answer.
     fn server_at_start(&self) -> ServerStatus {
-        self.first_answer.unwrap_or_default()
+        self.initial_server_status.unwrap_or_default()
     }
 }
 
@@ -430,6 +439,11 @@ impl Map {
 }
 
 impl ServerStatus {
+    /// Replaces the set of writes that the server has received. Only a deliberate bug does this.
+    pub(super) fn set_received_writes(&mut self, writes: WriteSet) {
+        self.coverage = writes;
+    }
+
     /// Returns all writes that the server has received, including overwritten ones.
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {

@@ -22,8 +22,8 @@ pub struct State {
     pub answer: Option<Answer>,
     /// A stale answer that is still in transit. Only a requester with a deliberate bug accepts it.
     pub late_answer: Option<Answer>,
-    /// Deletes whose tombstones were dropped by either replica.
-    pub dropped_deletes: WriteSet,
+    /// Tombstones that either replica has dropped. Only the invariants read this set.
+    pub tombstones_dropped_anywhere: WriteSet,
     /// True if a state transfer has finished without delivering a write that the server had at its start.
     pub has_missed_write: bool,
     /// Number of events of each kind that can still happen.
@@ -37,8 +37,8 @@ pub struct Server {
     pub map: Map,
     /// Number of times that the server has lost its data.
     pub incarnation: Incarnation,
-    /// Deletes that the server can no longer send, because their tombstones were dropped.
-    pub dropped_deletes: WriteSet,
+    /// Tombstones that the server has dropped, and can therefore no longer send.
+    pub dropped_tombstones: WriteSet,
     /// Number of entries that the server has garbage-collected.
     pub drop_count: u8,
 }
@@ -58,23 +58,40 @@ impl State {
     /// Creates the initial state: two empty replicas, at which no write of `history` has arrived yet.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
+        let requester = Requester { map: Map::default(), has_joined: true, exchange: None };
         Self {
             history,
-            asker: Requester { map: Map::default(), has_joined: true, exchange: None },
+            // The asker is the replica that requests the server's state.
+            asker: requester,
             server: Server::default(),
             answer: None,
             late_answer: None,
-            dropped_deletes: WriteSet::default(),
+            tombstones_dropped_anywhere: WriteSet::default(),
             has_missed_write: false,
+            // The bounds are a budget of restarts, which the events count down.
             remaining_events: *bounds,
         }
+    }
+
+    /// Returns the replica that requests a copy of the server's state.
+    pub(super) fn requester(&self) -> &Requester {
+        &self.asker
+    }
+
+    pub(super) fn requester_mut(&mut self) -> &mut Requester {
+        &mut self.asker
+    }
+
+    /// Returns true if the model lets the server drop only tombstones that a joined requester has received.
+    pub(super) fn must_drops_wait_for_requester(&self) -> bool {
+        self.remaining_events.drops_wait_for_requester != 0
     }
 }
 
 impl Server {
     /// Returns the server's answer to a request.
     pub(super) fn answer(self, rules: Rules, history: &History, request: Request) -> Answer {
-        Answer { server: self.status(history), reply: rules.reply(&self.map, request) }
+        Answer { server_status: self.status(history), reply: rules.reply(&self.map, request) }
     }
 
     /// Returns the metadata about itself that the server attaches to every answer.
@@ -83,7 +100,7 @@ impl Server {
         ServerStatus {
             incarnation: self.incarnation,
             coverage: self.map.received_writes(),
-            maybe_dropped: history.with_older_writes_of_same_authors(self.dropped_deletes),
+            maybe_dropped: history.with_older_writes_of_same_authors(self.dropped_tombstones),
             drop_count: self.drop_count,
         }
     }
@@ -93,25 +110,26 @@ impl History {
     /// Returns every possible assignment of kinds, keys and authors to the writes that the bounds allow.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
-        // Each set has one bit for each write, so counting up to `all_bits` enumerates all subsets.
-        let all_bits = (1_u8 << (bounds.puts + bounds.deletes)) - 1;
-        let subsets = || (0..=all_bits).map(WriteSet);
-        let complement = |writes| WriteSet(all_bits).difference(writes);
+        let mut all_writes = WriteSet::default();
+        for rank in 1..=bounds.puts + bounds.deletes {
+            all_writes.insert(Stamp(rank));
+        }
+        let has_required_size =
+            |deletes: &WriteSet| deletes.iter().count() == usize::from(bounds.deletes);
 
-        // The two authors are interchangeable, so the oldest write always belongs to the first author.
-        let oldest_write = Stamp(1);
-        let suits_second_author = |writes: &WriteSet| {
-            writes.is_empty() || (bounds.authors != 1 && !writes.contains(oldest_write))
-        };
-
+        // Choose which writes are deletes, which go to the second key, and which the second author makes.
         let mut histories = Vec::new();
-        for deletes in subsets().filter(|set| set.iter().count() == usize::from(bounds.deletes)) {
-            for second_key_writes in subsets() {
-                for second_author_writes in subsets().filter(suits_second_author) {
+        for deletes in subsets(all_writes).filter(has_required_size) {
+            for second_key_writes in subsets(all_writes) {
+                let first_key_writes = all_writes.difference(second_key_writes);
+                for second_author_writes in
+                    subsets(writes_open_to_second_author(all_writes, *bounds))
+                {
+                    let first_author_writes = all_writes.difference(second_author_writes);
                     histories.push(Self {
-                        keys: [complement(second_key_writes), second_key_writes],
+                        keys: [first_key_writes, second_key_writes],
                         deletes,
-                        writes_by_author: [complement(second_author_writes), second_author_writes],
+                        writes_by_author: [first_author_writes, second_author_writes],
                     });
                 }
             }
@@ -145,6 +163,11 @@ impl History {
         writes_to_key.intersection(WriteSet::up_to(write))
     }
 
+    /// Returns the older writes to the same key, which the given write overwrites.
+    pub(super) fn writes_overwritten_by(&self, write: Stamp) -> WriteSet {
+        self.same_key_up_to(write).difference(WriteSet::single(write))
+    }
+
     /// Extends a set of writes by all older writes that the same replicas accepted from clients.
     fn with_older_writes_of_same_authors(&self, writes: WriteSet) -> WriteSet {
         let mut extended = WriteSet::default();
@@ -156,4 +179,21 @@ impl History {
         }
         extended
     }
+}
+
+/// Returns the writes that the second of two authors could have made.
+fn writes_open_to_second_author(all_writes: WriteSet, bounds: Bounds) -> WriteSet {
+    if bounds.authors == 1 {
+        return WriteSet::default();
+    }
+    // The two authors are interchangeable, so the oldest write always belongs to the first author.
+    let oldest_write = Stamp(1);
+    all_writes.difference(WriteSet::single(oldest_write))
+}
+
+/// Returns every subset of the given writes, including the empty set.
+fn subsets(writes: WriteSet) -> impl Iterator<Item = WriteSet> {
+    // A set is a bit mask, and the mask of a subset is never greater than the mask of the whole set.
+    let WriteSet(mask) = writes;
+    (0..=mask).map(WriteSet).filter(move |candidate| candidate.is_subset_of(writes))
 }

@@ -32,16 +32,16 @@ pub fn describe(model: &ExchangeModel, states: &[State], violated: &str) -> Vec<
 fn describe_initial_state(states: &[State]) -> String {
     // List only the writes that reach a replica during the counterexample.
     let mut used_writes = WriteSet::default();
-    for State { asker: requester, server, .. } in states {
-        used_writes = used_writes.union(requester.map.received_writes());
-        used_writes = used_writes.union(server.map.received_writes());
+    for state in states {
+        used_writes = used_writes.union(state.requester().map.received_writes());
+        used_writes = used_writes.union(state.server.map.received_writes());
     }
 
     // The model has two keys, named a and b.
     let history = &states[0].history;
-    let [to_a, to_b] =
+    let [writes_to_a, writes_to_b] =
         history.keys.map(|key_writes| format_writes(history, key_writes.intersection(used_writes)));
-    format!("both replicas are empty; later writes to a: {to_a}, to b: {to_b}")
+    format!("both replicas are empty; later writes to a: {writes_to_a}, to b: {writes_to_b}")
 }
 
 /// Describes an event. `state` is the state before the event.
@@ -49,14 +49,14 @@ fn describe_event(state: &State, event: Event) -> String {
     // The output calls the requesting replica "the asker".
     let name = |write| write_name(&state.history, write);
     match event {
-        Event::AskerWrite { write, lists_older_writes: false } => {
+        Event::RequesterReceivesWrite { write, lists_overwritten_writes: false } => {
             format!("the asker gets {}", name(write))
         }
-        Event::AskerWrite { write, lists_older_writes: true } => {
+        Event::RequesterReceivesWrite { write, lists_overwritten_writes: true } => {
             format!("the asker gets {}, and what it has superseded", name(write))
         }
-        Event::ServerWrite { write } => format!("the server gets {}", name(write)),
-        Event::ServerDrop { write: tombstone } => {
+        Event::ServerReceivesWrite { write } => format!("the server gets {}", name(write)),
+        Event::ServerDropsTombstone { write: tombstone } => {
             let server_stores_tombstone = state.server.map.entries.contains(&Some(tombstone));
             if server_stores_tombstone {
                 format!("the server drops {}", name(tombstone))
@@ -64,8 +64,8 @@ fn describe_event(state: &State, event: Event) -> String {
                 format!("the server learns that {} was dropped", name(tombstone))
             }
         }
-        Event::AskerDrop { key } => {
-            let tombstone = state.asker.map.entries[key].expect("the key has a tombstone");
+        Event::RequesterDropsTombstone { key } => {
+            let tombstone = state.requester().map.entries[key].expect("the key has a tombstone");
             format!("the asker drops {}", name(tombstone))
         }
         Event::StartExchange => "the asker begins an exchange".to_owned(),
@@ -77,7 +77,7 @@ fn describe_event(state: &State, event: Event) -> String {
             let answer = state.late_answer.expect("a late answer is in transit");
             format!("the earlier answer arrives: {}", describe_reply(&state.history, answer.reply))
         }
-        Event::RestartAsker => "the asker restarts from a snapshot".to_owned(),
+        Event::RestartRequester => "the asker restarts from a snapshot".to_owned(),
         Event::RestartServer => "the server restarts without its state".to_owned(),
     }
 }
@@ -101,15 +101,15 @@ fn describe_reply(history: &History, reply: Reply) -> String {
 
 /// Describes the effects of an event: the changed replicas, and the end of a state transfer.
 fn describe_changes(before: &State, after: &State) -> String {
-    // The asker is the replica that requests the server's state.
     let mut changes = Vec::new();
-    if before.asker.map != after.asker.map {
-        changes.push(format!("asker {}", describe_map(&after.history, &after.asker.map)));
+    if before.requester().map != after.requester().map {
+        // The output calls the requester "asker".
+        changes.push(format!("asker {}", describe_map(&after.history, &after.requester().map)));
     }
     if before.server.map != after.server.map {
         changes.push(format!("server {}", describe_map(&after.history, &after.server.map)));
     }
-    if before.asker.exchange.is_some() && after.asker.exchange.is_none() {
+    if before.requester().exchange.is_some() && after.requester().exchange.is_none() {
         changes.push("the exchange is over".to_owned());
     }
     changes.join("; ")

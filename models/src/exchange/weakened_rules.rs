@@ -36,7 +36,7 @@ impl Rules {
         overwritten: WriteSet,
     ) {
         if self.has_injected_bug(Mutant::PushesMerged) {
-            // Bug: hide the running state transfer from the rule, so that it merges every pushed write.
+            // Bug: hide the running exchange (state transfer), so that the rule merges every pushed write.
             let exchange = requester.exchange.take();
             rule::receive_push(requester, key, write, overwritten);
             requester.exchange = exchange;
@@ -49,11 +49,11 @@ impl Rules {
     #[must_use]
     pub fn reply(self, server_map: &Map, request: Request) -> Reply {
         if self.has_injected_bug(Mutant::ChunksUnordered)
-            && let Request::NextEntry { known: requester_writes, last_key } = request
+            && let Request::NextEntry { known, last_key } = request
         {
+            // Skip the writes that are already known to the requester.
+            let remaining: Vec<_> = rule::entries_to_send(server_map, known, last_key).collect();
             // Bug: send the oldest entry instead of the one with the smallest key, so pagination skips keys.
-            let remaining: Vec<_> =
-                rule::entries_to_send(server_map, requester_writes, last_key).collect();
             let oldest = remaining.iter().copied().min_by_key(|(_key, stamp)| *stamp);
             return Reply::NextEntry { entry: oldest, is_last: remaining.len() <= 1 };
         }
@@ -64,16 +64,16 @@ impl Rules {
     pub fn receive_answer(self, requester: &mut Requester, answer: &Answer) {
         let mut answer = *answer;
         if let Some(exchange) = &mut requester.exchange
-            && let Some(server_at_start) = &mut exchange.first_answer
+            && let Some(server_at_start) = &mut exchange.initial_server_status
         {
             match self.mutant {
                 // Bug: pretend that the server already had its latest writes when the transfer began.
                 Some(Mutant::CoverageOfLastAnswer) => {
-                    server_at_start.coverage = answer.server.received_writes();
+                    server_at_start.set_received_writes(answer.server_status.received_writes());
                 }
                 // Bug: hide that the server has restarted without its data.
                 Some(Mutant::OtherIncarnationsAccepted) => {
-                    answer.server.incarnation = server_at_start.incarnation;
+                    answer.server_status.incarnation = server_at_start.incarnation;
                 }
                 _ => {}
             }
@@ -102,14 +102,15 @@ impl Rules {
     ) {
         rule::mark_if_deleted(requester, exchange, key, is_missing_on_server);
 
-        let marked_entry = &mut exchange.dropped_by_server[key];
+        // The correct rule only notes a deleted entry here. The entry is removed when the transfer completes.
+        let entry_to_remove = &mut exchange.deleted_on_server[key];
         match self.mutant {
-            // Bug: mark the entry as deleted even if the server has simply never received it.
+            // Bug: also remove an "uncovered" entry, which is missing only because the server never received it.
             Some(Mutant::UncoveredDropped) if is_missing_on_server => {
-                *marked_entry = requester.map.entries[key];
+                *entry_to_remove = requester.map.entries[key];
             }
-            // Bug: remove the marked entry now, instead of at the end of the state transfer.
-            Some(Mutant::DroppedBeforeEnd) if marked_entry.is_some() => {
+            // Bug: remove the entry at once.
+            Some(Mutant::DroppedBeforeEnd) if entry_to_remove.is_some() => {
                 requester.map.entries[key] = None;
             }
             _ => {}
@@ -138,8 +139,11 @@ impl Rules {
         match self.mutant {
             // Bug: continue even if the server has dropped a needed tombstone.
             Some(Mutant::NeverRestarted) => false,
-            // Bug: also restart for tombstones dropped before the transfer began, so every attempt restarts.
-            Some(Mutant::AlwaysRestarted) => requester.map.may_have_missed_delete(server_now),
+            // Bug: restart whenever a delete may have been missed. The correct rule also requires that the
+            // server has dropped a tombstone during this transfer. Without that check, every attempt restarts.
+            Some(Mutant::RestartedForEarlierDrops) => {
+                requester.map.may_have_missed_delete(server_now)
+            }
             _ => rule::must_restart(requester, server_at_start, server_now),
         }
     }
@@ -148,8 +152,8 @@ impl Rules {
     pub fn complete_exchange(self, requester: &mut Requester, exchange: &Exchange) {
         let mut exchange = *exchange;
         if self.has_injected_bug(Mutant::ServerCoverageIgnored) {
-            // Bug: discard the first answer, which lists the writes to mark as received.
-            exchange.first_answer = None;
+            // Bug: discard the server's initial status, which lists the writes to mark as received.
+            exchange.initial_server_status = None;
         }
         rule::complete_exchange(requester, &exchange);
     }

@@ -54,7 +54,6 @@ impl Bounds {
 
     /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
-        // The option names are part of the command line, so some differ from the newer field names.
         Some(match name {
             "replicas" => &mut self.replicas,
             "keys" => &mut self.keys,
@@ -62,6 +61,7 @@ impl Bounds {
             "leases" => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
             "snapshots" => &mut self.snapshot_restarts,
+            // A flag: 1 simulates a faulty node, which gives two different writes the same timestamp.
             "faults" => &mut self.equal_stamps,
             _ => return None,
         })
@@ -71,17 +71,20 @@ impl Bounds {
         if !(1..=3).contains(&self.replicas) || !(1..=2).contains(&self.keys) {
             return Err("use 1 to 3 replicas, and 1 or 2 keys".to_owned());
         }
+        // All options are numbers on the command line, so the two flags use 0 for off and 1 for on.
         if self.snapshot_restarts > 1 {
             return Err("snapshots must be 0 or 1".to_owned());
         }
         if self.equal_stamps > 1 {
-            return Err("faults (equal stamps) must be 0 or 1".to_owned());
+            return Err(
+                "faults must be 0, or 1 for a faulty node that reuses a timestamp".to_owned()
+            );
         }
         if self.writes() > WRITES_MAX {
             return Err(format!("at most {WRITES_MAX} writes"));
         }
         if self.has_equal_stamps() && self.writes() < 2 {
-            return Err("equal stamps (faults=1) need at least 2 writes".to_owned());
+            return Err("a faulty node needs at least 2 writes to reuse a timestamp".to_owned());
         }
         Ok(())
     }

@@ -9,8 +9,10 @@ use plimsoll::clock::UnixMillis;
 
 use super::bounds::Bounds;
 use super::history::Writes;
-use super::operations::{CLOCK_SKEW_MAX_MS, Operations};
+use super::operations::{CLOCK_SKEW_MAX_MS, MapImplementation};
 use super::state::{CLOCK_TIMES, Replica, Snapshot, State};
+
+pub use crate::old_names::lww_map_events::*;
 
 /// An event at one of the replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +82,7 @@ fn next_clock_time(state: &State, replica: usize) -> Option<UnixMillis> {
 
 /// Returns the state of all replicas after an event.
 #[must_use]
-pub fn after(state: &State, operations: Operations, event: Event) -> State {
+pub fn state_after_event(state: &State, map_impl: MapImplementation, event: Event) -> State {
     let mut next = state.clone();
     let replica = &state.replicas[event.replica];
     let mut map = replica.map().clone();
@@ -89,26 +91,26 @@ pub fn after(state: &State, operations: Operations, event: Event) -> State {
     // Track the received writes next to the real map, so that the invariants can compute the expected content.
     match event.kind {
         EventKind::ReceiveWrite { write } => {
-            operations.merge(&mut map, &state.history.all_writes()[write].entry);
+            map_impl.merge(&mut map, &state.history.all_writes()[write].entry);
             received.insert(write);
         }
         EventKind::MergeMap { other } => {
             let other = &state.replicas[other];
-            operations.merge_map(&mut map, other.map());
+            map_impl.merge_map(&mut map, other.map());
             received = received.union(other.received_writes());
         }
-        EventKind::AdvanceClock { now } => operations.advance(&mut map, now),
+        EventKind::AdvanceClock { now } => map_impl.advance(&mut map, now),
         EventKind::TakeSnapshot => {
-            next.snapshot = Some(Snapshot { entries: operations.save(&map), received });
+            next.snapshot = Some(Snapshot { entries: map_impl.save(&map), received });
             return next;
         }
         EventKind::RestartFromSnapshot => {
             let snapshot = state.snapshot.as_ref().expect("a snapshot was taken");
-            map = state.restore(operations, snapshot, map.expiry_clock());
+            map = state.restore(map_impl, snapshot, map.expiry_clock());
             received = snapshot.received;
         }
         EventKind::RestartEmpty => {
-            map = operations.new_map(map.expiry_clock());
+            map = map_impl.new_map(map.expiry_clock());
             received = Writes::default();
         }
     }

@@ -57,23 +57,26 @@ impl History {
     /// Returns every sequence of writes that the bounds allow.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
-        let mut plans = all_write_sequences(*bounds);
-        plans.retain(|plan| has_required_kinds(plan, *bounds));
+        let mut sequences = all_write_sequences(*bounds);
+        sequences.retain(|sequence| has_required_kinds(sequence, *bounds));
 
         // The keys are interchangeable, so keep only the sequences that start with the first key.
-        plans.retain(|plan| plan.first().is_none_or(|write| write.key == 0));
+        sequences.retain(|sequence| sequence.first().is_none_or(|write| write.key == 0));
+
+        // The bounds can simulate a faulty node, which gives the last two writes the same timestamp. The
+        // last write must still be the winner.
         if bounds.has_equal_stamps() {
-            plans.retain(|plan| can_last_two_share_stamp(plan));
+            sequences.retain(|sequence| last_write_wins_tie_with_previous(sequence));
         }
-        plans.iter().map(|plan| Self::from_plan(plan, *bounds)).collect()
+        sequences.iter().map(|sequence| Self::from_sequence(sequence, *bounds)).collect()
     }
 
     /// Gives each planned write a timestamp and a value.
-    fn from_plan(plan: &[PlannedWrite], bounds: Bounds) -> Self {
+    fn from_sequence(sequence: &[PlannedWrite], bounds: Bounds) -> Self {
         let mut writes = Vec::new();
-        for (index, &PlannedWrite { key, kind }) in plan.iter().enumerate() {
+        for (index, &PlannedWrite { key, kind }) in sequence.iter().enumerate() {
             // To simulate a faulty node, the last write can reuse the stamp of its predecessor.
-            let reuses_stamp = bounds.has_equal_stamps() && index + 1 == plan.len();
+            let reuses_stamp = bounds.has_equal_stamps() && index + 1 == sequence.len();
             let stamp_index = if reuses_stamp { index - 1 } else { index };
             writes.push(Write { key, kind, entry: build_entry(stamp_index, key, kind) });
         }
@@ -157,16 +160,16 @@ fn all_write_sequences(bounds: Bounds) -> Vec<Vec<PlannedWrite>> {
 }
 
 /// Returns true if a sequence has exactly as many writes of each kind as the bounds demand.
-fn has_required_kinds(plan: &[PlannedWrite], bounds: Bounds) -> bool {
-    let count = |kind| plan.iter().filter(|write| write.kind == kind).count();
+fn has_required_kinds(sequence: &[PlannedWrite], bounds: Bounds) -> bool {
+    let count = |kind| sequence.iter().filter(|write| write.kind == kind).count();
     count(WriteKind::Put) == usize::from(bounds.puts)
         && count(WriteKind::ExpiringPut) == usize::from(bounds.expiring_puts)
         && count(WriteKind::Delete) == usize::from(bounds.deletes)
 }
 
 /// Returns true if the last two writes go to the same key, and the last write would win a tie between them.
-fn can_last_two_share_stamp(plan: &[PlannedWrite]) -> bool {
-    let [.., previous, last] = plan else { return false };
+fn last_write_wins_tie_with_previous(sequence: &[PlannedWrite]) -> bool {
+    let [.., previous, last] = sequence else { return false };
     // With equal stamps, the greater kind wins. The sequence must still end with the winner.
     previous.key == last.key && previous.kind < last.kind
 }

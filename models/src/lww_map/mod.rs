@@ -34,7 +34,7 @@ use bounds::Bounds;
 use events::Event;
 use history::History;
 use mutants::Mutant;
-use operations::Operations;
+use operations::MapImplementation;
 use state::{ReplicaCache, State};
 
 /// A model of a few replicas that store the engine's last-writer-wins map.
@@ -42,11 +42,11 @@ use state::{ReplicaCache, State};
 /// The model checker visits every state that the replicas can reach, and checks the invariants in each of them.
 #[derive(Clone, Debug)]
 pub struct LwwMapModel {
-    /// Wrapper around the map's methods, through which a test can inject one deliberate bug.
-    pub operations: Operations,
+    /// The implementation of the map, into which a test can inject one deliberate bug.
+    pub map_impl: MapImplementation,
     /// Number of replicas, and of writes of each kind.
     pub bounds: Bounds,
-    mode: RunMode,
+    run_mode: RunMode,
     replica_cache: ReplicaCache,
 }
 
@@ -57,7 +57,7 @@ impl Model for LwwMapModel {
     fn init_states(&self) -> Vec<State> {
         // Each possible sequence of writes is a separate initial state.
         let histories = History::all(&self.bounds).into_iter();
-        histories.map(|history| State::new(history, self.operations, &self.bounds)).collect()
+        histories.map(|history| State::new(history, self.map_impl, &self.bounds)).collect()
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
@@ -65,7 +65,7 @@ impl Model for LwwMapModel {
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
-        let mut next = events::after(state, self.operations, event);
+        let mut next = events::state_after_event(state, self.map_impl, event);
         self.replica_cache.intern(&mut next.replicas);
 
         // Skip events that change nothing.
@@ -87,15 +87,15 @@ impl ModelGroup for LwwMapModel {
 
     fn for_search(mutant: Option<Mutant>, bounds: Bounds) -> Self {
         Self {
-            operations: Operations { mutant },
+            map_impl: MapImplementation { mutant },
             bounds,
-            mode: RunMode::new_search(),
+            run_mode: RunMode::new_search(),
             replica_cache: ReplicaCache::default(),
         }
     }
 
     fn for_browser(&self) -> Self {
-        Self { mode: RunMode::Browser, ..self.clone() }
+        Self { run_mode: RunMode::Browser, ..self.clone() }
     }
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {

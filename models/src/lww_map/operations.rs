@@ -16,14 +16,14 @@ pub const CLOCK_SKEW_MAX_MS: u64 = 10;
 /// A time before all writes and deadlines.
 const START_OF_TIME: UnixMillis = UnixMillis(0);
 
-/// Wrapper around the methods of [`LwwMap`], through which a test can inject one deliberate bug.
+/// The implementation of the map: the methods of [`LwwMap`], into which a test can inject one deliberate bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Operations {
+pub struct MapImplementation {
     /// The injected bug, or None for the correct behavior.
     pub mutant: Option<Mutant>,
 }
 
-impl Operations {
+impl MapImplementation {
     /// Creates an empty map whose current time is `now`.
     #[must_use]
     pub fn new_map(self, now: UnixMillis) -> LwwMap {
@@ -72,7 +72,9 @@ impl Operations {
             _ => {}
         }
         map.merge(incoming);
-        self.inject_tombstone_loss(map);
+
+        // Two further bugs act after the merge, and remove a tombstone.
+        self.lose_tombstone_if_bug_injected(map);
     }
 
     /// Merges the map of another replica into a map.
@@ -94,7 +96,7 @@ impl Operations {
     pub fn advance(self, map: &mut LwwMap, now: UnixMillis) {
         map.advance(now);
         if self.mutant.is_some() {
-            self.inject_tombstone_loss(map);
+            self.lose_tombstone_if_bug_injected(map);
         }
     }
 
@@ -141,7 +143,7 @@ impl Operations {
     }
 
     /// Removes a deleted or expired entry if the injected bug is one that loses tombstones.
-    fn inject_tombstone_loss(self, map: &mut LwwMap) {
+    fn lose_tombstone_if_bug_injected(self, map: &mut LwwMap) {
         let is_lost = |entry: &&Entry| match self.mutant {
             Some(Mutant::DeletesNotStored) => entry.is_delete(),
             Some(Mutant::ExpiredValuesForgotten) => map.key_state(entry) == Some(KeyState::Expired),

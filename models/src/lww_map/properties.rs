@@ -9,7 +9,7 @@ use stateright::Property;
 use super::LwwMapModel;
 use super::bounds::Bounds;
 use super::history::{KEYS, WriteKind, Writes};
-use super::operations::{Operations, has_value};
+use super::operations::{MapImplementation, has_value};
 use super::state::{Replica, Snapshot, State};
 use crate::group::Invariant;
 
@@ -63,24 +63,28 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
 }
 
 fn invariants() -> Vec<Property<LwwMapModel>> {
+    // A search reports only its first violation, so all conditions pass once the search has failed.
     vec![
         Property::always(NO_STALE_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
-            model.mode.require(for_all_replicas_and_keys(state, no_stale_value_is_visible))
+            let holds = for_all_replicas_and_keys(state, no_stale_value_is_visible);
+            model.run_mode.holds_or_already_failed(holds)
         }),
         Property::always(NEWEST_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
-            model.mode.require(for_all_replicas_and_keys(state, newest_value_is_visible))
+            let holds = for_all_replicas_and_keys(state, newest_value_is_visible);
+            model.run_mode.holds_or_already_failed(holds)
         }),
         Property::always(NEWEST_WRITE_WINS, |model: &LwwMapModel, state| {
-            model.mode.require(for_all_replicas_and_keys(state, stored_entry_is_newest_write))
+            let holds = for_all_replicas_and_keys(state, stored_entry_is_newest_write);
+            model.run_mode.holds_or_already_failed(holds)
         }),
         Property::always(SAME_WRITES_GIVE_SAME_MAP, |model: &LwwMapModel, state| {
-            model.mode.require(same_writes_give_same_map(model.operations, state))
+            model.run_mode.holds_or_already_failed(same_writes_give_same_map(model.map_impl, state))
         }),
         Property::always(MERGE_LAWS_HOLD, |model: &LwwMapModel, state| {
-            model.mode.require(merge_laws_hold(model.operations, state))
+            model.run_mode.holds_or_already_failed(merge_laws_hold(model.map_impl, state))
         }),
         Property::always(SNAPSHOTS_ROUND_TRIP, |model: &LwwMapModel, state| {
-            model.mode.require(snapshots_round_trip(model.operations, state))
+            model.run_mode.holds_or_already_failed(snapshots_round_trip(model.map_impl, state))
         }),
     ]
 }
@@ -96,6 +100,7 @@ fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
     must_reach(TIMESTAMP_TIE, |_, state| has_timestamp_tie(state));
     if bounds.expiring_puts > 0 {
         must_reach(EXPIRED_ON_ONE_REPLICA, |_, state| is_expired_on_only_one_replica(state));
+        // A replica frees the memory of an expired value later, once the value has expired on all clocks.
         must_reach(FREED_ON_ONE_REPLICA, |_, state| is_freed_on_only_one_replica(state));
     }
     if bounds.allows_snapshots() {
@@ -144,12 +149,12 @@ fn stored_entry_is_newest_write(state: &State, replica: &Replica, key: usize) ->
 }
 
 /// Returns true if all replicas that have received the same writes have equal maps.
-fn same_writes_give_same_map(operations: Operations, state: &State) -> bool {
+fn same_writes_give_same_map(map_impl: MapImplementation, state: &State) -> bool {
     // Compare each map with all maps before it.
-    let maps = replica_and_snapshot_maps(operations, state);
+    let maps = replica_and_snapshot_maps(map_impl, state);
     for (index, (map, received_writes)) in maps.iter().enumerate() {
         for (other_map, other_received_writes) in &maps[..index] {
-            if received_writes == other_received_writes && !operations.is_equal(map, other_map) {
+            if received_writes == other_received_writes && !map_impl.is_equal(map, other_map) {
                 return false;
             }
         }
@@ -158,21 +163,23 @@ fn same_writes_give_same_map(operations: Operations, state: &State) -> bool {
 }
 
 /// Returns true if merging any two or three maps is commutative, associative and idempotent.
-fn merge_laws_hold(operations: Operations, state: &State) -> bool {
-    // The model checker visits every order of the same replicas. Checking the sorted order is enough.
+fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
+    // Save time by skipping this state if its replicas are unsorted. The model checker also visits a state
+    // with the same replicas in sorted order, and checks the laws there.
     if !state.replicas.is_sorted_by_key(|replica| replica.received_writes()) {
         return true;
     }
     let merge = |left: &LwwMap, right: &LwwMap| {
         let mut merged = left.clone();
-        operations.merge_map(&mut merged, right);
-        operations.advance(&mut merged, right.expiry_clock());
+        map_impl.merge_map(&mut merged, right);
+        // Advance the result to the later of the two clocks, so that the same values expire in either order.
+        map_impl.advance(&mut merged, right.expiry_clock());
         merged
     };
-    let is_equal = |left: &LwwMap, right: &LwwMap| operations.is_equal(left, right);
+    let is_equal = |left: &LwwMap, right: &LwwMap| map_impl.is_equal(left, right);
 
     // Check each single map, each pair and each triple once.
-    let maps = replica_and_snapshot_maps(operations, state);
+    let maps = replica_and_snapshot_maps(map_impl, state);
     for (first_index, (first, _)) in maps.iter().enumerate() {
         let is_idempotent = is_equal(&merge(first, first), first);
         if !is_idempotent {
@@ -193,7 +200,7 @@ fn merge_laws_hold(operations: Operations, state: &State) -> bool {
 }
 
 /// Returns the maps of all replicas and of the saved snapshot, if any, each with its received writes.
-fn replica_and_snapshot_maps(operations: Operations, state: &State) -> Vec<(LwwMap, Writes)> {
+fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<(LwwMap, Writes)> {
     let mut maps = Vec::new();
     for replica in &state.replicas {
         maps.push((replica.map().clone(), replica.received_writes()));
@@ -201,18 +208,18 @@ fn replica_and_snapshot_maps(operations: Operations, state: &State) -> Vec<(LwwM
     if let Some(snapshot) = &state.snapshot {
         // A snapshot has no clock of its own, so restore it at the time of an arbitrary replica.
         let now = state.replicas[0].map().expiry_clock();
-        let restored_map = state.restore(operations, snapshot, now);
+        let restored_map = state.restore(map_impl, snapshot, now);
         maps.push((restored_map, snapshot.received));
     }
     maps
 }
 
 /// Returns true if saving and restoring a snapshot leaves each replica unchanged.
-fn snapshots_round_trip(operations: Operations, state: &State) -> bool {
+fn snapshots_round_trip(map_impl: MapImplementation, state: &State) -> bool {
     state.replicas.iter().all(|replica| {
         let received = replica.received_writes();
-        let snapshot = Snapshot { entries: operations.save(replica.map()), received };
-        let restored_map = state.restore(operations, &snapshot, replica.map().expiry_clock());
+        let snapshot = Snapshot { entries: map_impl.save(replica.map()), received };
+        let restored_map = state.restore(map_impl, &snapshot, replica.map().expiry_clock());
         Replica::new(restored_map, received) == **replica
     })
 }

@@ -10,7 +10,7 @@ use plimsoll::crdt::{LwwMap, WriteIdSet};
 
 use super::bounds::Bounds;
 use super::history::{History, Writes};
-use super::operations::{Operations, has_value};
+use super::operations::{MapImplementation, has_value};
 
 /// The state of all replicas of the map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -65,16 +65,21 @@ struct Fingerprint {
 impl State {
     /// Creates replicas with empty maps.
     #[must_use]
-    pub fn new(history: History, operations: Operations, bounds: &Bounds) -> Self {
-        let map = operations.new_map(BEFORE_DEADLINE);
+    pub fn new(history: History, map_impl: MapImplementation, bounds: &Bounds) -> Self {
+        let map = map_impl.new_map(BEFORE_DEADLINE);
         let replica = Arc::new(Replica::new(map, Writes::default()));
         Self { history, replicas: vec![replica; bounds.replicas.into()], snapshot: None }
     }
 
     /// Returns the map of a replica that restarts from a snapshot at the time `now`.
     #[must_use]
-    pub fn restore(&self, operations: Operations, snapshot: &Snapshot, now: UnixMillis) -> LwwMap {
-        operations.restore(&snapshot.entries, &self.write_ids(snapshot.received), now)
+    pub fn restore(
+        &self,
+        map_impl: MapImplementation,
+        snapshot: &Snapshot,
+        now: UnixMillis,
+    ) -> LwwMap {
+        map_impl.restore(&snapshot.entries, &self.write_ids(snapshot.received), now)
     }
 
     /// Returns the ids by which the production map identifies the given writes.
@@ -107,7 +112,8 @@ impl Replica {
 
 impl Fingerprint {
     fn new(map: &LwwMap) -> Self {
-        // Record with one bit for each entry whether its value is still in memory.
+        // Set one bit for each entry whose value is still in memory. The model has at most two keys, so the
+        // bits fit into a byte.
         let mut values_in_memory = 0;
         for entry in map.iter() {
             values_in_memory = (values_in_memory << 1) | u8::from(has_value(entry));

@@ -46,8 +46,8 @@ fn describe_initial_state(states: &[State]) -> String {
             writes_by_key[write.key].insert(index);
         }
     }
-    let [to_a, to_b] = writes_by_key.map(|writes| format_writes(history, writes));
-    format!("all replicas are empty; later writes to a: {to_a}, to b: {to_b}")
+    let [writes_to_a, writes_to_b] = writes_by_key.map(|writes| format_writes(history, writes));
+    format!("all replicas are empty; later writes to a: {writes_to_a}, to b: {writes_to_b}")
 }
 
 /// Describes an event at a replica.
@@ -57,10 +57,11 @@ fn describe_event(history: &History, Event { replica, kind }: Event) -> String {
             format!("n{replica} gets {}", write_name(history, write))
         }
         EventKind::MergeMap { other } => format!("n{replica} merges all that n{other} holds"),
+        // A clock advances twice: past the expiry deadline, which all expiring values share, and then by
+        // the bound on the clock skew.
         EventKind::AdvanceClock { now } if now == AFTER_DEADLINE => {
             format!("the deadline passes for n{replica}")
         }
-        // "The bound" is the maximum clock skew.
         EventKind::AdvanceClock { .. } => {
             format!("the deadline plus the bound passes for n{replica}")
         }
