@@ -8,7 +8,10 @@ use clap::Parser;
 
 use super::plot;
 use super::repair::{Repair, ReplicaPair};
-use super::spread::{self, Spread};
+use super::spread::{self, Spread as Propagation};
+
+/// Exit code for a diagram that cannot be written to its file.
+const EXIT_WRITE_FAILED: u8 = 2;
 
 /// Measures how soon CRDT writes reach all nodes of a simulated cluster, and how many bytes that takes.
 #[derive(Clone, Debug, Parser)]
@@ -39,11 +42,12 @@ struct Args {
 pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
     let args = Args::parse_from(args);
     let measurements = measure_propagation(&args);
-    if let Some(path) = &args.svg
-        && let Err(error) = std::fs::write(path, plot::svg(&measurements))
-    {
-        eprintln!("error: {}: {error}", path.display());
-        return ExitCode::from(2);
+    if let Some(path) = &args.svg {
+        let write_result = std::fs::write(path, plot::svg(&measurements));
+        if let Err(error) = write_result {
+            eprintln!("error: {}: {error}", path.display());
+            return ExitCode::from(EXIT_WRITE_FAILED);
+        }
     }
 
     if args.keys > 0 {
@@ -53,8 +57,9 @@ pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
 }
 
 /// Measures and prints how soon writes reach all nodes, for each cluster size and loss rate.
-fn measure_propagation(args: &Args) -> Vec<Spread> {
-    // The columns show the time until a write is on half or all of the nodes, then the traffic.
+fn measure_propagation(args: &Args) -> Vec<Propagation> {
+    // The columns show the time until a write is on half or on all of the nodes. Then follow the bytes
+    // per write, and the bytes per second of idle replicas and of the failure detector (SWIM).
     println!("a write on half of the nodes, and on all of them; bytes that each node sent");
     println!(" nodes  lost      half   all p50   all p99  B/write   idle B/s  SWIM B/s");
     let mut measurements = Vec::new();
@@ -70,33 +75,35 @@ fn measure_propagation(args: &Args) -> Vec<Spread> {
     measurements
 }
 
-fn print_propagation(measurement: &Spread) {
-    let Spread { nodes, loss_percent, bytes_per_write, .. } = measurement;
+fn print_propagation(measurement: &Propagation) {
+    let Propagation { nodes, loss_percent, bytes_per_write, .. } = measurement;
+
+    // Times until a write has reached half of the nodes, and until it has reached all nodes.
     let half_of_nodes_ms = measurement.half_ms();
-    let p50_ms = measurement.percentile_ms(50);
-    let p99_ms = measurement.percentile_ms(99);
+    let all_p50_ms = measurement.percentile_ms(50);
+    let all_p99_ms = measurement.percentile_ms(99);
     let (idle_replica_bytes, idle_failure_detector_bytes) = measurement.idle_bytes;
     println!(
-        "{nodes:>6} {loss_percent:>4}% {half_of_nodes_ms:>6} ms {p50_ms:>6} ms {p99_ms:>6} ms \
+        "{nodes:>6} {loss_percent:>4}% {half_of_nodes_ms:>6} ms {all_p50_ms:>6} ms {all_p99_ms:>6} ms \
          {bytes_per_write:>8.0} {idle_replica_bytes:>10.0} {idle_failure_detector_bytes:>9.0}"
     );
 }
 
 /// Measures and prints the traffic that makes two replicas equal again.
 fn measure_repairs(key_count: usize) {
-    // The column `beyond` shows the overhead: all bytes except the missing keys and values.
-    println!(
-        "two replicas of {key_count} keys of which some differ, and what both sent to be the same"
-    );
-    println!("   how        differing       bytes     payload      beyond  messages");
+    // The overhead consists of all bytes except the payload, which is the missing keys and values.
+    println!("traffic that makes two differing replicas of {key_count} keys equal again");
+    println!("   how        differing       bytes     payload    overhead  messages");
     let mut pair = ReplicaPair::new(key_count);
 
-    // The usual case: one replica has missed some writes, and requests them by their ids.
+    // The usual case: one replica has missed some writes. Its coverage (the set of ids of the writes
+    // that it has) shows which.
     for missed_count in [10, 1_000, key_count / 10] {
         print_repair("by coverage", pair.measure_repair_of_missed_writes(missed_count));
     }
 
-    // The rare case: a restored replica has keys that were deleted, and finds them by their hashes.
+    // The rare case: a restored replica has keys that were deleted. It finds these keys by comparing
+    // tries of key hashes.
     for deleted_count in [10, 1_000] {
         print_repair("by trie", pair.measure_repair_after_restore(deleted_count));
     }

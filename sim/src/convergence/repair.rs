@@ -14,13 +14,15 @@ use plimsoll::kv::QualifiedKey;
 use super::swarm::{Sent, Swarm, key, value};
 
 /// Id of the node on which all keys are written and deleted.
-const WRITER: u64 = 1;
+const WRITER_NODE: u64 = 1;
 /// Id of the node whose replica falls behind and is repaired.
-const REPAIRED: u64 = 2;
+const LAGGING_NODE: u64 = 2;
 /// Size of each key in bytes, including its prefix.
 const KEY_BYTES: usize = 22;
 /// Size of each value in bytes.
 const VALUE_BYTES: usize = 64;
+/// Contents of a value of which only the size matters.
+const ANY_FILL_BYTE: u8 = 9;
 /// Number of distinct values that are written.
 const DISTINCT_VALUES: usize = 251;
 /// Number of writes after which the unsent messages of a stopped node are discarded.
@@ -30,7 +32,7 @@ const JOIN_TIME_MAX_MS: u64 = 60_000;
 /// Simulated time within which both replicas must be equal again, in milliseconds.
 const REPAIR_TIME_MAX_MS: u64 = 600_000;
 /// Time by which a replica's limit for write timestamps is set ahead of the clock, in milliseconds.
-const TIMESTAMP_RESERVATION_MS: u64 = 60_000;
+const TIMESTAMP_LIMIT_LEAD_MS: u64 = 60_000;
 
 /// Cost of bringing an outdated replica up to date: the traffic and the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,8 +74,9 @@ impl ReplicaPair {
         let mut swarm = Swarm::new(node_count, seed);
         assert!(swarm.run_until(JOIN_TIME_MAX_MS, Swarm::has_converged), "both nodes join");
 
+        // Write all keys on one node, and then let the other node catch up.
         let mut pair = Self { swarm, key_count };
-        pair.write_without_replicating(0..key_count);
+        pair.write_while_offline(0..key_count);
         pair.run_until_equal();
         pair
     }
@@ -84,11 +87,11 @@ impl ReplicaPair {
     /// Panics if the two replicas do not become equal.
     pub fn measure_repair_of_missed_writes(&mut self, missed_count: usize) -> Repair {
         let new_key_numbers = self.key_count..self.key_count + missed_count;
-        self.write_without_replicating(new_key_numbers);
+        self.write_while_offline(new_key_numbers);
         self.key_count += missed_count;
 
-        let payload = (missed_count * (KEY_BYTES + VALUE_BYTES)) as u64;
-        Repair { payload, ..self.measure_repair(missed_count) }
+        let payload_bytes = (missed_count * (KEY_BYTES + VALUE_BYTES)) as u64;
+        self.measure_repair(missed_count, payload_bytes)
     }
 
     /// Restores one replica from a snapshot that contains `deleted_count` keys deleted long ago, and
@@ -97,22 +100,23 @@ impl ReplicaPair {
     /// # Panics
     /// Panics if the two replicas do not become equal, or do not drop the tombstones.
     pub fn measure_repair_after_restore(&mut self, deleted_count: usize) -> Repair {
-        let (_, old_snapshot) = self.swarm.replica(REPAIRED).snapshot();
+        let (_, old_snapshot) = self.swarm.replica(LAGGING_NODE).snapshot();
         let deleted_keys = self.delete_and_drop_tombstones(deleted_count);
         self.restart_from_snapshot(&old_snapshot);
 
         // No tombstones remain, so the replicas must compare hashes to find the deleted keys.
-        let repair = self.measure_repair(deleted_count);
-        let repaired = self.swarm.replica(REPAIRED).map();
+        // The repair only removes keys, and transfers no values.
+        let payload_bytes = 0;
+        let repair = self.measure_repair(deleted_count, payload_bytes);
+        let repaired = self.swarm.replica(LAGGING_NODE).map();
         assert!(
             deleted_keys.iter().all(|key| repaired.entry(key).is_none()),
             "deleted keys are gone"
         );
 
         // Write the deleted keys again for the next measurement.
-        let fill_byte = 9;
         for key in &deleted_keys {
-            self.swarm.put(WRITER, key, &value(VALUE_BYTES, fill_byte));
+            self.swarm.put(WRITER_NODE, key, &value(VALUE_BYTES, ANY_FILL_BYTE));
         }
         self.run_until_equal();
         repair
@@ -123,7 +127,7 @@ impl ReplicaPair {
         let spacing = self.key_count / count;
         let keys: Vec<_> = (0..count).map(|index| numbered_key(index * spacing)).collect();
         for key in &keys {
-            self.swarm.delete(WRITER, key);
+            self.swarm.delete(WRITER_NODE, key);
         }
         let has_no_tombstones =
             |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).map().tombstones_len() == 0);
@@ -136,27 +140,27 @@ impl ReplicaPair {
 
     fn restart_from_snapshot(&mut self, snapshot: &Bytes) {
         // A replica that has lost data needs a new incarnation number, to keep its write ids unique.
-        let old_incarnation = self.swarm.replica(REPAIRED).author().incarnation;
-        let start_number = old_incarnation.0 + 1;
-        self.swarm.stop(REPAIRED);
+        let old_incarnation = self.swarm.replica(LAGGING_NODE).author().incarnation;
+        let new_incarnation_number = old_incarnation.0 + 1;
+        self.swarm.stop(LAGGING_NODE);
 
-        let start = self.swarm.start_parameters(REPAIRED, start_number);
+        let start = self.swarm.start_parameters(LAGGING_NODE, new_incarnation_number);
         let old_state = SavedState::decode(snapshot, start.options.clock_bound_ms)
             .expect("the snapshot is valid");
+        // The new replica accepts the state only if the state belongs to the old incarnation.
         let replica = Replica::begin(start, Some(old_state), old_incarnation);
-        self.swarm.start(REPAIRED, start_number, Some(replica));
+        self.swarm.start(LAGGING_NODE, new_incarnation_number, Some(replica));
     }
 
     /// Writes a range of keys on one node, without sending the writes to the other node.
-    fn write_without_replicating(&mut self, key_numbers: std::ops::Range<usize>) {
+    fn write_while_offline(&mut self, key_numbers: std::ops::Range<usize>) {
         // A running node would send each write at once, so write to the replica of the stopped node.
-        let mut replica = self.swarm.stop(WRITER).expect("the node runs");
-        let start_number = replica.author().incarnation.0;
+        let mut replica = self.swarm.stop(WRITER_NODE).expect("the node runs");
 
         let now = self.swarm.now();
         for number in key_numbers {
-            // The replica rejects writes unless its timestamp limit is ahead of the clock.
-            replica.reserve(now.wall.after(TIMESTAMP_RESERVATION_MS));
+            // A replica stamps writes only with times that were reserved for it in advance.
+            replica.reserve(now.wall.after(TIMESTAMP_LIMIT_LEAD_MS));
 
             let fill_byte = u8::try_from(number % DISTINCT_VALUES).expect("fits in u8");
             let value = value(VALUE_BYTES, fill_byte);
@@ -168,11 +172,14 @@ impl ReplicaPair {
             }
         }
         discard_unsent_writes(&mut replica);
-        self.swarm.start(WRITER, start_number, Some(replica));
+
+        // The replica has lost no data, so the node restarts with the same incarnation number.
+        let incarnation_number = replica.author().incarnation.0;
+        self.swarm.start(WRITER_NODE, incarnation_number, Some(replica));
     }
 
-    /// Runs the nodes until both replicas are equal, and returns the cost with a payload of 0.
-    fn measure_repair(&mut self, differing_keys: usize) -> Repair {
+    /// Runs the nodes until both replicas are equal, and returns the cost.
+    fn measure_repair(&mut self, differing_keys: usize, payload_bytes: u64) -> Repair {
         let start_ms = self.swarm.now_ms();
         self.swarm.sent = Sent::default();
         self.run_until_equal();
@@ -180,7 +187,7 @@ impl ReplicaPair {
             keys: self.key_count,
             differing: differing_keys,
             bytes: self.swarm.sent.replica_bytes,
-            payload: 0,
+            payload: payload_bytes,
             messages: self.swarm.sent.replica_messages,
             took_ms: self.swarm.now_ms() - start_ms,
         }
@@ -189,7 +196,7 @@ impl ReplicaPair {
     fn run_until_equal(&mut self) {
         let are_equal = |swarm: &Swarm| {
             let entry_count = |id| swarm.replica(id).map().len();
-            swarm.has_converged() && entry_count(WRITER) == entry_count(REPAIRED)
+            swarm.has_converged() && entry_count(WRITER_NODE) == entry_count(LAGGING_NODE)
         };
         assert!(self.swarm.run_until(REPAIR_TIME_MAX_MS, are_equal), "both replicas become equal");
     }

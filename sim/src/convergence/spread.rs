@@ -72,8 +72,11 @@ pub fn measure(nodes: u64, loss_percent: u32, writes: usize, seed: u64) -> Sprea
     swarm.lost_per_million = loss_percent * PPM_PER_PERCENT;
     let idle = measure_idle_traffic(&mut swarm, nodes);
 
-    // Random nodes write one key after the other. Measure when each write arrives at the other nodes.
-    let mut rng = Rng::for_purpose(seed, nodes);
+    // Each cluster size gets its own sequence of random writers.
+    let salt = nodes;
+    let mut rng = Rng::for_purpose(seed, salt);
+
+    // For each write, measure the time until it arrives at each node, and until all nodes have it.
     let mut until_all_ms = Vec::new();
     let mut arrivals_ms = Vec::new();
     let start_ms = swarm.now_ms();
@@ -106,9 +109,11 @@ fn start_cluster(nodes: u64, seed: u64) -> Swarm {
     } else {
         Swarm::from_single_nodes(nodes, seed)
     };
-    let have_all_met =
+
+    // A new replica asks each member for its data once. Wait until no replica has a member left to ask.
+    let have_asked_all =
         |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).members_to_ask().next().is_none());
-    assert!(swarm.run_until(START_TIME_MAX_MS, have_all_met), "all nodes exchange data");
+    assert!(swarm.run_until(START_TIME_MAX_MS, have_asked_all), "all nodes exchange data");
 
     // Gossip messages grow with each node that has ever written, so let every node write once now.
     let fill_byte = 1;
@@ -152,8 +157,9 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
     const DOWN_MEMBER: u64 = 3;
     let node_count = 3;
     let mut swarm = Swarm::new(node_count, seed);
-    let have_joined = |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).has_joined());
-    assert!(swarm.run_until(ARRIVAL_TIME_MAX_MS, have_joined), "all nodes join");
+    let have_running_nodes_joined =
+        |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).has_joined());
+    assert!(swarm.run_until(ARRIVAL_TIME_MAX_MS, have_running_nodes_joined), "all nodes join");
 
     // Restart the reader without its data, at a time when it cannot reach one of the members.
     swarm.stop(DOWN_MEMBER);
@@ -161,7 +167,10 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
     let start_number = 2;
     let saved_replica = None;
     swarm.start(READER, start_number, saved_replica);
-    assert!(swarm.run_until(ARRIVAL_TIME_MAX_MS, have_joined), "the restarted node joins");
+    assert!(
+        swarm.run_until(ARRIVAL_TIME_MAX_MS, have_running_nodes_joined),
+        "the restarted node joins"
+    );
 
     // The reader must request each large value, and must not wait for the member that is down.
     let fill_byte = 1;
@@ -171,7 +180,10 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
         let start_ms = swarm.now_ms();
         swarm.put(WRITER, &key, &value(LARGE_VALUE_BYTES, fill_byte));
         let has_arrived = |swarm: &Swarm| swarm.replica(READER).map().entry(&key).is_some();
-        assert!(swarm.run_until(ARRIVAL_TIME_MAX_MS, has_arrived), "it never gets number {number}");
+        assert!(
+            swarm.run_until(ARRIVAL_TIME_MAX_MS, has_arrived),
+            "the reader receives large value {number}"
+        );
         longest_ms = longest_ms.max(swarm.now_ms() - start_ms);
     }
     longest_ms

@@ -137,20 +137,31 @@ impl Swarm {
     /// `start_number` must grow each time that the node starts without all of its data.
     pub fn start(&mut self, id: u64, start_number: u64, saved_replica: Option<Replica>) {
         let now = self.now();
-        let peer = Peer::new(MemberId(id), start_number, &address(id), Bytes::new());
+        let no_metadata = Bytes::new();
+        let peer = Peer::new(MemberId(id), start_number, &address(id), no_metadata);
         let mut node = Node::new(peer, self.rng.next());
         // Every node finds the others through the first one.
         node.set_seeds([address(1).as_str().into()]);
-        let replica = saved_replica.unwrap_or_else(|| {
-            Replica::begin(self.start_parameters(id, start_number), None, Incarnation(0))
-        });
+
+        let replica = saved_replica.unwrap_or_else(|| self.empty_replica(id, start_number));
         node.start(ReplicaKind::Volatile, replica, now);
+        // Give the node the current list of members.
         node.set_list(&self.member_list, now);
         self.nodes.insert(id, node);
 
         // Nodes begin at different times within a second, so that their rounds of gossip do not coincide.
         let at_ms = self.now_ms + self.rng.below(1_000);
         self.schedule_tick(id, at_ms);
+    }
+
+    fn empty_replica(&self, id: u64, start_number: u64) -> Replica {
+        let no_saved_state = None;
+        let no_earlier_incarnation = Incarnation(0);
+        Replica::begin(
+            self.start_parameters(id, start_number),
+            no_saved_state,
+            no_earlier_incarnation,
+        )
     }
 
     /// Returns the options with which a node's in-memory replica starts for the `start_number`th time.
@@ -178,10 +189,10 @@ impl Swarm {
     pub fn put(&mut self, id: u64, key: &QualifiedKey, value: &Encoded) -> Stamp {
         let now = self.now();
         let node = self.nodes.get_mut(&id).expect("the node runs");
-        reserve_timestamps(node, now);
+        raise_timestamp_limit(node, now);
         let written = node.put(ReplicaKind::Volatile, key, value.clone(), None, now);
         let stamp = written.expect("the replica accepts writes").stamp;
-        self.send_outgoing(id);
+        self.process_outputs(id);
         stamp
     }
 
@@ -192,36 +203,43 @@ impl Swarm {
     pub fn delete(&mut self, id: u64, key: &QualifiedKey) -> Stamp {
         let now = self.now();
         let node = self.nodes.get_mut(&id).expect("the node runs");
-        reserve_timestamps(node, now);
+        raise_timestamp_limit(node, now);
         let written = node.delete(ReplicaKind::Volatile, key, now);
         let stamp = written.expect("the replica accepts deletes").stamp;
-        self.send_outgoing(id);
+        self.process_outputs(id);
         stamp
     }
 
     /// Processes the next event. Returns false if no event is due by `until_ms`.
     pub fn step(&mut self, until_ms: u64) -> bool {
-        let Some(first) = self.events.first_entry() else { return false };
-        let (at_ms, _) = *first.key();
+        // Without any events, no node runs, and time stands still.
+        let Some(next) = self.events.first_entry() else { return false };
+
+        // If the next event is not due yet, only advance the time, and report that nothing was processed.
+        let (at_ms, _) = *next.key();
         if at_ms > until_ms {
             self.now_ms = self.now_ms.max(until_ms);
             return false;
         }
-        let event = first.remove();
+        let event = next.remove();
         self.now_ms = at_ms;
+        self.handle_event(event);
+        true
+    }
+
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Deliver { to, bytes } => {
                 let now = self.now();
                 if let Some(node) = self.nodes.get_mut(&to) {
                     node.handle(bytes, now).expect("nodes send only valid messages");
-                    self.send_outgoing(to);
+                    self.process_outputs(to);
                 }
             }
-            Event::Tick(id) if self.next_tick_ms.get(&id) == Some(&at_ms) => self.tick(id),
+            Event::Tick(id) if self.next_tick_ms.get(&id) == Some(&self.now_ms) => self.tick(id),
             // The node has scheduled another tick since.
             Event::Tick(_) => {}
         }
-        true
     }
 
     /// Processes all events of the next `ms` milliseconds.
@@ -230,14 +248,15 @@ impl Swarm {
         while self.step(until_ms) {}
     }
 
-    /// Processes events until the condition holds, for at most `ms` milliseconds. Returns true if it holds.
-    pub fn run_until(&mut self, ms: u64, mut holds: impl FnMut(&Self) -> bool) -> bool {
-        let until_ms = self.now_ms + ms;
-        while !holds(self) {
-            // If no event happens for a while, check the condition again: it may depend on the time.
-            let has_event = self.step((self.now_ms + IDLE_CHECK_MS).min(until_ms));
-            if !has_event && self.now_ms >= until_ms {
-                return holds(self);
+    /// Processes events until `is_done` returns true. Returns false if `timeout_ms` passes first.
+    pub fn run_until(&mut self, timeout_ms: u64, mut is_done: impl FnMut(&Self) -> bool) -> bool {
+        let deadline_ms = self.now_ms + timeout_ms;
+        while !is_done(self) {
+            // Advance to the next event, but at most to the next check: the condition may depend on time.
+            let next_check_ms = (self.now_ms + IDLE_CHECK_MS).min(deadline_ms);
+            let has_processed_event = self.step(next_check_ms);
+            if !has_processed_event && self.now_ms >= deadline_ms {
+                return is_done(self);
             }
         }
         true
@@ -302,13 +321,15 @@ impl Swarm {
     fn tick(&mut self, id: u64) {
         let now = self.now();
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        reserve_timestamps(node, now);
-        if node.due_ms() <= self.now_ms {
+
+        // A node may stamp its writes only up to a time limit, which must stay ahead of the clock.
+        raise_timestamp_limit(node, now);
+        if node.due_ms() <= now.monotonic_ms {
             node.tick(now);
         }
-        let due_ms = node.due_ms().max(self.now_ms + 1);
+        let due_ms = node.due_ms().max(now.monotonic_ms + 1);
         self.schedule_tick(id, due_ms);
-        self.send_outgoing(id);
+        self.process_outputs(id);
     }
 
     fn schedule_tick(&mut self, id: u64, at_ms: u64) {
@@ -316,8 +337,8 @@ impl Swarm {
         self.schedule(at_ms, Event::Tick(id));
     }
 
-    /// Moves a node's outgoing messages to the network.
-    fn send_outgoing(&mut self, from: u64) {
+    /// Moves a node's outgoing messages to the network, and updates the time of its next tick.
+    fn process_outputs(&mut self, from: u64) {
         let node = self.nodes.get_mut(&from).expect("the node runs");
         let mut messages = Vec::new();
         while let Some(transmit) = node.poll_transmit() {
@@ -326,7 +347,7 @@ impl Swarm {
             }
         }
 
-        // Move the next tick forward if the node now needs an earlier one.
+        // Schedule an earlier tick if the node has set a timer that is due before its next tick.
         let due_ms = node.due_ms();
         if due_ms > self.now_ms && due_ms < self.next_tick_ms[&from] {
             self.schedule_tick(from, due_ms);
@@ -383,7 +404,7 @@ pub fn value(bytes: usize, filled_with: u8) -> Encoded {
 /// Raises the limit for the timestamps of a node's writes, if the node asks for a higher limit.
 ///
 /// A real node first saves the limit on disk, so that a restart never reuses a timestamp.
-fn reserve_timestamps(node: &mut Node, now: Now) {
+fn raise_timestamp_limit(node: &mut Node, now: Now) {
     if let Some(until) = node.wanted_reservation(now) {
         node.reserve(until);
     }
