@@ -6,7 +6,9 @@ use plimsoll::crdt::{Replica, Status};
 use plimsoll::gossip::{Node, ReplicaKind};
 
 use super::{CrdtWorld, REPLICA_KINDS};
-use crate::invariants::{Conditions, NO_ALARM, ReplicaChanges, Violation};
+use crate::invariants::{
+    Conditions as MembersAndClocks, NO_ALARM as NO_NODE_REPORTS_ERRORS, ReplicaChanges, Violation,
+};
 use crate::names::NodeName;
 use crate::rng::mix;
 
@@ -22,14 +24,17 @@ impl CrdtWorld {
         }
 
         // A replica that has just joined must have each write that any node considers fully
-        // replicated.
+        // replicated, so repeat this check on every host.
         for replica_kind in newly_joined {
-            for any_host in self.hosts.indexes() {
-                self.check_fully_replicated_writes(any_host, replica_kind)?;
+            for each_host in self.hosts.indexes() {
+                self.check_fully_replicated_writes(each_host, replica_kind)?;
             }
         }
-        self.count_recovered_peers(host_index);
-        self.check_expiry_time(host_index)
+
+        // Note for the coverage report if the node sees a failed peer alive again.
+        self.count_peer_recovery(host_index);
+
+        self.check_no_early_expiry(host_index)
     }
 
     /// Checks the invariants of one replica. Returns the changes since the previous check.
@@ -45,23 +50,24 @@ impl CrdtWorld {
         };
 
         // Compare the replica with the writes that clients have made.
-        let conditions = Conditions {
+        let members_and_clocks = MembersAndClocks {
             listed_nodes: &self.member_hosts,
             epoch: self.member_list.epoch,
             wall: host.now(self.run.now_us).wall,
-            latest_since_write_arrival: host.clock_peak_during_writes[replica_kind],
-            latest_on_node: host.latest_wall_time,
-            latest_on_any_node: self.latest_wall_time,
+            // Clocks can jump back, so the check also needs the latest times that they have shown.
+            latest_since_write_arrival: host.highest_clock_reading_since_idle[replica_kind],
+            latest_on_node: host.highest_clock_reading,
+            latest_on_any_node: self.highest_clock_reading,
         };
         let write_log = &mut self.write_logs[replica_kind];
-        let changes = write_log.check_replica(host_index, replica, &conditions)?;
+        let changes = write_log.check_replica(host_index, replica, &members_and_clocks)?;
         if changes.has_changed {
             self.run.hash = mix(self.run.hash ^ contents_hash(replica));
         }
 
         let status = replica.status();
         check_error_counters(host_index, node, replica_kind, &status)?;
-        self.reset_clock_peak_if_idle(host_index, replica_kind);
+        self.forget_clock_readings_if_idle(host_index, replica_kind);
         self.count_replica_situations(host_index, replica_kind, changes, &status);
         Ok(changes)
     }
@@ -89,7 +95,7 @@ fn check_error_counters(
     if faults == 0 && divergences == 0 && malformed == 0 {
         return Ok(());
     }
-    Err(NO_ALARM.broken(format!(
+    Err(NO_NODE_REPORTS_ERRORS.broken(format!(
         "the {} replica of {} reports {faults} faults and {divergences} divergences, and the node \
          {malformed} malformed messages",
         replica_kind.as_str(),

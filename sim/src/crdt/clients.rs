@@ -19,21 +19,22 @@ use super::requests::{self, Change, Operation, ReplicaRequest, SeenStamps};
 use super::{CrdtWorld, PerReplica, REPLICA_KINDS, replica_kind_index};
 use crate::choices::Subject;
 use crate::coverage::Situation;
-use crate::invariants::{CLOCKS_REFUSE, OPERATION_ENDS, Violation};
+use crate::invariants::{CLOCKS_REFUSE as REJECTION_IS_JUSTIFIED, OPERATION_ENDS, Violation};
 use crate::names::NodeName;
 use crate::rng::Rng;
 use crate::scenario::Plan;
-use crate::trace::{EventKind, Payload, Seconds};
+use crate::trace::EventKind::Ask as RequestReceived;
+use crate::trace::{Payload, Seconds};
 use crate::world::Summary;
 
 /// Largest number of unanswered operations that an error message lists.
 const LISTED_OPERATIONS_MAX: usize = 5;
 /// Number of the first random stream for a client's bursts of operations. It is far above the
 /// streams of single operations, which count from 1.
-const FIRST_BURST_STREAM: u32 = 1 << 30;
+const FIRST_BURST_RNG_STREAM: u32 = 1 << 30;
 /// Number of the random stream from which a client picks another node after a failed connection. No
 /// operation or burst uses this number.
-const RECONNECT_STREAM: u32 = FIRST_BURST_STREAM - 1;
+const RECONNECT_RNG_STREAM: u32 = FIRST_BURST_RNG_STREAM - 1;
 /// Chance per million that a client changes its node before it sends its next operations.
 const NODE_CHANGE_PER_MILLION: u32 = 50_000;
 /// Time that a request needs from a client to its node, in microseconds.
@@ -173,8 +174,10 @@ impl CrdtWorld {
         if self.run.is_healed {
             return;
         }
+
+        // Each burst draws from its own stream of random numbers, so that a replay repeats the burst.
         let operation_count = self.clients.client_mut(client_index).operation_count;
-        let mut rng = self.client_rng(client_index, FIRST_BURST_STREAM + operation_count);
+        let mut rng = self.client_rng(client_index, FIRST_BURST_RNG_STREAM + operation_count);
 
         let pause_ms = rng.between(1, 2 * self.run.plan.burst_period_ms);
         self.schedule(pause_ms * 1_000, Event::ClientBurst { client_index });
@@ -201,9 +204,10 @@ impl CrdtWorld {
     fn send_random_operation(&mut self, client_index: u8) {
         let client = self.clients.client_mut(client_index);
         client.operation_count += 1;
-        let Client { host_index, operation_count, .. } = *client;
+        let Client { host_index, operation_count: rng_stream, .. } = *client;
+        let mut rng = self.client_rng(client_index, rng_stream);
 
-        let mut rng = self.client_rng(client_index, operation_count);
+        // Draw the request. Its number is unique among the operations of all clients.
         let replica_kind = rng.pick(&REPLICA_KINDS);
         let key = self.pick_key(replica_kind, &mut rng);
         let number = self.clients.begin_operation(host_index, self.run.now_us);
@@ -213,8 +217,13 @@ impl CrdtWorld {
 
         let operation = Operation { number, client_index, replica_kind };
         self.schedule(REQUEST_DELAY_US, Event::ReceiveRequest { host_index, operation, request });
-        let timeout_ms = self.run.plan.patience_ms + TIMEOUT_GRACE_MS;
+        let timeout_ms = self.operation_timeout_ms() + TIMEOUT_GRACE_MS;
         self.schedule(timeout_ms * 1_000, Event::ClientTimeout { operation_number: number });
+    }
+
+    /// Returns the time within which a node must finish an operation, in milliseconds.
+    pub(super) const fn operation_timeout_ms(&self) -> u64 {
+        self.run.plan.patience_ms
     }
 
     /// Picks one of the few keys that all clients currently use.
@@ -266,9 +275,10 @@ impl CrdtWorld {
             return Ok(());
         }
 
-        let received = EventKind::Ask { request: operation.number };
+        // Add the request to the trace, and its number to the hash that compares two runs.
+        let trace_event = RequestReceived { request: operation.number };
         let describe = |payload| self.clients.describe_payload(payload);
-        self.run.record_with_contents(host_index, received, operation.number, describe);
+        self.run.record_with_contents(host_index, trace_event, operation.number, describe);
 
         // The durable replica is gone after a disk failure.
         if host.replica(operation.replica_kind).is_none() {
@@ -291,7 +301,7 @@ impl CrdtWorld {
     /// Ends an operation whose node is down, and moves the client to a random member.
     fn handle_failed_connection(&mut self, operation: Operation) {
         self.clients.finish(operation.number);
-        let client_seed = self.client_rng(operation.client_index, RECONNECT_STREAM).next();
+        let client_seed = self.client_rng(operation.client_index, RECONNECT_RNG_STREAM).next();
         let mut rng = Rng::for_purpose(client_seed, operation.number);
         self.connect_to_random_member(operation.client_index, &mut rng);
     }
@@ -304,8 +314,8 @@ impl CrdtWorld {
         rejection: ReplicaRejection,
     ) -> Result<(), Violation> {
         // Invert the number, so that the hash of the run distinguishes rejection from success.
-        let no_result = EventKind::Answer { request: operation.number, how: "none" };
-        self.run.record_and_hash(Some(host_index), no_result, !operation.number);
+        let fingerprint = !operation.number;
+        self.run.record_and_hash(Some(host_index), operation.rejection_event(), fingerprint);
         self.clients.finish(operation.number);
 
         let situation = match rejection {
@@ -316,10 +326,11 @@ impl CrdtWorld {
                 self.check_clock_rejection(host_index, operation.replica_kind, reason)?;
                 Situation::RefusedByClock
             }
-            // This reason is always false: the simulator never runs a member twice at once.
+            // The replica claims that a newer process of its member runs. That cannot be true,
+            // because the simulator never runs a member twice at once.
             ReplicaRejection::Superseded(newer_incarnation) => {
-                return Err(CLOCKS_REFUSE.broken(format!(
-                    "{} rejects a write because start {} of the same member runs elsewhere, but there is none",
+                return Err(REJECTION_IS_JUSTIFIED.broken(format!(
+                    "{} rejects a write because its member seems to run elsewhere with incarnation {}",
                     NodeName(host_index),
                     newer_incarnation.0
                 )));

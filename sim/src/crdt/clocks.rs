@@ -18,7 +18,9 @@ use plimsoll::limits::CLOCK_REPORT_MS_MAX;
 
 use super::packet::Packet;
 use super::{CrdtWorld, REPLICA_KINDS};
-use crate::invariants::{CLOCKS_REFUSE, ONE_CLOCK, Violation};
+use crate::invariants::{
+    CLOCKS_REFUSE as REJECTION_IS_JUSTIFIED, ONE_CLOCK as NO_EARLY_EXPIRY, Violation,
+};
 use crate::names::NodeName;
 use crate::world::WALL_START_MS;
 
@@ -41,7 +43,7 @@ pub(super) struct ClockReports {
     /// Messages that the replica may have ignored are included.
     delayed_arrivals_us: BTreeMap<MemberId, u64>,
     /// Greatest time by which a reported clock was ahead of the true time, in milliseconds.
-    greatest_ahead_ms: u64,
+    greatest_clock_lead_ms: u64,
 }
 
 impl ClockReports {
@@ -78,25 +80,31 @@ impl CrdtWorld {
         let now = host.now(self.run.now_us);
 
         // Clocks can jump backwards, so the checks need the highest readings.
-        self.latest_wall_time = self.latest_wall_time.max(now.wall);
-        host.latest_wall_time = host.latest_wall_time.max(now.wall);
+        self.highest_clock_reading = self.highest_clock_reading.max(now.wall);
+        host.highest_clock_reading = host.highest_clock_reading.max(now.wall);
         for replica_kind in REPLICA_KINDS {
-            let peak = &mut host.clock_peak_during_writes[replica_kind];
-            *peak = now.wall.max(*peak);
+            let highest = &mut host.highest_clock_reading_since_idle[replica_kind];
+            *highest = now.wall.max(*highest);
         }
         now
     }
 
     /// Forgets the highest clock reading of a replica once the replica has no unfinished writes.
-    pub(super) fn reset_clock_peak_if_idle(&mut self, host_index: u8, replica_kind: ReplicaKind) {
+    pub(super) fn forget_clock_readings_if_idle(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) {
         let host = &mut self.hosts[host_index];
         if host.is_replica_idle(replica_kind) {
-            host.clock_peak_during_writes[replica_kind] = UnixMillis(0);
+            host.highest_clock_reading_since_idle[replica_kind] = UnixMillis(0);
         }
     }
 
     /// Records that an arriving message reports the time of its sender to the receiving replica.
     pub(super) fn record_clock_report(&mut self, packet: &Packet) {
+        // Each message between replicas carries its sender's time. Track which of these reports
+        // the receiver has, to judge later whether it had a reason to doubt its clock.
         let Some(sender) = packet.author else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
@@ -104,9 +112,11 @@ impl CrdtWorld {
 
         let receiver = &mut self.hosts[packet.receiver()];
         let reports = &mut receiver.observed.clock_reports[packet.replica_kind()];
-        reports.greatest_ahead_ms = reports.greatest_ahead_ms.max(packet.sender_clock_ahead_ms);
+        reports.greatest_clock_lead_ms =
+            reports.greatest_clock_lead_ms.max(packet.sender_clock_lead_ms);
 
-        // When in doubt, assume that the replica uses a delayed report and ignores a timely one.
+        // A delayed report makes the sender's clock seem slow. A timely report corrects that, but
+        // only if the receiver does not discard the message.
         if is_delayed {
             reports.delayed_arrivals_us.insert(sender.member, now_us);
         } else if is_certainly_accepted {
@@ -120,7 +130,7 @@ impl CrdtWorld {
         let is_sender_still_running =
             running_sender.is_some_and(|replica| Some(replica.author()) == packet.author);
 
-        let [_incarnation, sender_epoch, ..] = packet.message.numbers;
+        let sender_epoch = packet.header.member_list_epoch;
         let receiver_epoch = self.hosts[packet.receiver()].disk.metadata.member_list.epoch;
         is_sender_still_running && sender_epoch == receiver_epoch
     }
@@ -147,21 +157,22 @@ impl CrdtWorld {
         let now = self.read_clock(host_index);
         let is_justified = match rejection {
             ClockRejection::Ahead { .. } => self.may_clocks_seem_wrong(host_index, replica_kind),
+            // A replica may stamp writes only up to a time limit that its node has saved on disk.
             ClockRejection::Unreserved => {
-                self.may_lack_reserved_timestamps(host_index, replica_kind, now)
+                self.may_have_reached_timestamp_limit(host_index, replica_kind, now)
             }
         };
         if is_justified {
             return Ok(());
         }
-        Err(CLOCKS_REFUSE.broken(format!(
+        Err(REJECTION_IS_JUSTIFIED.broken(format!(
             "{} rejects a write because of its clock ({rejection:?}), but all clocks are right",
             NodeName(host_index)
         )))
     }
 
-    /// Returns true if a replica may have used up the timestamps that its node has reserved on disk.
-    fn may_lack_reserved_timestamps(
+    /// Returns true if a replica may have reached the timestamp limit that its node has saved.
+    fn may_have_reached_timestamp_limit(
         &self,
         host_index: u8,
         replica_kind: ReplicaKind,
@@ -169,30 +180,35 @@ impl CrdtWorld {
     ) -> bool {
         let host = &self.hosts[host_index];
         let node = host.node.as_ref().expect("the node is up");
-        let is_waiting_for_disk = host.disk.queue.metadata.is_some() || host.disk.queue.has_failed;
-        let is_about_to_reserve = node.wanted_reservation(now).is_some();
 
-        // A replica that knows no other clock leaves the reservation to the node's second replica,
-        // which reserves nothing while the node's clock seems wrong.
-        let knows_no_other_clock =
+        // The limit for write timestamps rises only once the node has saved the new limit on disk.
+        let needs_higher_limit = node.wanted_reservation(now).is_some();
+        let disk_queue = &host.disk.queue;
+        let is_waiting_for_disk = disk_queue.metadata.is_some() || disk_queue.is_stopped_by_error;
+
+        // A node has two replicas. One that knows no peer's clock relies on the other to raise the
+        // limit, which that replica refuses to do while the node's clock seems wrong.
+        let knows_no_peer_clock =
             node.replica(replica_kind).is_some_and(|replica| !replica.can_check_clock(now));
-        let is_unable_to_reserve = knows_no_other_clock && !self.trusts_own_clock(host_index);
+        let is_raise_refused = knows_no_peer_clock && !self.trusts_own_clock(host_index);
 
-        is_waiting_for_disk || is_about_to_reserve || is_unable_to_reserve
+        needs_higher_limit || is_waiting_for_disk || is_raise_refused
     }
 
     /// Checks that a node with a fast clock does not expire values too early.
     ///
     /// Only the volatile replica is checked. The durable replica expires values after a disk sync,
     /// and may have received other clock reports in the meantime.
-    pub(super) fn check_expiry_time(&mut self, host_index: u8) -> Result<(), Violation> {
+    pub(super) fn check_no_early_expiry(&mut self, host_index: u8) -> Result<(), Violation> {
         let host = &self.hosts[host_index];
         let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
+
+        // The replica has deleted all values whose deadlines are before this time.
         let expired_until = replica.map().expiry_clock();
 
         // The node may be ahead of the fastest other clock by the tolerated skew, plus some drift.
         let reports = &host.observed.clock_reports.volatile;
-        let fastest_other_clock = self.true_wall_time().after(reports.greatest_ahead_ms);
+        let fastest_other_clock = self.true_wall_time().after(reports.greatest_clock_lead_ms);
         let latest_allowed = fastest_other_clock.after(self.run.plan.clock_bound_ms + DRIFT_MS_MAX);
 
         // Blame the node only for an advance that it made while it knew another member's clock.
@@ -200,9 +216,9 @@ impl CrdtWorld {
         let members = &host.disk.metadata.member_list.members;
         let knows_other_clock = reports.has_recent_report_from_any(members, self.run.now_us);
         if has_advanced && knows_other_clock && expired_until > latest_allowed {
-            return Err(ONE_CLOCK.broken(format!(
-                "{} expires values by the time {expired_until:?}, but the other clocks allow at most \
-                 {latest_allowed:?}",
+            return Err(NO_EARLY_EXPIRY.broken(format!(
+                "{} has expired values with deadlines up to {expired_until:?}, but the other clocks \
+                 allow at most {latest_allowed:?}",
                 NodeName(host_index)
             )));
         }

@@ -9,8 +9,9 @@ use plimsoll::storage::Storage;
 use super::CrdtWorld;
 use super::host::DiskQueue;
 use crate::coverage::Situation;
+use crate::trace::EventKind::Word as MajorNote;
 use crate::trace::{Crash, EventKind};
-use crate::world::end_process;
+use crate::world::end_process as crash_and_maybe_lose_power;
 
 impl CrdtWorld {
     /// Crashes a node, and starts it again after `down_us` microseconds. Ignores a node that is down.
@@ -30,7 +31,7 @@ impl CrdtWorld {
             return;
         }
 
-        // The events and disk operations of the process end with the process.
+        // Drop the scheduled events, the events that a pause has postponed, and the disk operations.
         host.node = None;
         host.cancel_process_events();
         host.postponed_events = None;
@@ -42,7 +43,7 @@ impl CrdtWorld {
             host.disk.files = Some(storage.into_disk());
         }
         let is_power_lost = match &mut host.disk.files {
-            Some(files) => end_process(files, crash_seed),
+            Some(files) => crash_and_maybe_lose_power(files, crash_seed),
             None => false,
         };
 
@@ -60,15 +61,16 @@ impl CrdtWorld {
     /// Adds a crash to the trace, with the part of the node's log that has survived.
     fn trace_crash(&mut self, host_index: u8, is_power_lost: bool, unfinished: &DiskQueue) {
         let Some(last_surviving_index) = self.last_log_index_on_disk(host_index) else {
-            let trace_text = EventKind::Word("ends, and its disk cannot be opened");
-            return self.run.record(Some(host_index), trace_text);
+            let text = "ends, and its disk cannot be opened";
+            return self.run.record(Some(host_index), MajorNote(text));
         };
         let disk = &self.hosts[host_index].disk;
         let last_unsynced_index =
-            unfinished.unsynced.map_or(0, |records| disk.log_index(records.last_number));
+            unfinished.unsynced.map_or(0, |records| disk.log_index(records.last_record_number));
         let last_queued_index =
             unfinished.records.back().map_or(0, |(number, _)| disk.log_index(*number));
 
+        // Report the last log index that was written, that the disk has kept, and that was in memory.
         let crash = Crash {
             is_power_lost,
             written: last_unsynced_index.max(last_surviving_index),

@@ -9,16 +9,18 @@
 //! only to begin a new incarnation of the replica, which fetches missing data from other members.
 
 use bytes::Bytes;
+use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::Replica;
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::{Batch, SnapshotMeta, Storage, StorageError, StoredEntry};
 
 use super::events::ProcessEvent;
-use super::host::{DiskQueue, UnsyncedRecords};
+use super::fault_parameters::Restart;
+use super::host::{DiskQueue, UnsyncedBatch};
 use super::metadata::ReplicaMetadata;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
-use crate::coverage::Situation;
+use crate::coverage::Situation::{self, ListTaken as MemberListAdopted};
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::Violation;
 use crate::trace::EventKind;
@@ -28,23 +30,27 @@ use crate::world::{
 };
 
 /// Multiplier for the fault rates of an ordinary disk write. Snapshots have a greater multiplier.
-const WRITE_FAULT_FACTOR: u32 = 1;
+const WRITE_FAULT_RATE_FACTOR: u32 = 1;
+/// Multiplier for the fault rates of a snapshot. Snapshots are rare, and would otherwise seldom fail.
+const SNAPSHOT_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
+/// Kind of all log entries. Only Raft distinguishes kinds of entries.
+const UNUSED_ENTRY_KIND: u8 = 0;
 /// Chance per million that the simulator keeps a snapshot as a backup.
 const BACKUP_PER_MILLION: u32 = 300_000;
 
 impl CrdtWorld {
-    /// Queues a disk write that reserves more timestamps, if the node is running out of them.
+    /// Queues a disk write that raises the timestamp limit, if the node is about to reach the limit.
     ///
-    /// A node uses only timestamps that it has reserved on disk, so that a restart never reuses one.
-    pub(super) fn queue_timestamp_reservation(&mut self, host_index: u8) {
+    /// A node uses only timestamps below the limit on its disk, so that a restart never reuses one.
+    pub(super) fn queue_higher_timestamp_limit(&mut self, host_index: u8) {
         let now = self.read_clock(host_index);
         let host = &mut self.hosts[host_index];
         let Some(node) = &host.node else { return };
         let Some(wanted_until) = node.wanted_reservation(now) else { return };
 
         let metadata = host.disk.queue_metadata();
-        metadata.reserved_until = metadata.reserved_until.max(wanted_until);
-        self.latest_reserved_time = self.latest_reserved_time.max(wanted_until);
+        metadata.timestamp_limit = metadata.timestamp_limit.max(wanted_until);
+        self.highest_timestamp_limit = self.highest_timestamp_limit.max(wanted_until);
     }
 
     /// Schedules the next disk write if data is queued and the disk is idle.
@@ -52,7 +58,7 @@ impl CrdtWorld {
         let host = &mut self.hosts[host_index];
         let queue = &host.disk.queue;
         let has_data = queue.metadata.is_some() || !queue.records.is_empty();
-        if !has_data || queue.is_busy || queue.has_failed || !host.is_up() {
+        if !has_data || queue.is_busy || queue.is_stopped_by_error || !host.is_up() {
             return;
         }
         host.disk.queue.is_busy = true;
@@ -63,7 +69,7 @@ impl CrdtWorld {
     /// Writes queued data to the disk. Queued metadata goes first, and the records then wait.
     pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
         let operation_id = self.run.next_disk_operation(host_index);
-        let fault = self.run.draw_disk_fault(host_index, operation_id, WRITE_FAULT_FACTOR);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, WRITE_FAULT_RATE_FACTOR);
 
         // The storage is closed if the disk has failed earlier.
         let disk = &mut self.hosts[host_index].disk;
@@ -77,7 +83,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Saves a node's member list and reserved timestamps, and then lets the node use both.
+    /// Saves a node's member list and timestamp limit, and then lets the node use both.
     fn save_metadata(
         &mut self,
         host_index: u8,
@@ -95,22 +101,30 @@ impl CrdtWorld {
 
         // Test that the node ignores messages that were sent before the member list changed.
         if has_member_list_changed {
-            self.run.coverage.count_situation(Situation::ListTaken);
-            let seed = self.rng_for_member_list(metadata.member_list.epoch).next();
-            self.deliver_held_messages(host_index, seed ^ u64::from(host_index));
+            self.run.coverage.count_situation(MemberListAdopted);
+            let shared_seed = self.rng_for_member_list(metadata.member_list.epoch).next();
+            let host_seed = shared_seed ^ u64::from(host_index);
+            self.deliver_held_messages(host_index, host_seed);
         }
 
-        // The node may use the metadata only now that a crash can no longer undo the change.
-        let trace_text = EventKind::Detail("has saved its clock range and member list");
-        self.run.record_and_hash(Some(host_index), trace_text, metadata.reserved_until.0);
+        self.trace_saved_metadata(host_index, &metadata);
+
+        // A crash can no longer undo the change. The node may now stamp its writes with times up to
+        // the new limit, and use the new member list.
         self.call_node(host_index, |node, now| {
-            node.reserve(metadata.reserved_until);
+            node.reserve(metadata.timestamp_limit);
             node.set_list(&metadata.member_list, now);
         })?;
         for replica_kind in REPLICA_KINDS {
             self.check_fully_replicated_writes(host_index, replica_kind)?;
         }
         Ok(())
+    }
+
+    fn trace_saved_metadata(&mut self, host_index: u8, metadata: &ReplicaMetadata) {
+        let trace_text = EventKind::Detail("has saved its clock range and member list");
+        let UnixMillis(fingerprint) = metadata.timestamp_limit;
+        self.run.record_and_hash(Some(host_index), trace_text, fingerprint);
     }
 
     /// Appends all queued records of the durable replica to the log, and schedules their sync.
@@ -124,7 +138,7 @@ impl CrdtWorld {
         let term = host.replica(ReplicaKind::Durable).map_or(0, log_term);
         let disk = &mut host.disk;
         let records = std::mem::take(&mut disk.queue.records);
-        let Some(&(last_number, _)) = records.back() else {
+        let Some(&(last_record_number, _)) = records.back() else {
             disk.queue.is_busy = false;
             return Ok(());
         };
@@ -134,18 +148,27 @@ impl CrdtWorld {
         for (number, data) in records {
             disk.queue.bytes_since_snapshot += data.len() as u64;
             let index = disk.log_index(number);
-            entries.push(StoredEntry { index, term, kind: 0, context: Bytes::new(), data });
+            entries.push(StoredEntry {
+                index,
+                term,
+                kind: UNUSED_ENTRY_KIND,
+                context: Bytes::new(),
+                data,
+            });
         }
         let storage = disk.storage.as_mut().expect("the storage is open");
         if let Err(error) = storage.write(&Batch { entries, ..Batch::default() }) {
             return self.handle_storage_error(host_index, &error, fault);
         }
-        disk.queue.unsynced = Some(UnsyncedRecords { last_number, fault });
+        disk.queue.unsynced = Some(UnsyncedBatch { last_record_number, fault });
 
-        let written = EventKind::Write { number: last_number, last: disk.log_index(last_number) };
+        let last_log_index = disk.log_index(last_record_number);
         let sync_delay_us = disk.extra_delay_us + self.run.disk_duration_us(operation_id);
         self.schedule_for_process(host_index, sync_delay_us, ProcessEvent::DiskSync);
-        self.run.record_and_hash(Some(host_index), written, last_number);
+
+        // The trace shows both the number and the log index of the last record.
+        let written = EventKind::Write { number: last_record_number, last: last_log_index };
+        self.run.record_and_hash(Some(host_index), written, last_record_number);
         Ok(())
     }
 
@@ -153,15 +176,15 @@ impl CrdtWorld {
     pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
         let disk = &mut self.hosts[host_index].disk;
         let Some(storage) = &mut disk.storage else { return Ok(()) };
-        let Some(records) = disk.queue.unsynced.take() else { return Ok(()) };
+        let Some(batch) = disk.queue.unsynced.take() else { return Ok(()) };
 
-        // Sync, and then create a spare file for the next segment of the log.
+        // Sync the batch. Then create the next file of the log in advance, as a spare.
         if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
-            return self.handle_storage_error(host_index, &error, records.fault);
+            return self.handle_storage_error(host_index, &error, batch.fault);
         }
         disk.queue.is_busy = false;
 
-        let last_durable = records.last_number;
+        let last_durable = batch.last_record_number;
         let synced = EventKind::Sync { number: last_durable };
         self.run.record_and_hash(Some(host_index), synced, last_durable);
         self.call_node(host_index, |node, now| node.handle_durable(last_durable, now))?;
@@ -173,7 +196,10 @@ impl CrdtWorld {
     /// Schedules a snapshot of the durable replica if its log has grown too large.
     fn schedule_snapshot_if_due(&mut self, host_index: u8) {
         let disk = &mut self.hosts[host_index].disk;
-        let is_due = disk.queue.bytes_since_snapshot > self.run.plan.record_bytes_max;
+
+        // The limit applies to all records since the last snapshot together.
+        let snapshot_threshold_bytes = self.run.plan.record_bytes_max;
+        let is_due = disk.queue.bytes_since_snapshot > snapshot_threshold_bytes;
         if !is_due || disk.queue.has_scheduled_snapshot {
             return;
         }
@@ -186,7 +212,7 @@ impl CrdtWorld {
     /// Saves a snapshot of the durable replica, and compacts the log.
     pub(super) fn save_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
         let operation_id = self.run.next_disk_operation(host_index);
-        let fault = self.run.draw_disk_fault(host_index, operation_id, RARE_OPERATION_FAULT_FACTOR);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_RATE_FACTOR);
 
         // The storage and the durable replica are gone if the disk has failed earlier.
         let host = &mut self.hosts[host_index];
@@ -194,6 +220,7 @@ impl CrdtWorld {
         let node = host.node.as_ref().expect("the node is up");
         let Some(replica) = node.replica(ReplicaKind::Durable) else { return Ok(()) };
 
+        // An injected fault makes one of the following disk accesses fail.
         if let Some(fault) = fault {
             arm_disk_fault(storage.disk_mut(), fault);
         }
@@ -205,6 +232,7 @@ impl CrdtWorld {
         host.disk.queue.has_scheduled_snapshot = false;
         host.disk.queue.bytes_since_snapshot = 0;
 
+        // Keep some snapshots, so that a later fault can restore the node to an outdated state.
         let should_keep_backup = self.run.rng_for(operation_id).chance(BACKUP_PER_MILLION);
         if should_keep_backup {
             host.disk.backup = Some(bytes);
@@ -226,14 +254,15 @@ impl CrdtWorld {
             self.hosts[host_index].disk.is_full = true;
         }
 
-        // A node that still has power notes the failure for its next start.
+        // Without power, the node has no chance to close its storage.
         let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
         if !is_power_failure {
             self.run.coverage.count_situation(Situation::StorageStopped);
-            self.close_failed_storage(host_index);
+            self.close_storage_and_mark_failure(host_index);
         }
 
-        // Half of all crash seeds make the node crash at once.
+        // Half of the injected faults (those with an odd seed) crash the node at once. An error
+        // without an injected fault, for example a full disk, has the seed 0.
         let crash_seed = crash_seed_of(fault);
         let is_crash_chosen = crash_seed % 2 == 1;
         let down_us = fault.map_or(0, |fault| fault.for_ms).max(DOWN_MIN_MS) * 1_000;
@@ -251,19 +280,22 @@ impl CrdtWorld {
 
     /// Closes a storage after an error, and tries to leave a note on the disk that data may be
     /// missing.
-    fn close_failed_storage(&mut self, host_index: u8) {
+    fn close_storage_and_mark_failure(&mut self, host_index: u8) {
         let disk = &mut self.hosts[host_index].disk;
         let Some(failed_storage) = disk.storage.take() else { return };
         let mut files = failed_storage.into_disk();
 
-        // A failed storage rejects all writes, so reopen the files to set the failure flag.
+        // Warn the next start that data may be missing. The failed storage rejects all writes, so
+        // this needs a newly opened storage.
         if let Ok((mut storage, _)) = Storage::open(&mut files, self.run.plan.storage_options()) {
-            let metadata = ReplicaMetadata { has_disk_failed: true, ..disk.metadata.clone() };
+            let metadata = ReplicaMetadata { may_lack_data: true, ..disk.metadata.clone() };
             // Ignore errors: the disk may reject this write too.
             _ = metadata.save(&mut storage);
         }
         disk.files = Some(files);
-        disk.queue = DiskQueue { has_failed: true, ..DiskQueue::default() };
+
+        // Discard the queued operations. The running process no longer uses the disk.
+        disk.queue = DiskQueue { is_stopped_by_error: true, ..DiskQueue::default() };
     }
 
     /// Stops the durable replica of a node whose disk has failed. The volatile replica continues.
@@ -277,8 +309,9 @@ impl CrdtWorld {
         for operation_number in std::mem::take(&mut host.pending_writes).into_keys() {
             self.clients.finish_with_unknown_outcome(operation_number);
         }
-        let trace_text = EventKind::Word("stops its durable replica after a disk failure");
-        self.run.record_and_hash(Some(host_index), trace_text, HashedEvent::ReplicaStop as u64);
+        let text = "stops its durable replica after a disk failure";
+        let fingerprint = HashedEvent::ReplicaStop as u64;
+        self.run.record_text(Some(host_index), text, fingerprint);
     }
 }
 
@@ -298,7 +331,7 @@ fn log_term(replica: &Replica) -> u64 {
 /// Returns the seed that decides which unsynced data survives a disk fault, or 0 without a fault.
 pub(super) const fn crash_seed_of(disk_fault: Option<Fault>) -> u64 {
     match disk_fault {
-        Some(Fault { set: crash_seed, .. }) => crash_seed,
+        Some(fault) => Restart::from_fault(fault).crash_seed,
         None => 0,
     }
 }

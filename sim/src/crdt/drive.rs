@@ -34,11 +34,12 @@ impl CrdtWorld {
         while let Some(transmit) = self.poll_node(host_index, Node::poll_transmit) {
             self.send(host_index, transmit);
         }
-        if !self.hosts[host_index].disk.queue.has_failed {
+        if !self.hosts[host_index].disk.queue.is_stopped_by_error {
             while let Some(record) = self.poll_node(host_index, Node::poll_record) {
                 self.hosts[host_index].disk.queue.records.push_back(record);
             }
-            self.queue_timestamp_reservation(host_index);
+            // The node may stamp writes only up to a time limit on its disk, so raise the limit in time.
+            self.queue_higher_timestamp_limit(host_index);
             self.schedule_disk_write(host_index);
         }
         self.schedule_tick(host_index);
@@ -72,6 +73,8 @@ impl CrdtWorld {
         {
             return;
         }
+
+        // The new number cancels any pending tick, because only the tick with the latest number runs.
         host.next_tick.due_us = Some(due_us);
         host.next_tick.number += 1;
         let tick = ProcessEvent::Tick { number: host.next_tick.number };
@@ -86,7 +89,11 @@ impl CrdtWorld {
             return Ok(());
         }
         host.next_tick.due_us = None;
-        self.run.record_and_hash(Some(host_index), EventKind::Tick, HashedEvent::Tick as u64);
+
+        // Add the tick to the trace, and its fixed code to the hash that compares two runs.
+        let fingerprint = HashedEvent::Tick as u64;
+        self.run.record_and_hash(Some(host_index), EventKind::Tick, fingerprint);
+
         self.call_node(host_index, Node::tick)?;
         self.time_out_pending_writes(host_index);
         Ok(())
@@ -106,8 +113,8 @@ impl CrdtWorld {
         let Some(postponed_events) = host.postponed_events.take() else { return Ok(()) };
         let process_id = host.process_id;
         host.last_interrupted_us = self.run.now_us;
-        let trace_text = EventKind::Word("continues after a pause");
-        self.run.record_and_hash(Some(host_index), trace_text, HashedEvent::Resume as u64);
+        let fingerprint = HashedEvent::Resume as u64;
+        self.run.record_text(Some(host_index), "continues after a pause", fingerprint);
 
         for event in postponed_events {
             self.handle(event)?;

@@ -133,6 +133,9 @@ impl CrdtWorld {
         if has_process_ended {
             return Ok(());
         }
+
+        // Disk operations wait for the end of a pause. Ticks need not wait, because a node ticks
+        // when it resumes, and a crash hits a paused node too.
         if host.is_paused() && event.is_disk_operation() {
             host.postpone(Event::Process(process_id, event));
             return Ok(());

@@ -19,13 +19,12 @@ use crate::invariants::{
     NO_ALARM, OPERATION_ENDS, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, Violation,
 };
 use crate::names::{MemberName, NodeName};
-use crate::trace::EventKind;
 use crate::world::HashedEvent;
 
-/// Seed that decides which unsynced data survives the final restart of a node with a failed disk.
-const FINAL_CRASH_SEED: u64 = 0;
+/// Seed that decides which unsynced data survives when healing restarts a node with a failed disk.
+const HEALING_CRASH_SEED: u64 = 0;
 /// Time from the end of all faults until each node receives the newest member list, in microseconds.
-const FINAL_LIST_DELAY_US: u64 = 500_000;
+const MEMBER_LIST_DELAY_AFTER_HEALING_US: u64 = 500_000;
 /// Time from the end of all faults until each node must accept writes again, in microseconds.
 const RECOVERY_TIME_US: u64 = 40_000_000;
 /// Time within which the replicas must converge and drop all tombstones, in microseconds.
@@ -35,8 +34,8 @@ impl CrdtWorld {
     /// Ends all faults, and schedules the check that the cluster recovers.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.run.is_healed = true;
-        let trace_text = EventKind::Word("all faults are repaired");
-        self.run.record_and_hash(None, trace_text, HashedEvent::Repair as u64);
+        let fingerprint = HashedEvent::Repair as u64;
+        self.run.record_text(None, "all faults are repaired", fingerprint);
 
         // Deliver all messages that faults have held back.
         let mut delayed_packets = self.network.heal();
@@ -61,8 +60,8 @@ impl CrdtWorld {
         self.resume(host_index)?;
 
         // A node whose disk has failed must restart to get its durable replica back.
-        if self.hosts[host_index].disk.queue.has_failed {
-            self.crash(host_index, FINAL_CRASH_SEED);
+        if self.hosts[host_index].disk.queue.is_stopped_by_error {
+            self.crash(host_index, HEALING_CRASH_SEED);
         }
         if !self.member_hosts.contains(&host_index) {
             self.stop_removed_member(host_index);
@@ -71,14 +70,15 @@ impl CrdtWorld {
         if !self.hosts[host_index].is_up() {
             self.schedule_start(host_index, IMMEDIATELY_US);
         }
-        self.schedule(FINAL_LIST_DELAY_US, Event::ReceiveMemberList { host_index });
+        self.schedule(MEMBER_LIST_DELAY_AFTER_HEALING_US, Event::ReceiveMemberList { host_index });
         Ok(())
     }
 
     /// Sets all clocks to the same time, which is not earlier than any timestamp or deadline.
     fn synchronize_clocks(&mut self) {
-        // Replicas reject timestamps far in the future, so skip ahead to the latest timestamp.
-        let mut target_time = self.true_wall_time().max(self.latest_reserved_time);
+        // Replicas reject timestamps far in the future, so skip ahead to the latest timestamp
+        // that any node has used or is allowed to use.
+        let mut target_time = self.true_wall_time().max(self.highest_timestamp_limit);
         for replica_kind in REPLICA_KINDS {
             target_time = target_time.max(self.write_logs[replica_kind].latest_instant());
         }
@@ -92,8 +92,8 @@ impl CrdtWorld {
             let UnixMillis(current_ms) = clock.now(self.run.now_us).wall;
             clock.step(target_ms.cast_signed() - current_ms.cast_signed());
         }
-        let trace_text = EventKind::Word("all clocks are set to the same time");
-        self.run.record_and_hash(None, trace_text, target_ms);
+        let fingerprint = target_ms;
+        self.run.record_text(None, "all clocks are set to the same time", fingerprint);
     }
 
     /// Checks that every member runs, sees all other members alive, and accepts writes.
@@ -116,12 +116,14 @@ impl CrdtWorld {
     /// Checks that a member runs, sees all other members alive, and has fetched their data.
     fn check_member_is_ready(&self, host_index: u8) -> Result<(), Violation> {
         let host = &self.hosts[host_index];
-        let not_ready = || SERVES_AFTER_HEALING.broken(host.describe(self.run.now_us));
-        let node = host.node.as_ref().ok_or_else(not_ready)?;
+
+        // A member that is not ready violates the invariant that all members serve after healing.
+        let violation = || SERVES_AFTER_HEALING.broken(host.describe(self.run.now_us));
+        let node = host.node.as_ref().ok_or_else(violation)?;
         self.check_sees_other_members(host_index, node)?;
         for replica_kind in REPLICA_KINDS {
             if !node.replica(replica_kind).is_some_and(Replica::has_joined) {
-                return Err(not_ready());
+                return Err(violation());
             }
         }
         Ok(())
@@ -186,8 +188,7 @@ impl CrdtWorld {
         let first_member = self.member_hosts.first().map(|host_index| &self.hosts[*host_index]);
         let replica = first_member.and_then(|host| host.replica(ReplicaKind::Durable));
         let data_hash = replica.map_or(0, contents_hash);
-        let trace_text = EventKind::Word("end of the run");
-        self.run.record_and_hash(None, trace_text, data_hash);
+        self.run.record_text(None, "end of the run", data_hash);
 
         self.check_no_malformed_messages()
     }

@@ -13,7 +13,7 @@ use std::ops::{Index, IndexMut, Range};
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{MemberId, MemberList, Replica};
+use plimsoll::crdt::{MemberId, MemberList, Replica, Status};
 use plimsoll::gossip::{Node, ReplicaKind};
 use plimsoll::storage::{MemDisk, Storage};
 
@@ -30,6 +30,7 @@ use crate::world::{HostClock, raft_id};
 
 /// Number of events that can wait for a paused node. Further messages are lost.
 const POSTPONED_EVENTS_MAX: usize = 2_000;
+const FIRST_MEMBER_GENERATION: u64 = 1;
 
 /// All simulated computers, by host index.
 #[derive(Debug)]
@@ -70,8 +71,8 @@ impl IndexMut<u8> for Hosts {
 /// Simulated computer with its node, its clock and its disk.
 #[derive(Debug)]
 pub(super) struct Host {
-    /// Number of member ids that this host has had. Each new member on the host gets a new id.
-    member_id_count: u64,
+    /// Counts the members that this host has had, from 1. Each new member gets a new id.
+    member_generation: u64,
     /// Running node, or None while the node is down.
     pub node: Option<Node>,
     /// Id of the running process, or of the next start while the node is down.
@@ -90,12 +91,12 @@ pub(super) struct Host {
     pub first_member_list: Option<MemberList>,
     pub clock: HostClock,
     /// Latest time that the wall clock has shown.
-    pub latest_wall_time: UnixMillis,
-    /// Highest wall clock reading since the oldest unfinished write arrived at each replica.
+    pub highest_clock_reading: UnixMillis,
+    /// Highest wall clock reading since each replica last had no unfinished writes.
     ///
     /// A replica compares the timestamp of a write with the clock on arrival, but may accept the
     /// write later. The simulator checks that the timestamp is not far ahead of this reading.
-    pub clock_peak_during_writes: PerReplica<UnixMillis>,
+    pub highest_clock_reading_since_idle: PerReplica<UnixMillis>,
     pub observed: ObservedNode,
 }
 
@@ -154,19 +155,19 @@ pub(super) struct DiskQueue {
     /// True if a write or a sync is scheduled.
     pub is_busy: bool,
     /// Records that are written but not synced.
-    pub unsynced: Option<UnsyncedRecords>,
+    pub unsynced: Option<UnsyncedBatch>,
     /// Size of the records that were written since the last snapshot, in bytes.
     pub bytes_since_snapshot: u64,
     pub has_scheduled_snapshot: bool,
     /// True if the disk has failed. The node no longer uses the disk.
-    pub has_failed: bool,
+    pub is_stopped_by_error: bool,
 }
 
 /// Records of a durable replica that are written but not synced.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct UnsyncedRecords {
+pub(super) struct UnsyncedBatch {
     /// Number of the newest unsynced record.
-    pub last_number: u64,
+    pub last_record_number: u64,
     /// Injected fault that makes the write or the sync of the records fail, or None.
     pub fault: Option<Fault>,
 }
@@ -175,7 +176,7 @@ impl Host {
     /// Creates a host with an empty disk, a correct clock and no running node.
     fn new(host_index: u8) -> Self {
         Self {
-            member_id_count: 1,
+            member_generation: FIRST_MEMBER_GENERATION,
             node: None,
             process_id: ProcessId { host_index, generation: 0 },
             start_count: 0,
@@ -186,15 +187,15 @@ impl Host {
             pending_writes: BTreeMap::new(),
             first_member_list: None,
             clock: HostClock::accurate(),
-            latest_wall_time: UnixMillis(0),
-            clock_peak_during_writes: PerReplica::default(),
+            highest_clock_reading: UnixMillis(0),
+            highest_clock_reading_since_idle: PerReplica::default(),
             observed: ObservedNode::default(),
         }
     }
 
     /// Returns the id under which this host's node appears in member lists.
     pub const fn member_id(&self) -> MemberId {
-        let id = raft_id(self.process_id.host_index, self.member_id_count);
+        let id = raft_id(self.process_id.host_index, self.member_generation);
         MemberId(id.0)
     }
 
@@ -243,7 +244,7 @@ impl Host {
     /// Gives the host an empty disk and a new member id.
     pub fn become_new_member(&mut self) {
         self.disk.erase();
-        self.member_id_count += 1;
+        self.member_generation += 1;
         // The new member must never be restored from the data of its predecessor.
         self.disk.backup = None;
         self.first_member_list = None;
@@ -312,12 +313,14 @@ fn describe_replica(node: &Node, kind: ReplicaKind) -> String {
         return "stopped after a disk failure".to_owned();
     };
     let status = replica.status();
+    let Status { registers: entry_count, tombstones: tombstone_count, .. } = status;
     let mut text = if status.has_joined {
-        format!("entries: {}, tombstones: {}", status.registers, status.tombstones)
+        format!("entries: {entry_count}, tombstones: {tombstone_count}")
     } else {
         "has not joined".to_owned()
     };
-    text += &format!(", member list {}", status.epoch);
+    let member_list_version = status.epoch;
+    text += &format!(", member list {member_list_version}");
 
     let awaited_members = &status.blocking;
     if !awaited_members.is_empty() {

@@ -3,21 +3,20 @@
 //! Simulated time is divided into *slots* of 100 ms, and at most one fault begins in each. CRDT
 //! replicas need no majority, so there are no limits: all disks may be lost at once, all clocks may
 //! be wrong, and partitions may last long. The invariants take into account which writes can survive.
-//!
-//! The meaning of two fields of a [`Fault`] depends on its kind. `set` contains links, nodes or a
-//! crash seed. `amount` is a delay in microseconds, the error of a clock, or a flag.
 
 use plimsoll::gossip::ReplicaKind;
 
 use super::events::{Event, ProcessEvent};
+use super::fault_parameters::{Restart, fault_fingerprint};
 use super::held_messages::HoldPeriod;
-use super::members::ListDelays;
+use super::members::MemberListDelays;
 use super::messages::IMMEDIATELY_US;
 use super::node_set::NodeSet;
-use super::random_faults::{KEEP_BACKUP_FLAG, NEW_MEMBER_FLAG, draw_slot_fault};
+use super::random_faults::{KEEP_BACKUP_FLAG, NEW_MEMBER_FLAG, draw_crdt_cluster_fault};
 use super::rounds::has_shifting_partitions;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
+use crate::faults::FaultKind::{SetBack as RestoreBackup, Straggle as HoldBackMessages};
 use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
 use crate::trace::EventKind;
@@ -34,6 +33,8 @@ impl CrdtWorld {
         if self.run.is_healed {
             return;
         }
+
+        // Simulated time is divided into numbered slots, and at most one fault begins in each.
         self.schedule(SLOT_US, Event::NextFaultSlot);
         self.run.slots += 1;
 
@@ -46,8 +47,7 @@ impl CrdtWorld {
             return;
         }
         self.run.coverage.count_fault(fault.kind);
-        let fault_hash = fault.set ^ fault.for_ms;
-        self.run.record_and_hash(None, EventKind::Fault(fault), fault_hash);
+        self.run.record_and_hash(None, EventKind::Fault(fault), fault_fingerprint(fault));
     }
 
     fn choose_slot_fault(&mut self, slot_id: Subject) -> Option<Fault> {
@@ -55,7 +55,7 @@ impl CrdtWorld {
             return self.choose_fault_with_shifting_partitions(slot_id);
         }
         let host_count = self.hosts.count();
-        self.run.draw_fault(slot_id, |rates, rng| draw_slot_fault(rates, host_count, rng))
+        self.run.draw_fault(slot_id, |rates, rng| draw_crdt_cluster_fault(rates, host_count, rng))
     }
 
     /// Injects a fault. Returns false if the fault does not apply to the current state of its node.
@@ -71,14 +71,14 @@ impl CrdtWorld {
                 self.network.begin_fault(fault);
                 self.schedule(duration_us, Event::EndFault(fault));
             }
-            FaultKind::Straggle => self.hold_back_messages(fault),
+            HoldBackMessages => self.hold_back_messages(fault),
             FaultKind::Pause if host.is_up() && !host.is_paused() => {
                 self.pause(host_index, duration_us);
             }
             FaultKind::Crash if host.is_up() => self.crash_once_or_twice(fault),
             FaultKind::CrashAll => self.crash_all(fault),
             FaultKind::LostDisk if host.is_up() => self.lose_disk(fault),
-            FaultKind::SetBack if host.is_up() && host.disk.backup.is_some() => {
+            RestoreBackup if host.is_up() && host.disk.backup.is_some() => {
                 self.restart_from_backup(fault);
             }
             FaultKind::DiskFull if host.is_up() && host.disk.storage.is_some() => {
@@ -86,12 +86,14 @@ impl CrdtWorld {
                 self.schedule(duration_us, Event::EndFault(fault));
             }
             FaultKind::SlowDisk => {
-                host.disk.extra_delay_us += fault.amount.unsigned_abs();
+                let delay_us = fault.amount.unsigned_abs();
+                host.disk.extra_delay_us += delay_us;
                 self.schedule(duration_us, Event::EndFault(fault));
             }
             FaultKind::ClockStep => self.step_clock(fault),
             FaultKind::ClockDrift => {
-                host.clock.set_drift(self.run.now_us, fault.amount);
+                let drift_ppm = fault.amount;
+                host.clock.set_drift(self.run.now_us, drift_ppm);
                 self.has_changed_clocks = true;
             }
             FaultKind::Add if self.can_add_member(host_index) => self.add_member(host_index),
@@ -135,10 +137,12 @@ impl CrdtWorld {
 
     /// Crashes and restarts a node. Some faults crash the node again soon after the restart.
     fn crash_once_or_twice(&mut self, fault: Fault) {
-        let Fault { node: host_index, set: crash_seed, for_ms: down_ms, .. } = fault;
+        let host_index = fault.node;
+        let Restart { crash_seed, down_ms } = Restart::from_fault(fault);
         self.crash_and_restart(host_index, crash_seed, down_ms * 1_000);
 
-        // Some bugs appear only if a node crashes again soon after its restart.
+        // Some bugs appear only if a node crashes again soon after its restart. The amount of a
+        // crash fault is the time between the restart and that second crash, or 0 for no second crash.
         let uptime_before_second_crash_us = fault.amount;
         if uptime_before_second_crash_us > 0 {
             let restarted_process = self.hosts[host_index].process_id.next();
@@ -150,9 +154,9 @@ impl CrdtWorld {
 
     /// Crashes all nodes at once. They restart at different times.
     fn crash_all(&mut self, fault: Fault) {
-        let Fault { set: seed, for_ms: down_ms, .. } = fault;
+        let Restart { crash_seed: shared_seed, down_ms } = Restart::from_fault(fault);
         for host_index in self.hosts.indexes() {
-            let mut rng = Rng::for_purpose(seed, u64::from(host_index));
+            let mut rng = Rng::for_purpose(shared_seed, u64::from(host_index));
             let crash_seed = rng.next();
             let down_us = down_ms * 1_000 + rng.below(RESTART_JITTER_US);
             self.crash_and_restart(host_index, crash_seed, down_us);
@@ -160,15 +164,18 @@ impl CrdtWorld {
     }
 
     fn restart_from_backup(&mut self, fault: Fault) {
-        let Fault { node: host_index, set: crash_seed, for_ms: down_ms, .. } = fault;
+        let host_index = fault.node;
+        let Restart { crash_seed, down_ms } = Restart::from_fault(fault);
         self.hosts[host_index].disk.should_restore_backup = true;
         self.crash_and_restart(host_index, crash_seed, down_ms * 1_000);
     }
 
     /// Restarts a node with an empty disk, as the same member or as a new one.
     fn lose_disk(&mut self, fault: Fault) {
-        // Two bits of the random crash seed also serve as flags.
-        let Fault { node: host_index, set: crash_seed, for_ms: down_ms, .. } = fault;
+        let host_index = fault.node;
+        let Restart { crash_seed, down_ms } = Restart::from_fault(fault);
+
+        // The crash seed is random, so two of its bits serve as coin tosses for the variant of the fault.
         let should_keep_backup = crash_seed & KEEP_BACKUP_FLAG != 0;
         let should_become_new_member =
             crash_seed & NEW_MEMBER_FLAG != 0 && self.member_hosts.contains(&host_index);
@@ -230,10 +237,10 @@ impl CrdtWorld {
 }
 
 /// Returns the delays after which the nodes learn that a fault has removed a member.
-const fn list_delays_of_removal(removal: Fault) -> ListDelays {
+const fn list_delays_of_removal(removal: Fault) -> MemberListDelays {
     let Fault { set: early_node_bits, for_ms: late_ms, .. } = removal;
     if late_ms == 0 {
-        return ListDelays::Random;
+        return MemberListDelays::Random;
     }
-    ListDelays::Fixed { early_nodes: NodeSet { bits: early_node_bits }, late_ms }
+    MemberListDelays::Fixed { early_nodes: NodeSet { bits: early_node_bits }, late_ms }
 }

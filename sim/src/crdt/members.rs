@@ -17,7 +17,6 @@ use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::rng::Rng;
-use crate::trace::EventKind;
 
 /// Smallest number of members that a removal may leave.
 pub(super) const MEMBERS_MIN: usize = 2;
@@ -36,7 +35,7 @@ const STOP_DELAY_SALT: u64 = 1;
 
 /// Delays after which the nodes receive a new member list.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum ListDelays {
+pub(super) enum MemberListDelays {
     /// Each node has a random delay.
     Random,
     /// The `early_nodes` receive the list immediately, and the remaining nodes after `late_ms`.
@@ -45,7 +44,7 @@ pub(super) enum ListDelays {
 
 impl CrdtWorld {
     /// Creates the next member list, and schedules its arrival at each node.
-    pub(super) fn set_members(&mut self, members: BTreeSet<MemberId>, delays: ListDelays) {
+    pub(super) fn set_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
         let epoch = self.member_list.epoch + 1;
         self.member_hosts = members.iter().copied().map(host_of_member).collect();
         self.member_list = MemberList { epoch, members };
@@ -56,22 +55,23 @@ impl CrdtWorld {
         }
 
         for host_index in self.hosts.indexes() {
-            let delay_us = self.list_delay_us(host_index, delays);
+            let delay_us = self.member_list_delay_us(host_index, delays);
             self.schedule(delay_us, Event::ReceiveMemberList { host_index });
         }
-        let trace_text = EventKind::Word("the list of members changes");
-        self.run.record_and_hash(None, trace_text, epoch);
+        let fingerprint = epoch;
+        self.run.record_text(None, "the list of members changes", fingerprint);
     }
 
     /// Returns the delay until a node receives the newest member list, in microseconds.
-    fn list_delay_us(&self, host_index: u8, delays: ListDelays) -> u64 {
+    fn member_list_delay_us(&self, host_index: u8, delays: MemberListDelays) -> u64 {
         match delays {
-            ListDelays::Fixed { early_nodes, .. } if early_nodes.contains(host_index) => {
+            MemberListDelays::Fixed { early_nodes, .. } if early_nodes.contains(host_index) => {
                 SHORTEST_LIST_DELAY_US
             }
-            ListDelays::Fixed { late_ms, .. } => late_ms * 1_000,
-            ListDelays::Random => {
-                // All hosts share one generator, so skip the numbers of the earlier hosts.
+            MemberListDelays::Fixed { late_ms, .. } => late_ms * 1_000,
+            MemberListDelays::Random => {
+                // Each call gets the same sequence of random numbers for this list. The host with
+                // index n uses the number at position n.
                 let mut rng = self.rng_for_member_list(self.member_list.epoch);
                 for _ in 0..host_index {
                     rng.next();
@@ -93,7 +93,7 @@ impl CrdtWorld {
     pub(super) fn receive_member_list(&mut self, host_index: u8) {
         let host = &mut self.hosts[host_index];
         let has_newest_list = host.disk.metadata.member_list == self.member_list;
-        if has_newest_list || !host.is_up() || host.disk.queue.has_failed {
+        if has_newest_list || !host.is_up() || host.disk.queue.is_stopped_by_error {
             return;
         }
         if host.is_paused() {
@@ -117,7 +117,7 @@ impl CrdtWorld {
         self.reset_host_for_new_member(host_index);
         let mut members = self.member_list.members.clone();
         members.insert(self.hosts[host_index].member_id());
-        self.change_members(members, ListDelays::Random);
+        self.change_members(members, MemberListDelays::Random);
         self.schedule_start(host_index, NEW_MEMBER_START_DELAY_US);
     }
 
@@ -127,7 +127,7 @@ impl CrdtWorld {
     }
 
     /// Removes a member for good.
-    pub(super) fn remove_member(&mut self, host_index: u8, delays: ListDelays) {
+    pub(super) fn remove_member(&mut self, host_index: u8, delays: MemberListDelays) {
         let mut members = self.member_list.members.clone();
         members.remove(&self.hosts[host_index].member_id());
         self.change_members(members, delays);
@@ -143,11 +143,11 @@ impl CrdtWorld {
         let mut members = self.member_list.members.clone();
         members.remove(&old);
         members.insert(new);
-        self.change_members(members, ListDelays::Random);
+        self.change_members(members, MemberListDelays::Random);
     }
 
     /// Changes the members of a running cluster, and counts a change during a partition.
-    fn change_members(&mut self, members: BTreeSet<MemberId>, delays: ListDelays) {
+    fn change_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
         let is_partitioned = self.network.has_cuts();
         if is_partitioned {
             self.run.coverage.count_situation(Situation::ChangeInPartition);

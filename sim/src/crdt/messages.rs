@@ -4,19 +4,26 @@
 //! held until their receiver restarts, the link is cut, or the link is clogged. Each remaining
 //! message may suffer a fault of its own: it is lost, duplicated or delayed.
 
-use plimsoll::crdt::WriteIdSet;
+use plimsoll::crdt::Replica;
 use plimsoll::gossip::{ReplicaKind, Transmit};
 
 use super::CrdtWorld;
 use super::events::{Event, ProcessEvent};
-use super::packet::{ANSWER, PUSH, Packet};
-use super::random_faults::draw_message_fault;
+use super::fault_parameters::Restart;
+use super::packet::{EXCHANGE_RESPONSE, PUSHED_WRITES, Packet};
+use super::random_faults::draw_crdt_message_fault;
 use crate::choices::Subject;
 use crate::faults::Fault;
-use crate::invariants::{JOINS_FIRST, NO_ALARM, Violation};
+use crate::invariants::{
+    JOINS_FIRST as UNJOINED_REPLICA_IGNORES_PUSHES, NO_ALARM as NO_NODE_REPORTS_ERRORS, Violation,
+};
 use crate::names::NodeName;
-use crate::rng::mix;
-use crate::trace::{CrdtMessage, EventKind};
+use crate::rng::mix as scramble_bits;
+use crate::trace::CrdtMessage;
+use crate::trace::EventKind::{
+    Disturbed as MessageDisturbed, Hear as MessageReceived, Say as MessageSent,
+    SayLost as MessageLost,
+};
 
 /// Longest time for which delayed messages still arrive after all faults have ended, in
 /// microseconds.
@@ -26,29 +33,32 @@ pub(super) const IMMEDIATELY_US: u64 = 1;
 
 impl CrdtWorld {
     /// Sends a message of the node `from`. Faults may drop, duplicate or delay the message.
-    pub(super) fn send(&mut self, from: u8, transmit: Transmit) {
-        let Some(packet) = self.create_packet(from, transmit) else { return };
-        let message = packet.message;
+    pub(super) fn send(&mut self, from: u8, outgoing: Transmit) {
+        // A packet contains the bytes of the message, and a summary for the trace.
+        let Some(packet) = self.create_packet(from, outgoing) else { return };
+        let summary = packet.message;
         let to = packet.receiver();
         let message_id =
             Subject::Message { from, to, n: self.network.next_message_number(from, to) };
         let is_link_cut = self.network.is_cut(from, to);
-        self.observe_exchange_request(&packet);
-        self.trace_sent_message(message, is_link_cut);
 
-        // A message that is held for the receiver's restart arrives even if the link is cut.
+        // Record the message for the coverage report and for the trace.
+        self.track_exchange_request(&packet);
+        self.trace_sent_message(summary, is_link_cut);
+
+        // A fault may hold the message until the receiver restarts, even if the link is cut.
         let Some(packet) = self.held_messages.hold_or_pass(packet) else { return };
         if is_link_cut {
             return;
         }
-        // A clogged link keeps the message until the fault ends.
+        // Another fault may clog the link, which then queues all messages until that fault ends.
         let Some(packet) = self.network.pass_unless_clogged(from, to, packet) else { return };
 
         // A lost message has no arrival, and a duplicated message has two.
-        let fault = self.inject_message_fault(message_id, message);
+        let fault = self.inject_message_fault(message_id, summary);
         let delay_us = self.run.link_delay_us(message_id);
         let arrivals =
-            self.network.arrivals(message.link, packet, self.run.now_us, delay_us, fault);
+            self.network.arrivals(summary.link, packet, self.run.now_us, delay_us, fault);
         for (arrival_us, packet) in arrivals {
             self.queue.push(arrival_us, Event::Deliver(packet));
         }
@@ -65,8 +75,8 @@ impl CrdtWorld {
 
     fn trace_sent_message(&mut self, message: CrdtMessage, is_lost: bool) {
         let (sender, _) = message.link;
-        let sent = if is_lost { EventKind::SayLost(message) } else { EventKind::Say(message) };
-        self.run.record_and_hash(Some(sender), sent, mix(message.fingerprint()));
+        let sent = if is_lost { MessageLost(message) } else { MessageSent(message) };
+        self.run.record_and_hash(Some(sender), sent, scramble_bits(message.fingerprint()));
     }
 
     /// Decides at random whether a message is lost, duplicated or delayed, and returns that fault.
@@ -76,21 +86,25 @@ impl CrdtWorld {
         if self.run.is_healed {
             return None;
         }
-        let healing_us = self.run.plan.duration_ms * 1_000;
-        let delay_max_us = healing_us + ARRIVAL_AFTER_HEALING_US_MAX - self.run.now_us;
-        let fault = self
-            .run
-            .draw_fault(message_id, |rates, rng| draw_message_fault(rates, delay_max_us, rng))?;
+
+        // Even the most delayed message must arrive soon after all faults have ended.
+        let faults_end_us = self.run.plan.duration_ms * 1_000;
+        let latest_arrival_us = faults_end_us + ARRIVAL_AFTER_HEALING_US_MAX;
+        let delay_max_us = latest_arrival_us - self.run.now_us;
+        let fault = self.run.draw_fault(message_id, |rates, rng| {
+            draw_crdt_message_fault(rates, delay_max_us, rng)
+        })?;
 
         let (sender, _) = message.link;
         self.run.coverage.count_fault(fault.kind);
-        let trace_event = EventKind::Disturbed(message, fault);
+        let trace_event = MessageDisturbed(message, fault);
         self.run.record_and_hash(Some(sender), trace_event, fault.kind as u64);
 
         // The fault can also ask for a crash of the sender, right after the message has left.
-        let Fault { set: crash_seed, for_ms: sender_down_ms, .. } = fault;
-        if sender_down_ms > 0 {
-            let crash = ProcessEvent::Crash { crash_seed, down_ms: sender_down_ms };
+        let Restart { crash_seed, down_ms } = Restart::from_fault(fault);
+        let should_crash_sender = down_ms > 0;
+        if should_crash_sender {
+            let crash = ProcessEvent::Crash { crash_seed, down_ms };
             self.schedule_for_process(sender, IMMEDIATELY_US, crash);
         }
         Some(fault)
@@ -110,9 +124,11 @@ impl CrdtWorld {
             return Ok(());
         }
 
+        // Later checks need to know that the receiver has learned the time of the sender's clock.
         self.record_clock_report(&packet);
-        let received = EventKind::Hear(packet.message);
-        self.run.record_and_hash(Some(receiver), received, mix(packet.message.fingerprint()));
+
+        let fingerprint = scramble_bits(packet.message.fingerprint());
+        self.run.record_and_hash(Some(receiver), MessageReceived(packet.message), fingerprint);
         self.count_member_list_mismatch(&packet);
         self.pass_to_receiver_and_check(&packet)
     }
@@ -123,9 +139,9 @@ impl CrdtWorld {
         let replica_kind = packet.replica_kind();
         let progress_before = self.hosts[receiver].observed.progress[replica_kind];
 
-        // Pushes to durable replicas are not checked, because their effect shows only after a sync.
-        if packet.message.kind == PUSH && replica_kind == ReplicaKind::Volatile {
-            self.pass_push_to_volatile_replica(packet)?;
+        // Check pushed writes only in the volatile replica: the durable one changes only after a sync.
+        if packet.message.kind == PUSHED_WRITES && replica_kind == ReplicaKind::Volatile {
+            self.pass_and_check_pushed_writes(packet)?;
         } else {
             self.pass_to_receiver(packet)?;
         }
@@ -133,37 +149,40 @@ impl CrdtWorld {
         if packet.lists_received_writes() {
             self.check_fully_replicated_writes(receiver, replica_kind)?;
         }
-        if packet.message.kind == ANSWER {
-            self.count_answer_situations(packet, progress_before);
+
+        // Note for the coverage report what the receiver did with data that it had requested.
+        if packet.message.kind == EXCHANGE_RESPONSE {
+            self.count_exchange_situations(packet, progress_before);
         }
         Ok(())
     }
 
     /// Passes pushed writes to a volatile replica, and checks that it ignores them until it has
     /// joined the cluster.
-    fn pass_push_to_volatile_replica(&mut self, push: &Packet) -> Result<(), Violation> {
-        let receiver = push.receiver();
-        let writes_before = self.volatile_writes_while_joining(receiver);
-        self.pass_to_receiver(push)?;
+    fn pass_and_check_pushed_writes(&mut self, packet: &Packet) -> Result<(), Violation> {
+        let receiver = packet.receiver();
+        let Some(replica) = self.unjoined_volatile_replica(receiver) else {
+            return self.pass_to_receiver(packet);
+        };
 
-        let was_joining = writes_before.is_some();
-        if was_joining && self.volatile_writes_while_joining(receiver) != writes_before {
-            let name = NodeName(receiver);
-            let details = format!("{name} has not joined, but accepted the {}", push.message);
-            return Err(JOINS_FIRST.broken(details));
+        // Until a replica has joined the cluster, it must ignore writes that it has not requested.
+        let writes_before = replica.received_writes().clone();
+        self.pass_to_receiver(packet)?;
+        let is_unchanged = self
+            .unjoined_volatile_replica(receiver)
+            .is_some_and(|replica| *replica.received_writes() == writes_before);
+        if is_unchanged {
+            return Ok(());
         }
-        Ok(())
+        let name = NodeName(receiver);
+        let details = format!("{name} has not joined, but accepted the {}", packet.message);
+        Err(UNJOINED_REPLICA_IGNORES_PUSHES.broken(details))
     }
 
-    /// Returns the ids of the writes in a volatile replica, or None once the replica has joined the
-    /// cluster.
-    fn volatile_writes_while_joining(&self, host_index: u8) -> Option<WriteIdSet> {
-        let replica = self.hosts[host_index].replica(ReplicaKind::Volatile)?;
-        if replica.has_joined() {
-            return None;
-        }
-        let write_ids = replica.received_writes();
-        Some(write_ids.clone())
+    /// Returns the volatile replica of a node, or None if the replica has joined or is not running.
+    fn unjoined_volatile_replica(&self, host_index: u8) -> Option<&Replica> {
+        let replica = self.hosts[host_index].replica(ReplicaKind::Volatile);
+        replica.filter(|replica| !replica.has_joined())
     }
 
     fn pass_to_receiver(&mut self, packet: &Packet) -> Result<(), Violation> {
@@ -174,7 +193,7 @@ impl CrdtWorld {
         // A node may reject only malformed messages, and the simulator never damages a message.
         result.map_err(|error| {
             let name = NodeName(receiver);
-            NO_ALARM.broken(format!("{name} rejects the {}: {error}", packet.message))
+            NO_NODE_REPORTS_ERRORS.broken(format!("{name} rejects the {}: {error}", packet.message))
         })
     }
 }

@@ -14,9 +14,9 @@ pub(super) struct ReplicaMetadata {
     /// Upper limit for the timestamps of the node's writes.
     ///
     /// A restarted node uses only timestamps above this limit, so that no timestamp is used twice.
-    pub reserved_until: UnixMillis,
+    pub timestamp_limit: UnixMillis,
     /// True if a disk operation has failed, so that the disk may lack some writes.
-    pub has_disk_failed: bool,
+    pub may_lack_data: bool,
     /// Newest member list that the node has saved.
     pub member_list: MemberList,
 }
@@ -29,8 +29,9 @@ impl ReplicaMetadata {
 
     fn encode(&self) -> Bytes {
         let mut writer = Writer::new();
-        writer.unsigned(self.reserved_until.0);
-        writer.byte(u8::from(self.has_disk_failed));
+        // `unsigned` and `count` write varints, and `fixed` writes 8 bytes.
+        writer.unsigned(self.timestamp_limit.0);
+        writer.byte(u8::from(self.may_lack_data));
         writer.unsigned(self.member_list.epoch);
         writer.count(self.member_list.members.len());
         for MemberId(id) in &self.member_list.members {
@@ -41,8 +42,8 @@ impl ReplicaMetadata {
 
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let reserved_until = UnixMillis(reader.unsigned("the end of the reserved time")?);
-        let has_disk_failed = reader.byte("the disk failure flag")? == 1;
+        let timestamp_limit = UnixMillis(reader.unsigned("the end of the reserved time")?);
+        let may_lack_data = reader.byte("the disk failure flag")? == 1;
 
         let epoch = reader.unsigned("the epoch of the member list")?;
         let mut member_list = MemberList { epoch, members: BTreeSet::new() };
@@ -52,7 +53,7 @@ impl ReplicaMetadata {
             member_list.members.insert(MemberId(reader.fixed("a member")?));
         }
         reader.finish("the end of the metadata")?;
-        Ok(Self { reserved_until, has_disk_failed, member_list })
+        Ok(Self { timestamp_limit, may_lack_data, member_list })
     }
 }
 
@@ -63,8 +64,8 @@ mod tests {
     #[test]
     fn simulated_replica_metadata_round_trips() {
         let metadata = ReplicaMetadata {
-            reserved_until: UnixMillis(77),
-            has_disk_failed: true,
+            timestamp_limit: UnixMillis(77),
+            may_lack_data: true,
             member_list: MemberList { epoch: 4, members: [MemberId(3), MemberId(258)].into() },
         };
         assert_eq!(ReplicaMetadata::decode(metadata.encode()), Ok(metadata));

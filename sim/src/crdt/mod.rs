@@ -19,7 +19,7 @@
 //!   from another. A *push* sends new writes without a request.
 //! - An *incarnation* is a number of a replica that grows when the replica starts without all of its
 //!   data.
-//! - A node *reserves* timestamps: it saves a limit on disk and stamps its writes below that limit.
+//! - A node saves a *timestamp limit* on disk, and stamps its writes only with earlier times.
 //!   After a restart, it continues above the limit, and so never uses a timestamp twice.
 //!
 //! The submodules:
@@ -29,6 +29,7 @@
 //! - `clients`, `requests`, `reads` and `writes` contain the clients and their operations.
 //! - `inject` applies the faults that `random_faults` draws. `shifting_partitions`, `rounds`,
 //!   `scripted_faults` and `held_messages` produce orders of faults that are rare at random.
+//!   `fault_parameters` names the fields of a fault.
 //! - `checks` and `clocks` check a node after each event, and `situations` counts rare situations.
 //! - `heal` ends all faults and makes the final checks.
 
@@ -39,6 +40,7 @@ mod crash;
 mod disk;
 mod drive;
 mod events;
+mod fault_parameters;
 mod heal;
 mod held_messages;
 mod host;
@@ -74,7 +76,7 @@ use clients::Clients;
 use events::Event;
 use held_messages::HeldMessages;
 use host::Hosts;
-use members::ListDelays;
+use members::MemberListDelays;
 use packet::Packet;
 use scripted_faults::Script;
 
@@ -96,7 +98,7 @@ pub struct CrdtWorld {
     network: Network<Packet>,
     held_messages: HeldMessages,
     /// Predefined sequence of faults that is in progress, or None if all faults are random.
-    script: Option<Script>,
+    fault_script: Option<Script>,
     /// Newest member list. Some nodes may still use an older one.
     member_list: MemberList,
     /// Indexes of the hosts whose nodes are on the newest member list.
@@ -105,9 +107,9 @@ pub struct CrdtWorld {
     /// Writes that clients have made. The simulator compares the replicas with these writes.
     write_logs: PerReplica<WriteLog>,
     /// Latest time that any wall clock has shown.
-    latest_wall_time: UnixMillis,
-    /// Latest time up to which any node has tried to reserve timestamps for its writes.
-    latest_reserved_time: UnixMillis,
+    highest_clock_reading: UnixMillis,
+    /// Highest timestamp limit that any node has tried to save.
+    highest_timestamp_limit: UnixMillis,
     /// True once the simulator has changed the time or the speed of any clock.
     ///
     /// Correcting the clock does not reset this flag, because other nodes remember the wrong time.
@@ -117,9 +119,9 @@ pub struct CrdtWorld {
 impl CrdtWorld {
     /// Creates a cluster whose nodes are about to start for the first time.
     ///
-    /// `printed` selects the events that are printed as they occur.
+    /// `print_filter` selects the events that are printed as they occur.
     #[must_use]
-    pub fn new(plan: Plan, fault_source: FaultSource, printed: Option<Filter>) -> Self {
+    pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
         // A spare host has no node until a fault adds a member.
         let host_count = u8::try_from(plan.nodes + plan.spares).expect("at most 255 hosts");
         let empty_write_log = || WriteLog::new(usize::from(host_count), plan.clock_bound_ms);
@@ -129,14 +131,14 @@ impl CrdtWorld {
             hosts: Hosts::new(host_count),
             network: Network::new(),
             held_messages: HeldMessages::default(),
-            script: None,
+            fault_script: None,
             member_list: MemberList::default(),
             member_hosts: BTreeSet::new(),
             clients: Clients::new(&plan),
             write_logs: PerReplica { volatile: empty_write_log(), durable: empty_write_log() },
-            run: Run::new(plan, fault_source, printed),
-            latest_wall_time: UnixMillis(0),
-            latest_reserved_time: UnixMillis(0),
+            run: Run::new(plan, fault_source, print_filter),
+            highest_clock_reading: UnixMillis(0),
+            highest_timestamp_limit: UnixMillis(0),
             has_changed_clocks: false,
         };
         world.schedule_first_members();
@@ -148,9 +150,11 @@ impl CrdtWorld {
 
     /// Creates the first member list, and schedules the start of each member.
     fn schedule_first_members(&mut self) {
-        let member_count = u8::try_from(self.run.plan.nodes).expect("at most 255 nodes");
+        let Plan { nodes: node_count, .. } = self.run.plan;
+        let member_count = u8::try_from(node_count).expect("at most 255 nodes");
         let members = (0..member_count).map(|host_index| self.hosts[host_index].member_id());
-        self.set_members(members.collect(), ListDelays::Random);
+        // Each node receives the list of members after a random delay.
+        self.set_members(members.collect(), MemberListDelays::Random);
 
         // Stagger the starts, so that the nodes do not tick at the same moments.
         for host_index in 0..member_count {

@@ -7,9 +7,7 @@
 //! (SWIM), the second byte selects the replica, and the contents follow.
 
 use bytes::Bytes;
-use plimsoll::crdt::{
-    Author, Body, Envelope, ExchangeData, ExchangeQuery, ExchangeResponse, MemberId,
-};
+use plimsoll::crdt::{Author, Body, Envelope, ExchangeData, ExchangeQuery, MemberId};
 use plimsoll::gossip::{ReplicaKind, Transmit};
 use plimsoll::limits::GOSSIP_PUSHED_BYTES_MAX;
 use plimsoll::raft::RaftId;
@@ -31,29 +29,31 @@ const HEADER_BYTES: usize = 2;
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
 
 // Kinds of messages, as traces show them.
-pub(super) const PUSH: &str = "push";
+pub(super) const PUSHED_WRITES: &str = "push";
 const DIGEST: &str = "digest";
 const SUMMARY: &str = "summary";
-pub(super) const ASK: &str = "ask";
-pub(super) const ANSWER: &str = "answer";
+pub(super) const EXCHANGE_REQUEST: &str = "ask";
+pub(super) const EXCHANGE_RESPONSE: &str = "answer";
 
 /// Message on the network.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
     /// Summary of the message for the trace.
     pub message: CrdtMessage,
+    /// Header of a message between two replicas; all zero for other messages.
+    pub header: ReplicaHeader,
     receiver_id: MemberId,
     pub bytes: Bytes,
     /// Time at which the message was sent, in microseconds.
     pub sent_us: u64,
     /// Time by which the sender's wall clock was ahead of the true time, in milliseconds.
-    pub sender_clock_ahead_ms: u64,
+    pub sender_clock_lead_ms: u64,
     /// Replica that sent the message, or None if the message does not name a replica.
     pub author: Option<Author>,
-    /// True if the message answers a request for data, and its sender has a complete replica.
-    pub is_answer_from_complete_replica: bool,
+    /// True if the message answers a request for data, and its sender has joined the cluster.
+    pub is_response_from_joined_replica: bool,
     /// True if the message requests nodes of the hash trie, to find the entries that differ.
-    pub requests_trie_nodes: bool,
+    pub requests_key_hashes: bool,
     /// True if the message contains an entry so large that nodes send it only on request.
     pub has_large_entry: bool,
 }
@@ -64,24 +64,27 @@ impl Packet {
         sender: u8,
         transmit: Transmit,
         sent_us: u64,
-        sender_clock_ahead_ms: u64,
+        sender_clock_lead_ms: u64,
     ) -> Option<Self> {
         let Transmit { to: receiver_id, address, bytes } = transmit;
         let receiver = match receiver_id {
-            UNKNOWN_MEMBER => host_at_address(&address?)?,
+            // A node that is still discovering the cluster knows only the receiver's address.
+            UNKNOWN_MEMBER => address.as_deref().and_then(host_at_address)?,
             _ => host_of_member(receiver_id),
         };
         let is_envelope = bytes.first() == Some(&ENVELOPE_TYPE);
 
+        // Only a message between replicas (an envelope) has an author, a header and any of the flags.
         let mut packet = Self {
-            message: summarize_header(sender, receiver, &bytes),
+            message: summarize_for_trace(sender, receiver, &bytes),
+            header: ReplicaHeader::default(),
             receiver_id,
             bytes,
             sent_us,
-            sender_clock_ahead_ms,
+            sender_clock_lead_ms,
             author: None,
-            is_answer_from_complete_replica: false,
-            requests_trie_nodes: false,
+            is_response_from_joined_replica: false,
+            requests_key_hashes: false,
             has_large_entry: false,
         };
         if is_envelope && let Ok(envelope) = Envelope::decode(packet.bytes.slice(HEADER_BYTES..)) {
@@ -94,15 +97,18 @@ impl Packet {
     fn fill_in_from_envelope(&mut self, envelope: &Envelope) {
         self.author = Some(envelope.from);
         self.message.kind = body_name(&envelope.body);
-        self.message.numbers = numbers_for_trace(envelope);
+        self.header = ReplicaHeader::from_envelope(envelope);
+        self.header.copy_to_trace_summary(&mut self.message);
+
         match &envelope.body {
             Body::Ask(request) => {
-                self.requests_trie_nodes = matches!(request.question, ExchangeQuery::Nodes(_));
+                // Replicas find differing keys by comparing the nodes of a tree of key hashes.
+                self.requests_key_hashes = matches!(request.question, ExchangeQuery::Nodes(_));
             }
             Body::Answer(response) => {
-                let ExchangeResponse { image: sender_report, reply: data, .. } = &**response;
-                self.is_answer_from_complete_replica = sender_report.has_joined;
-                self.has_large_entry = contains_large_entry(data);
+                // Each response contains a report (`image`) on the state of its sender.
+                self.is_response_from_joined_replica = response.image.has_joined;
+                self.has_large_entry = contains_large_entry(&response.reply);
             }
             Body::Push(_) | Body::Digest(_) | Body::Summary(_) | Body::WantDigest => {}
         }
@@ -130,48 +136,77 @@ impl Packet {
 
     /// Returns true if the message reports which writes its sender has received.
     pub fn lists_received_writes(&self) -> bool {
-        [DIGEST, SUMMARY, ANSWER].contains(&self.message.kind)
+        [DIGEST, SUMMARY, EXCHANGE_RESPONSE].contains(&self.message.kind)
     }
 }
 
 /// Summarizes an encoded message for the trace, from its first two bytes.
-fn summarize_header(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
+fn summarize_for_trace(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
     let message_type = bytes.first().copied().unwrap_or(FAILURE_DETECTOR_TYPE);
     let kind = match message_type {
+        // SWIM is the protocol of the failure detector.
         FAILURE_DETECTOR_TYPE => "swim",
         ENVELOPE_TYPE => "envelope",
+        // A hint announces recent writes, and a pull (the only other type) requests such writes.
         HINT_TYPE => "hint",
         _ => "pull",
     };
     let is_for_replica = message_type != FAILURE_DETECTOR_TYPE;
     let is_durable = is_for_replica && bytes.get(1) == Some(&DURABLE_REPLICA);
-    let numbers = Default::default();
+
+    // The header numbers that a trace shows stay 0 until the whole message is decoded.
+    let numbers = [0; 4];
     CrdtMessage { link: (sender, receiver), kind, is_durable, numbers, bytes: bytes.len() }
 }
 
 const fn body_name(body: &Body) -> &'static str {
     match body {
-        Body::Push(_) => PUSH,
+        Body::Push(_) => PUSHED_WRITES,
         Body::Digest(_) => DIGEST,
         Body::Summary(_) => SUMMARY,
         Body::WantDigest => "digest request",
-        Body::Ask(_) => ASK,
-        Body::Answer(_) => ANSWER,
+        Body::Ask(_) => EXCHANGE_REQUEST,
+        Body::Answer(_) => EXCHANGE_RESPONSE,
     }
 }
 
-/// Returns the four numbers that a trace shows for a message between two replicas.
-fn numbers_for_trace(envelope: &Envelope) -> [u64; 4] {
-    let sender_incarnation = envelope.from.incarnation.0;
-    let member_list_epoch = envelope.epoch;
+/// Header fields of a message between two replicas.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ReplicaHeader {
+    pub sender_incarnation: u64,
+    /// Version of the sender's member list.
+    pub member_list_epoch: u64,
+    /// Number of the exchange to which the message belongs, or 0 outside of an exchange.
+    pub exchange_number: u64,
+    step_in_exchange: u64,
+}
 
-    // Only requests and their answers belong to an exchange.
-    let (exchange_number, step) = match &envelope.body {
-        Body::Ask(request) => (request.exchange.number, request.step),
-        Body::Answer(response) => (response.exchange.number, response.step),
-        _ => (0, 0),
-    };
-    [sender_incarnation, member_list_epoch, exchange_number, step]
+impl ReplicaHeader {
+    fn from_envelope(envelope: &Envelope) -> Self {
+        // An exchange fetches missing writes in steps, each with one request and its response.
+        let (exchange_number, step_in_exchange) = match &envelope.body {
+            Body::Ask(request) => (request.exchange.number, request.step),
+            Body::Answer(response) => (response.exchange.number, response.step),
+            // No other message belongs to an exchange.
+            _ => (0, 0),
+        };
+        Self {
+            sender_incarnation: envelope.from.incarnation.0,
+            member_list_epoch: envelope.epoch,
+            exchange_number,
+            step_in_exchange,
+        }
+    }
+
+    const fn copy_to_trace_summary(self, summary: &mut CrdtMessage) {
+        // A trace prints the header fields as a list of numbers, in this order.
+        summary.numbers = [
+            self.sender_incarnation,
+            self.member_list_epoch,
+            self.exchange_number,
+            self.step_in_exchange,
+        ];
+    }
 }
 
 fn contains_large_entry(data: &ExchangeData) -> bool {

@@ -3,6 +3,7 @@
 //! The faults are those of [`crate::world`], but some are more severe: CRDT replicas work without a
 //! majority of the nodes, so they must tolerate especially long partitions, pauses and delays.
 
+use super::fault_parameters::Restart;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 use crate::world;
@@ -44,20 +45,30 @@ const SENDER_CRASH_PER_MILLION: u32 = 20_000;
 const SENDER_DOWNTIMES_MS: [u64; 3] = [10, 20, 50];
 
 /// Draws the fault that begins in a time slot, or None. Some faults are made more severe.
-pub(super) fn draw_slot_fault(rates: &Rates, host_count: u8, rng: &mut Rng) -> Option<Fault> {
-    let mut fault = draw_ordinary_fault(rates, host_count, rng)?;
+pub(super) fn draw_crdt_cluster_fault(
+    rates: &Rates,
+    host_count: u8,
+    rng: &mut Rng,
+) -> Option<Fault> {
+    // Start from a fault for a Raft cluster, and make it more severe: CRDT nodes need no majority.
+    let mut fault = draw_raft_cluster_fault(rates, host_count, rng)?;
     if fault.kind == FaultKind::ClockStep {
         return Some(vary_clock_jump(fault, rng));
     }
     let is_long_outage = OUTAGE_KINDS.contains(&fault.kind) && rng.chance(LONG_OUTAGE_PER_MILLION);
     if is_long_outage {
-        fault.for_ms *= rng.between(LONG_OUTAGE_FACTOR_MIN, LONG_OUTAGE_FACTOR_MAX);
+        let duration_ms = &mut fault.for_ms;
+        *duration_ms *= rng.between(LONG_OUTAGE_FACTOR_MIN, LONG_OUTAGE_FACTOR_MAX);
     }
     Some(fault)
 }
 
 /// Draws a fault with the same rates and sizes as for a Raft cluster, or None.
-pub(super) fn draw_ordinary_fault(rates: &Rates, host_count: u8, rng: &mut Rng) -> Option<Fault> {
+pub(super) fn draw_raft_cluster_fault(
+    rates: &Rates,
+    host_count: u8,
+    rng: &mut Rng,
+) -> Option<Fault> {
     let no_leader = None;
     world::draw_slot_fault(rates, NORMAL_RATE_FACTOR, u64::from(host_count), no_leader, rng)
 }
@@ -76,23 +87,29 @@ pub(super) fn vary_clock_jump(jump: Fault, rng: &mut Rng) -> Fault {
 ///
 /// In rare cases, the fault also asks for a crash of the sender, so that the message arrives after
 /// the sender has restarted.
-pub(super) fn draw_message_fault(rates: &Rates, delay_max_us: u64, rng: &mut Rng) -> Option<Fault> {
+pub(super) fn draw_crdt_message_fault(
+    rates: &Rates,
+    delay_max_us: u64,
+    rng: &mut Rng,
+) -> Option<Fault> {
+    // Start from a fault for a Raft message: a drop, a duplicate, or a delay that reorders messages.
     let mut fault = world::draw_message_fault(rates, NORMAL_RATE_FACTOR, rng)?;
 
     // Delay some messages until the receiver has long forgotten their context.
     let is_very_late = fault.kind != FaultKind::Drop && rng.chance(LONG_DELAY_PER_MILLION);
     let delay_factor = rng.pick(&LONG_DELAY_FACTORS);
     if is_very_late {
-        let delay_us = fault.amount * delay_factor;
-        fault.amount = delay_us.min(delay_max_us.cast_signed());
+        let usual_delay_us = fault.amount;
+        let long_delay_us = (usual_delay_us * delay_factor).min(delay_max_us.cast_signed());
+        fault = fault.with_amount(long_delay_us);
     }
 
     // Sometimes crash the sender while its delayed message is still in transit.
     let is_delayed = fault.kind == FaultKind::Reorder;
     if is_delayed && rng.chance(SENDER_CRASH_PER_MILLION) {
         let crash_seed = rng.next();
-        let sender_down_ms = rng.pick(&SENDER_DOWNTIMES_MS);
-        return Some(Fault { set: crash_seed, for_ms: sender_down_ms, ..fault });
+        let down_ms = rng.pick(&SENDER_DOWNTIMES_MS);
+        return Some(Restart { crash_seed, down_ms }.store_in(fault));
     }
     Some(fault)
 }

@@ -16,7 +16,6 @@ use super::requests::{Operation, record_seen_stamp};
 use crate::coverage::Situation;
 use crate::invariants::{ClockReadings, READS_WHAT_WAS_WRITTEN, Violation};
 use crate::names::NodeName;
-use crate::trace::EventKind;
 
 impl CrdtWorld {
     /// Reads a key for a client, and checks the result.
@@ -67,8 +66,7 @@ impl CrdtWorld {
 
     /// Ends a successful read.
     fn finish_read(&mut self, host_index: u8, operation: Operation) {
-        let response = EventKind::Answer { request: operation.number, how: "done" };
-        self.run.record(Some(host_index), response);
+        self.run.record(Some(host_index), operation.success_event());
         self.clients.finish(operation.number);
     }
 
@@ -84,45 +82,51 @@ impl CrdtWorld {
         let now = self.read_clock(host_index).wall;
         let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return Ok(()) };
 
-        // Remember the newest write of this key that the client has seen.
-        let seen_stamps = self.clients.seen_stamps(operation, host_index, replica.author());
+        // Remember the newest write of this key that the client has seen at this replica.
+        let replica_id = replica.author();
+        let seen_stamps = self.clients.seen_stamps(operation, host_index, replica_id);
         let previously_seen = seen_stamps.get(key).copied();
         if let Some(entry) = entry {
             record_seen_stamp(seen_stamps, key, entry.stamp());
         }
 
-        // The result must be the replica's newest write, unless that value has expired.
+        // The result must be the replica's newest write, unless that value has expired. The check
+        // fails on any other result, and reports whether expiry was the reason for an empty result.
         let result = entry.map(visible_value);
-        let clocks = self.clocks_for_expiry(host_index, replica_kind, replica, now);
+        let clocks = self.clock_readings_for_expiry(host_index, replica_kind, replica, now);
         let write_log = &self.write_logs[replica_kind];
-        let has_expired =
+        let is_empty_due_to_expiry =
             write_log.check_newest((host_index, replica), key, result.as_ref(), clocks)?;
-        if has_expired {
+        if is_empty_due_to_expiry {
             self.run.coverage.count_situation(Situation::ExpiredRead);
         }
 
         // The result must match a recorded write, and must not go back in time for this client.
-        write_log.check_read(key, result.as_ref(), previously_seen, self.latest_wall_time)
+        write_log.check_read(key, result.as_ref(), previously_seen, self.highest_clock_reading)
     }
 
     /// Returns the current and the highest past clock readings, each of which can expire a value.
-    fn clocks_for_expiry(
+    fn clock_readings_for_expiry(
         &self,
         host_index: u8,
         replica_kind: ReplicaKind,
         replica: &Replica,
         now: UnixMillis,
     ) -> ClockReadings {
-        // An expired value does not come back when a fault sets the clock back.
-        let expired_until = replica.map().expiry_clock();
+        // An expired value stays expired when a fault sets the clock back. So find the latest time
+        // at which this node may have expired values.
         let latest_on_node = match replica_kind {
-            ReplicaKind::Volatile => now.max(expired_until),
-            // A durable replica advances `expired_until` only after a sync, so use the host's clock.
-            ReplicaKind::Durable => self.hosts[host_index].latest_wall_time,
+            ReplicaKind::Volatile => {
+                let expired_until = replica.map().expiry_clock();
+                now.max(expired_until)
+            }
+            // The expiry clock of a durable replica lags until the next sync, so it is of no use here.
+            ReplicaKind::Durable => self.hosts[host_index].highest_clock_reading,
         };
 
         // A node with a faster clock may already have removed the value from all replicas.
-        ClockReadings { now, latest_on_node, latest_on_any_node: self.latest_wall_time }
+        let latest_on_any_node = self.highest_clock_reading;
+        ClockReadings { now, latest_on_node, latest_on_any_node }
     }
 }
 

@@ -19,6 +19,7 @@ use plimsoll::value::{Encoded, Value};
 use super::rounds::has_shifting_partitions;
 use crate::rng::Rng;
 use crate::scenario::Plan;
+use crate::trace::EventKind;
 
 /// Room for the operation number with which each written value begins, in bytes.
 const OPERATION_NUMBER_BYTES_MAX: usize = 32;
@@ -39,6 +40,21 @@ pub(super) struct Operation {
     pub client_index: u8,
     /// Whether the operation uses the volatile or the durable replica.
     pub replica_kind: ReplicaKind,
+}
+
+impl Operation {
+    /// Returns the trace event for a response that reports the success of this operation.
+    pub const fn success_event(self) -> EventKind {
+        let outcome = "done";
+        EventKind::Answer { request: self.number, how: outcome }
+    }
+
+    /// Returns the trace event for a response that rejects this operation.
+    pub const fn rejection_event(self) -> EventKind {
+        // The trace shows the outcome "none" for an operation that had no effect.
+        let outcome = "none";
+        EventKind::Answer { request: self.number, how: outcome }
+    }
 }
 
 /// Change that a client makes to one key.
@@ -101,7 +117,7 @@ fn random_padding_bytes(plan: &Plan, rng: &mut Rng) -> usize {
         LARGE_PER_THOUSAND
     };
     let padding_bytes = match rng.below(1_000) {
-        // One value in a thousand has nearly the greatest allowed size.
+        // One value in a thousand has the greatest size, less the operation number that it begins with.
         0 => VALUE_BYTES_MAX - OPERATION_NUMBER_BYTES_MAX,
         // Some values are so large that nodes send them only on request.
         roll if roll <= large_per_thousand => {
@@ -110,7 +126,9 @@ fn random_padding_bytes(plan: &Plan, rng: &mut Rng) -> usize {
         }
         _ => 0,
     };
-    // The value must fit into the send queue of a link.
+
+    // The value must also fit into the send queue of a link. This limit is the tighter one in
+    // builds that shrink the queues for simulation.
     padding_bytes.min(LINK_BYTES_MAX / 2)
 }
 

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeSet;
 
+use super::fault_parameters::{Restart, staggered_removal};
 use super::node_set::NodeSet;
 use super::random_faults::{NEW_MEMBER_FLAG, RESTART_KINDS};
 use super::rounds::RoundTime;
@@ -33,7 +34,7 @@ const OVERLAPPING_DOWNTIME_MS: u64 = 300;
 
 // At most one fault begins in a slot, so each kind of fault has its own slot within a round.
 const ISOLATION_SLOT: u64 = 0;
-const LATE_COPIES_SLOT: u64 = 1;
+const MESSAGE_REPLAY_SLOT: u64 = 1;
 const FIRST_RESTART_SLOT: u64 = 2;
 
 /// Placeholder for a member in a fault script. Each use of the script assigns a random member.
@@ -53,7 +54,7 @@ struct ScriptedRound {
     restarting: &'static [Role],
     /// Role whose messages arrive a second time, after the receiver has restarted or has changed its
     /// member list.
-    late_sender: Option<Role>,
+    replayed_sender: Option<Role>,
     removal: Option<Removal>,
 }
 
@@ -67,7 +68,7 @@ struct Removal {
 
 /// Returns a scripted round whose only fault is the isolation of one role.
 const fn isolate(role: Role) -> ScriptedRound {
-    ScriptedRound { isolated: role, restarting: &[], late_sender: None, removal: None }
+    ScriptedRound { isolated: role, restarting: &[], replayed_sender: None, removal: None }
 }
 
 /// Predefined sequences of faults. Each begins after a round in which all members are connected.
@@ -75,7 +76,7 @@ const SCRIPTS: &[&[ScriptedRound]] = &[
     // B restarts and learns from A, which was isolated. Then A restarts, learns from C, and receives
     // messages that B sent before its restart.
     &[
-        ScriptedRound { late_sender: Some(B), ..isolate(A) },
+        ScriptedRound { replayed_sender: Some(B), ..isolate(A) },
         ScriptedRound { restarting: &[B], ..isolate(C) },
         ScriptedRound { restarting: &[A], ..isolate(B) },
     ],
@@ -93,7 +94,7 @@ const SCRIPTS: &[&[ScriptedRound]] = &[
     // learn of the removal, restarts, and connects to A.
     &[
         ScriptedRound {
-            late_sender: Some(C),
+            replayed_sender: Some(C),
             removal: Some(Removal { removed: A, informed: &[B] }),
             ..isolate(A)
         },
@@ -129,56 +130,56 @@ impl Script {
 
     /// Returns the fault that the script prescribes for this point in time, or None.
     pub fn fault_at(&self, time: RoundTime, rng: &mut Rng) -> Option<Fault> {
-        let round = self.rounds.get(time.partitioned_round()?)?;
+        // A script has one entry for each successive round (of a few seconds) with partitions.
+        let round_index = time.partitioned_round()?;
+        let round = self.rounds.get(round_index)?;
         let round_ms = time.round_ms();
-        let middle_slot = time.slots_per_round / 2;
+        let removal_slot = time.slots_per_round / 2;
 
-        // At most one fault can begin in a time slot, so the faults of a round follow each other.
+        // A round is divided into time slots. Each kind of fault begins in a slot of its own, if
+        // the script prescribes that fault for this round.
         match time.slot {
             ISOLATION_SLOT => Some(self.isolation_fault(round.isolated, round_ms)),
-            LATE_COPIES_SLOT => Some(self.late_copies_fault(round.late_sender?, round_ms)),
-            slot if slot == middle_slot => {
-                Some(self.removal_fault(round.removal.as_ref()?, round_ms))
+            MESSAGE_REPLAY_SLOT => {
+                round.replayed_sender.map(|sender| self.message_replay_fault(sender, round_ms))
+            }
+            slot if slot == removal_slot => {
+                round.removal.as_ref().map(|removal| self.removal_fault(removal, round_ms))
             }
             slot => {
                 let position = usize::try_from(slot - FIRST_RESTART_SLOT).expect("fits in usize");
-                let role = round.restarting.get(position)?;
-                Some(self.restart_fault(*role, round, rng))
+                round.restarting.get(position).map(|member| self.restart_fault(*member, round, rng))
             }
         }
     }
 
-    fn host_playing(&self, role: Role) -> u8 {
+    fn host_with_role(&self, role: Role) -> u8 {
         self.shuffled_members[role as usize]
     }
 
     /// Returns a fault that disconnects the member with this role from all other members.
     fn isolation_fault(&self, role: Role, duration_ms: u64) -> Fault {
-        let isolated = NodeSet::from_iter([self.host_playing(role)]);
+        let isolated = NodeSet::from_iter([self.host_with_role(role)]);
         let others = NodeSet::from_iter(self.shuffled_members.iter().copied()).without(isolated);
         let cut_links = isolated.links_to(others) | others.links_to(isolated);
         Fault::new(FaultKind::Partition).on(cut_links).lasting(duration_ms)
     }
 
     /// Returns a fault that delivers each message of a sender again after the receiver's restart.
-    fn late_copies_fault(&self, sender_role: Role, duration_ms: u64) -> Fault {
-        let sender = self.host_playing(sender_role);
+    fn message_replay_fault(&self, sender_role: Role, duration_ms: u64) -> Fault {
+        let sender = self.host_with_role(sender_role);
         let late_messages = Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms);
         Fault { amount: DELAY_COPIES_FLAG, ..late_messages }
     }
 
     /// Returns a fault that removes a member, while some nodes learn of the removal only much later.
     fn removal_fault(&self, removal: &Removal, round_ms: u64) -> Fault {
-        let removed_host = self.host_playing(removal.removed);
+        // The script names members by their roles, which are assigned to random hosts.
+        let removed_host = self.host_with_role(removal.removed);
         let informed_at_once: NodeSet =
-            removal.informed.iter().map(|role| self.host_playing(*role)).collect();
+            removal.informed.iter().map(|role| self.host_with_role(*role)).collect();
         let others_informed_after_ms = LATE_MEMBER_LIST_ROUNDS * round_ms;
-        Fault {
-            node: removed_host,
-            set: informed_at_once.bits,
-            for_ms: others_informed_after_ms,
-            ..Fault::new(FaultKind::Remove)
-        }
+        staggered_removal(removed_host, informed_at_once, others_informed_after_ms)
     }
 
     /// Returns a fault that restarts the member with this role.
@@ -188,14 +189,11 @@ impl Script {
         let down_ms = if must_overlap { OVERLAPPING_DOWNTIME_MS } else { rng.pick(&DOWNTIMES_MS) };
         let kind = rng.pick(&RESTART_KINDS);
 
-        // The script needs the same member back, so clear the flag that would replace the member.
+        // One bit of the crash seed decides whether a node that loses its disk returns as a new
+        // member. Clear that bit, because the script needs the same member back.
         let crash_seed = rng.next() & !NEW_MEMBER_FLAG;
-        Fault {
-            node: self.host_playing(role),
-            set: crash_seed,
-            for_ms: down_ms,
-            ..Fault::new(kind)
-        }
+        let fault = Fault::new(kind).at(self.host_with_role(role));
+        Restart { crash_seed, down_ms }.store_in(fault)
     }
 }
 
@@ -238,7 +236,7 @@ mod tests {
         let all_members = BTreeSet::from(MEMBERS);
         let mut members_in_first_role = BTreeSet::new();
         for script in draw_scripts(&MEMBERS) {
-            members_in_first_role.insert(script.host_playing(Role::A));
+            members_in_first_role.insert(script.host_with_role(Role::A));
             assert_eq!(BTreeSet::from_iter(script.shuffled_members), all_members);
         }
         assert_eq!(members_in_first_role, all_members);

@@ -13,9 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::CrdtWorld;
+use super::fault_parameters::Restart;
 use super::members::MEMBERS_MIN;
 use super::node_set::NodeSet;
-use super::random_faults::{RESTART_KINDS, draw_ordinary_fault, vary_clock_jump};
+use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, vary_clock_jump};
 use super::rounds::{ROUNDS_PER_CYCLE, RoundTime};
 use super::scripted_faults::{SCRIPT_MEMBERS, Script};
 use crate::choices::Subject;
@@ -58,21 +59,23 @@ impl CrdtWorld {
         &mut self,
         slot_id: Subject,
     ) -> Option<Fault> {
+        // The partitions change once per round. A round consists of time slots, each for one fault.
         let time = RoundTime::new(&self.run.plan, self.run.slots);
 
         // When the partitions begin, decide whether the next rounds follow a predefined script.
         let do_partitions_begin = time.partitioned_round() == Some(0) && time.slot == 0;
         if do_partitions_begin {
-            let run_seed = self.run.plan.natural;
-            let mut rng = Rng::for_purpose(run_seed, SCRIPT_SALT ^ time.round as u64);
-            self.script = Script::draw(&self.member_hosts, &mut rng);
+            // Use the seed of the run's natural (fault-free) behavior, with a salt for each round.
+            let round_salt = SCRIPT_SALT ^ time.round as u64;
+            let mut rng = Rng::for_purpose(self.run.plan.natural, round_salt);
+            self.fault_script = Script::draw(&self.member_hosts, &mut rng);
         }
 
         let chooser = FaultChooser {
             time,
-            round_ms: self.run.plan.shift_ms,
+            partition_duration_ms: self.run.plan.shift_ms,
             rates: &self.run.rates,
-            script: self.script.as_ref(),
+            script: self.fault_script.as_ref(),
             member_hosts: &self.member_hosts,
             host_count: self.hosts.count(),
         };
@@ -84,7 +87,7 @@ impl CrdtWorld {
 struct FaultChooser<'a> {
     time: RoundTime,
     /// Time between two changes of the network partitions, in milliseconds.
-    round_ms: u64,
+    partition_duration_ms: u64,
     rates: &'a Rates,
     script: Option<&'a Script>,
     member_hosts: &'a BTreeSet<u8>,
@@ -99,25 +102,34 @@ impl FaultChooser<'_> {
 
     /// Draws a partition, a restart, late messages or a membership change, or None.
     fn draw_main_fault(&self, rng: &mut Rng) -> Option<Fault> {
+        // In rounds with partitions, a script (a predefined sequence of faults) replaces random faults.
         let is_partitioned = self.time.partitioned_round().is_some();
         if is_partitioned && let Some(script) = self.script {
             return script.fault_at(self.time, rng);
         }
 
-        // While all members are connected, grow a cluster that is too small for a fault script.
+        // While all members are connected, grow a cluster that is too small for any script.
         let needs_member = !is_partitioned && self.member_hosts.len() < SCRIPT_MEMBERS;
         if needs_member && self.time.slot == MEMBERSHIP_CHANGE_SLOT {
             return self.draw_addition(rng);
         }
 
+        // Each kind of fault may begin only in its own time slot at the start of a round.
         let members: Vec<_> = self.member_hosts.iter().copied().collect();
         let random_member = rng.pick(&members);
         match self.time.slot {
             PARTITION_SLOT if is_partitioned => {
                 let cut_links = links_to_cut(&members, self.time.round);
-                Some(Fault::new(FaultKind::Partition).on(cut_links).lasting(self.round_ms))
+                Some(
+                    Fault::new(FaultKind::Partition)
+                        .on(cut_links)
+                        .lasting(self.partition_duration_ms),
+                )
             }
-            RESTART_SLOT => self.draw_restart(&members, random_member, rng),
+            RESTART_SLOT => {
+                let coin_toss = usize::from(random_member % 2);
+                self.draw_restart(&members, coin_toss, rng)
+            }
             LATE_MESSAGES_SLOT => self.draw_late_messages(random_member, rng),
             MEMBERSHIP_CHANGE_SLOT => self.draw_membership_change(random_member, rng),
             _ => None,
@@ -126,7 +138,7 @@ impl FaultChooser<'_> {
 
     /// Draws a pause, a slow link, a disk fault or a clock fault, or None.
     fn draw_background_fault(&self, rng: &mut Rng) -> Option<Fault> {
-        let fault = draw_ordinary_fault(self.rates, self.host_count, rng)?;
+        let fault = draw_raft_cluster_fault(self.rates, self.host_count, rng)?;
         match fault.kind {
             FaultKind::ClockStep => Some(vary_clock_jump(fault, rng)),
             kind if BACKGROUND_KINDS.contains(&kind) => Some(fault),
@@ -135,7 +147,9 @@ impl FaultChooser<'_> {
     }
 
     /// Draws the restart of a member that can now reach a different member than before, or None.
-    fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
+    ///
+    /// `coin_toss` is 0 or 1, and selects one of the first two such members.
+    fn draw_restart(&self, members: &[u8], coin_toss: usize, rng: &mut Rng) -> Option<Fault> {
         let should_restart = rng.chance(RESTART_PER_MILLION[self.time.round_in_cycle()]);
         if !should_restart {
             return None;
@@ -143,14 +157,13 @@ impl FaultChooser<'_> {
         let kind = rng.pick(&RESTART_KINDS);
         let down_ms = rng.pick(&DOWNTIMES_MS);
 
-        // Restart a member that has a new partner, from which the member may learn old data.
-        // The parity of `random_member` is a coin toss between the first two candidates.
+        // The partitions split the members into pairs. Restart a member whose partner has just
+        // changed: the member must then fetch data from a partner that may have missed deletes.
         let candidates = members_with_new_partners(members, self.time.round);
-        let coin_toss = usize::from(random_member % 2);
         let restarting = candidates.get(coin_toss).or(candidates.first())?;
 
         let crash_seed = rng.next();
-        Some(Fault { node: *restarting, set: crash_seed, for_ms: down_ms, ..Fault::new(kind) })
+        Some(Restart { crash_seed, down_ms }.store_in(Fault::new(kind).at(*restarting)))
     }
 
     /// Draws a fault that delays the messages of a sender until their receivers restart, or None.
@@ -159,7 +172,7 @@ impl FaultChooser<'_> {
         if !should_delay {
             return None;
         }
-        let duration_ms = rng.between(LATE_MESSAGES_MS_MIN, self.round_ms);
+        let duration_ms = rng.between(LATE_MESSAGES_MS_MIN, self.partition_duration_ms);
         Some(Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms))
     }
 
@@ -212,19 +225,19 @@ fn links_to_cut(members: &[u8], round: usize) -> u64 {
 
 /// Pairs the members like one round of a round-robin tournament. Returns each member's partner.
 fn partners(members: &[u8], round: usize) -> BTreeMap<u8, u8> {
-    // The first member keeps its seat, and the others move on by one seat in each round. With an odd
-    // number of members, one seat is empty.
+    // Seat the members at a table. With an odd number of members, one seat is empty.
     let seat_count = members.len().next_multiple_of(2);
-    let member_at = |seat: usize| {
-        let position = if seat == 0 { 0 } else { (seat - 1 + round) % (seat_count - 1) + 1 };
-        members.get(position).copied()
-    };
+    let mut seats: Vec<_> = (0..seat_count).map(|seat| members.get(seat).copied()).collect();
+
+    // The first member keeps its seat, and all other members move on by one seat in each round.
+    let moving_seats = &mut seats[1..];
+    moving_seats.rotate_left(round % moving_seats.len());
 
     // Members in opposite seats are partners.
     let mut partners = BTreeMap::new();
     for seat in 0..seat_count / 2 {
         let opposite_seat = seat_count - 1 - seat;
-        if let (Some(one), Some(other)) = (member_at(seat), member_at(opposite_seat)) {
+        if let (Some(one), Some(other)) = (seats[seat], seats[opposite_seat]) {
             partners.insert(one, other);
             partners.insert(other, one);
         }

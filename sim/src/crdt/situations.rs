@@ -8,8 +8,12 @@ use plimsoll::gossip::ReplicaKind;
 
 use super::CrdtWorld;
 use super::node_set::NodeSet;
-use super::packet::{ASK, Packet, host_of_member};
-use crate::coverage::Situation;
+use super::packet::{EXCHANGE_REQUEST, Packet, ReplicaHeader, host_of_member};
+use crate::coverage::Situation::{
+    self, Collected as TombstoneDropped, CollectedAfterRestart as TombstoneDroppedAfterRestart,
+    CollectedInNewList as TombstoneDroppedAfterMembershipChange,
+    FutureRefused as FutureWriteRejected, SeenAgain as FailedPeerRecovered,
+};
 use crate::invariants::ReplicaChanges;
 
 /// Version number of the member list with which a cluster begins.
@@ -29,7 +33,8 @@ pub(super) struct ReplicaProgress {
 impl CrdtWorld {
     /// Counts a message for the coverage report if sender and receiver use different member lists.
     pub(super) fn count_member_list_mismatch(&mut self, packet: &Packet) {
-        let [sender_incarnation, sender_epoch, ..] = packet.message.numbers;
+        let ReplicaHeader { sender_incarnation, member_list_epoch: sender_epoch, .. } =
+            packet.header;
         let is_from_replica = sender_incarnation > 0;
         let receiver_epoch = self.hosts[packet.receiver()].disk.metadata.member_list.epoch;
         if is_from_replica && sender_epoch != receiver_epoch {
@@ -38,15 +43,17 @@ impl CrdtWorld {
     }
 
     /// Notes an outgoing request for missing data, for the coverage report. Ignores other messages.
-    pub(super) fn observe_exchange_request(&mut self, packet: &Packet) {
-        if packet.message.kind != ASK {
+    pub(super) fn track_exchange_request(&mut self, packet: &Packet) {
+        // In an exchange, a replica fetches the writes that it lacks from another replica.
+        if packet.message.kind != EXCHANGE_REQUEST {
             return;
         }
-        let [_incarnation, _epoch, exchange_number, _step] = packet.message.numbers;
-        let progress = &mut self.hosts[packet.sender()].observed.progress[packet.replica_kind()];
-        progress.exchange_number = exchange_number;
 
-        if packet.requests_trie_nodes {
+        // Remember the number of the exchange, to notice later if the replica begins a new one.
+        let progress = &mut self.hosts[packet.sender()].observed.progress[packet.replica_kind()];
+        progress.exchange_number = packet.header.exchange_number;
+
+        if packet.requests_key_hashes {
             self.run.coverage.count_situation(Situation::KeyHashesCompared);
         }
     }
@@ -54,13 +61,15 @@ impl CrdtWorld {
     /// Counts for the coverage report how a replica has reacted to data that it had requested.
     ///
     /// `before` contains the counters of the replica before it handled the answer.
-    pub(super) fn count_answer_situations(&mut self, answer: &Packet, before: ReplicaProgress) {
+    pub(super) fn count_exchange_situations(&mut self, answer: &Packet, before: ReplicaProgress) {
+        // In an exchange, a replica fetches the writes that it lacks. Compare the replica's counters
+        // before and after one answer.
         let after = self.hosts[answer.receiver()].observed.progress[answer.replica_kind()];
         let coverage = &mut self.run.coverage;
 
-        // A replica joins with the data of one complete replica, or else with that of all members.
+        // A replica joins with the data of one joined replica, or else with that of all members.
         let has_just_joined = after.has_joined && !before.has_joined;
-        if has_just_joined && answer.is_answer_from_complete_replica {
+        if has_just_joined && answer.is_response_from_joined_replica {
             coverage.count_situation(Situation::JoinedThroughOne);
         } else if has_just_joined {
             coverage.count_situation(Situation::JoinedWithEveryone);
@@ -69,6 +78,8 @@ impl CrdtWorld {
             coverage.count_situation(Situation::DroppedInExchange);
         }
 
+        // An answer can force a replica to restart its exchange. Count only joined replicas, because
+        // a joining replica normally goes on to an exchange with the next member.
         let had_exchange = before.exchange_number > 0;
         let has_begun_new_exchange = after.exchange_number > before.exchange_number;
         if before.has_joined && had_exchange && has_begun_new_exchange {
@@ -88,45 +99,45 @@ impl CrdtWorld {
         changes: ReplicaChanges,
         status: &Status,
     ) {
-        let Status { from_future: rejected_future_writes, dropped: dropped_tombstones, .. } =
-            *status;
+        // Count the rare situations that the run has reached, for the coverage report.
         let host = &mut self.hosts[host_index];
         let progress = &mut host.observed.progress[replica_kind];
+        let rejected_future_writes = status.from_future;
         if rejected_future_writes > progress.rejected_future_writes {
-            self.run.coverage.count_situation(Situation::FutureRefused);
+            self.run.coverage.count_situation(FutureWriteRejected);
         }
         progress.has_joined = status.has_joined;
-        progress.dropped_tombstones = dropped_tombstones;
+        progress.dropped_tombstones = status.dropped;
         progress.rejected_future_writes = rejected_future_writes;
 
-        let has_collected_tombstone = changes.has_dropped;
-        if !has_collected_tombstone {
+        let has_dropped_tombstone = changes.has_dropped;
+        if !has_dropped_tombstone {
             return;
         }
-        self.run.coverage.count_situation(Situation::Collected);
+        self.run.coverage.count_situation(TombstoneDropped);
         let has_restarted = host.start_count > 1;
         if has_restarted {
-            self.run.coverage.count_situation(Situation::CollectedAfterRestart);
+            self.run.coverage.count_situation(TombstoneDroppedAfterRestart);
         }
         if status.epoch > FIRST_MEMBER_LIST_EPOCH {
-            self.run.coverage.count_situation(Situation::CollectedInNewList);
+            self.run.coverage.count_situation(TombstoneDroppedAfterMembershipChange);
         }
     }
 
     /// Counts for the coverage report whether a node sees a failed peer alive again.
-    pub(super) fn count_recovered_peers(&mut self, host_index: u8) {
+    pub(super) fn count_peer_recovery(&mut self, host_index: u8) {
         let host = &mut self.hosts[host_index];
         let Some(node) = &host.node else { return };
-        let failed_peers: NodeSet = node
+        let failed_now: NodeSet = node
             .peers()
             .filter(|status| !status.is_up)
             .map(|status| host_of_member(status.peer.id))
             .collect();
 
-        let recovered_peers = host.observed.failed_peers.without(failed_peers);
-        host.observed.failed_peers = failed_peers;
+        let failed_before = std::mem::replace(&mut host.observed.failed_peers, failed_now);
+        let recovered_peers = failed_before.without(failed_now);
         if !recovered_peers.is_empty() {
-            self.run.coverage.count_situation(Situation::SeenAgain);
+            self.run.coverage.count_situation(FailedPeerRecovered);
         }
     }
 }

@@ -28,7 +28,7 @@ use crate::world::{
 };
 
 /// Multiplier for the disk fault rates during a start. Starts are as rare as snapshots.
-const START_FAULT_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
+const START_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
 /// Time until a failed start is repeated, in microseconds.
 const START_RETRY_US: u64 = 500_000;
 /// Shortest time until a started node receives the newest member list, in microseconds.
@@ -73,24 +73,26 @@ impl CrdtWorld {
         if host.is_up() {
             return Ok(());
         }
+
+        // The files are absent only while an open storage owns them.
         let Some(mut files) = host.disk.files.take() else { return Ok(()) };
         let capacity_bytes = if host.disk.is_full { Some(0) } else { None };
         files.set_capacity(capacity_bytes);
         host.start_count += 1;
 
-        // A fault may interrupt the opening of the storage.
+        // A fault may interrupt the opening of the storage. The id of this start seeds that choice.
         let start_id = self.current_start_id(host_index);
-        let fault = self.run.draw_disk_fault(host_index, start_id, START_FAULT_FACTOR);
+        let fault = self.run.draw_disk_fault(host_index, start_id, START_FAULT_RATE_FACTOR);
         if let Some(fault) = fault {
             arm_disk_fault(&mut files, fault);
         }
 
         // A failed open does not return the files, so keep a copy.
-        let files_before = files.clone();
+        let copy_before_open = files.clone();
         match Storage::open(files, self.run.plan.storage_options()) {
             Ok((storage, recovered)) => self.start_from_storage(host_index, storage, recovered),
             Err(error) => {
-                self.handle_open_error(host_index, &error, files_before, crash_seed_of(fault))
+                self.handle_open_error(host_index, &error, copy_before_open, crash_seed_of(fault))
             }
         }
     }
@@ -106,19 +108,20 @@ impl CrdtWorld {
         &mut self,
         host_index: u8,
         error: &StorageError,
-        files_before: MemDisk,
+        copy_before_open: MemDisk,
         crash_seed: u64,
     ) -> Result<(), Violation> {
-        // Any other error means that a crash has damaged the data, which must never happen.
+        // Only a failed or full disk may prevent a start. Data that a crash has damaged is a bug.
         let is_disk_failed_or_full =
             matches!(error, StorageError::Disk(_) | StorageError::Full(_) | StorageError::Failed);
         if !is_disk_failed_or_full {
             return Err(disk_does_not_open(host_index, error));
         }
 
-        // Replay the failed attempt on the copy, so that the next start finds its partial writes.
+        // The failed open has consumed the files. Repeat the open on the copy of the files, so that
+        // the next start finds the same partial writes.
         let options = self.run.plan.storage_options();
-        let files_after = disk_after_failed_open(files_before, options, crash_seed);
+        let files_after = disk_after_failed_open(copy_before_open, options, crash_seed);
         self.retry_start(host_index, files_after);
         Ok(())
     }
@@ -135,8 +138,10 @@ impl CrdtWorld {
         host.cancel_process_events();
         self.schedule_start(host_index, START_RETRY_US);
 
+        // Add the failure to the trace, and its fixed code to the hash that compares two runs.
         let trace_text = EventKind::Detail("cannot start, because its disk fails or is full");
-        self.run.record_and_hash(Some(host_index), trace_text, HashedEvent::FailedStart as u64);
+        let fingerprint = HashedEvent::FailedStart as u64;
+        self.run.record_and_hash(Some(host_index), trace_text, fingerprint);
     }
 
     /// Starts a node with the data in its opened storage. Retries later if the disk fails.
@@ -151,15 +156,17 @@ impl CrdtWorld {
         let source = self.data_source(host_index, &metadata, &log);
         let replicas = self.create_replicas(host_index, &metadata, source, log.saved_state);
 
-        // A replica that lacks data begins a new log, after all indexes that were used before.
-        let mut result = Ok(());
-        if source != DataSource::IntactDisk {
+        // Without an intact disk, the replica begins a new log and numbers its records from 0 again.
+        // Log indexes must keep growing, so the new log begins after the last old index.
+        let log_result = if source == DataSource::IntactDisk {
+            Ok(())
+        } else {
             log.index_offset = log.last_index + 1;
-            result = begin_log(&mut storage, &replicas.durable, log.index_offset);
-        }
-        metadata.has_disk_failed = false;
-        result = result.and_then(|()| metadata.save(&mut storage));
-        if result.is_err() {
+            begin_log(&mut storage, &replicas.durable, log.index_offset)
+        };
+        metadata.may_lack_data = false;
+        let save_result = log_result.and_then(|()| metadata.save(&mut storage));
+        if save_result.is_err() {
             let mut files = storage.into_disk();
             files.lose_unsynced();
             self.retry_start(host_index, files);
@@ -188,13 +195,15 @@ impl CrdtWorld {
             None => ReplicaMetadata::default(),
         };
 
-        // A new node receives the current member list before its first start.
+        // A new node receives the current member list before its first start. Saved lists have
+        // epochs from 1, so epoch 0 means that the disk has no list.
         let has_member_list = metadata.member_list.epoch > 0;
         if !has_member_list {
             metadata.member_list = self.member_list.clone();
         }
 
-        // A deliberate bug makes each restart use the node's first member list.
+        // To test the simulator's checks, a build can switch on a deliberate bug, in which each
+        // restart goes back to the node's first member list.
         let host = &mut self.hosts[host_index];
         let first_list = host.first_member_list.get_or_insert(metadata.member_list.clone());
         if is_old_member_list_bug_active() {
@@ -210,6 +219,9 @@ impl CrdtWorld {
         };
         let mut state =
             self.decode_snapshot(&snapshot).map_err(|error| damaged_disk(host_index, &error))?;
+
+        // The replica numbers its records, and the log saves each at a fixed offset from that number.
+        // The snapshot contains both the number and the log index of its last record.
         let last_record_number = state.last_record_number();
         let index_offset = snapshot_meta.index - last_record_number;
 
@@ -233,7 +245,7 @@ impl CrdtWorld {
     ) -> DataSource {
         if self.hosts[host_index].disk.should_restore_backup {
             DataSource::Backup
-        } else if metadata.has_disk_failed {
+        } else if metadata.may_lack_data {
             DataSource::FailedDisk
         } else if log.saved_state.is_some() {
             DataSource::IntactDisk
@@ -252,10 +264,11 @@ impl CrdtWorld {
     ) -> PerReplica<Replica> {
         // The volatile replica always starts without saved state.
         let options = self.start_options(host_index, metadata, ReplicaKind::Volatile);
-        let volatile = Replica::begin(options, None, NO_INCARNATION);
+        let no_saved_state = None;
+        let volatile = Replica::begin(options, no_saved_state, NO_INCARNATION);
 
-        // The durable replica resumes if no data is missing. Otherwise it begins a new incarnation,
-        // which fetches the missing data from other members.
+        // The durable replica resumes if no data is missing. Otherwise it begins a new life (an
+        // incarnation), in which it first fetches the missing data from other members.
         let options = self.start_options(host_index, metadata, ReplicaKind::Durable);
         let last_incarnation =
             saved_state.as_ref().map_or(NO_INCARNATION, |state| state.author().incarnation);
@@ -266,6 +279,7 @@ impl CrdtWorld {
                 let old_state = backup.and_then(|bytes| self.decode_snapshot(bytes).ok());
                 Replica::begin(options, old_state, last_incarnation)
             }
+            // The disk is empty, or has failed and may lack the newest writes.
             (_, partial_state) => Replica::begin(options, partial_state, last_incarnation),
         };
         PerReplica { volatile, durable }
@@ -281,9 +295,11 @@ impl CrdtWorld {
         let plan = &self.run.plan;
         StartOptions {
             member: host.member_id(),
+            // The start count becomes the replica's incarnation number if the replica has lost data.
             number: host.start_count,
             members: metadata.member_list.clone(),
-            reserved: metadata.reserved_until,
+            // Earlier processes may have used (reserved) all timestamps up to this limit.
+            reserved: metadata.timestamp_limit,
             is_durable: replica_kind == ReplicaKind::Durable,
             options: Options {
                 clock_bound_ms: plan.clock_bound_ms,
@@ -324,22 +340,36 @@ impl CrdtWorld {
         host.disk.queue = DiskQueue::default();
         host.observed = ObservedNode::default();
         host.next_tick.due_us = None;
-        let started = EventKind::Start { start: host.start_count, last: last_log_index };
 
         let start_id = self.current_start_id(host_index);
         let node_seed = self.run.rng_for(start_id).next();
         self.hosts[host_index].node = Some(self.create_node(host_index, replicas, node_seed));
-        self.run.record_and_hash(Some(host_index), started, node_seed ^ last_log_index);
+        self.trace_start(host_index, node_seed, last_log_index);
 
-        // Test that the node ignores messages that were meant for its previous process.
+        // Test that the node ignores messages that were meant for its previous process. Invert the
+        // seed, so that the random delays of these messages are independent of the node's choices.
         self.held_messages.stop_holding(host_index);
         let delivery_seed = !node_seed;
         self.deliver_held_messages(host_index, delivery_seed);
 
+        self.schedule_member_list_after_start(host_index, start_id);
+        self.process_outputs(host_index)
+    }
+
+    fn trace_start(&mut self, host_index: u8, node_seed: u64, last_log_index: u64) {
+        // The trace shows how often the node has started, and the last log index on its disk.
+        let start_count = self.hosts[host_index].start_count;
+        let trace_event = EventKind::Start { start: start_count, last: last_log_index };
+
+        // XOR combines both values into one input for the hash that compares two runs.
+        let fingerprint = node_seed ^ last_log_index;
+        self.run.record_and_hash(Some(host_index), trace_event, fingerprint);
+    }
+
+    fn schedule_member_list_after_start(&mut self, host_index: u8, start_id: Subject) {
         // The member list may have changed while the node was down.
         let delay_us = self.run.rng_for(start_id).between(LIST_DELAY_US_MIN, LIST_DELAY_US_MAX);
         self.schedule(delay_us, Event::ReceiveMemberList { host_index });
-        self.process_outputs(host_index)
     }
 
     fn create_node(
@@ -379,18 +409,18 @@ fn damaged_disk(host_index: u8, error: &dyn Display) -> Violation {
 
 /// Replaces the log on disk with a new log that contains only a snapshot of the replica.
 ///
-/// `index_offset` must be greater than all indexes of the old log.
+/// `first_log_index` must be greater than all indexes of the old log.
 fn begin_log(
     storage: &mut Storage<MemDisk>,
     replica: &Replica,
-    index_offset: u64,
+    first_log_index: u64,
 ) -> Result<(), StorageError> {
-    let (meta, bytes) = encode_snapshot(replica, index_offset);
+    let (meta, bytes) = encode_snapshot(replica, first_log_index);
     storage.save_snapshot(meta, &bytes)?;
 
-    // Make the log continue directly after the snapshot.
-    let reset = Some((meta.index, meta.term));
-    storage.write(&Batch { reset, ..Batch::default() })?;
+    // Reset the log: drop all entries, and continue directly after the snapshot.
+    let snapshot_position = (meta.index, meta.term);
+    storage.write(&Batch { reset: Some(snapshot_position), ..Batch::default() })?;
     storage.sync()?;
 
     // Delete the files of the old log.

@@ -57,10 +57,14 @@ impl CrdtWorld {
         };
         self.record_write(host_index, replica_kind, key, &change, &written)?;
 
-        let WriteResult { stamp, dot: id, record: record_number, .. } = written;
-        let timeout_at_ms = now.monotonic_ms + self.run.plan.patience_ms;
-        let write =
-            AcceptedWrite { operation, key: key.clone(), stamp, id, record_number, timeout_at_ms };
+        let write = AcceptedWrite {
+            operation,
+            key: key.clone(),
+            stamp: written.stamp,
+            id: write_id(&written),
+            record_number: written.record,
+            timeout_at_ms: now.monotonic_ms + self.operation_timeout_ms(),
+        };
         self.acknowledge_when_durable(host_index, write)?;
 
         // The expiry time of a value is predictable only if the node trusts its own clock.
@@ -81,11 +85,15 @@ impl CrdtWorld {
         change: &Change,
         written: &WriteResult,
     ) -> Result<(), Violation> {
-        let WriteResult { stamp, dot: write_id, .. } = written;
-        let wall_ms = stamp.time.wall.0;
+        // The trace has one event for both puts and deletes.
+        let wall_ms = written.stamp.time.wall.0;
+        let counter = write_id(written).counter;
         let is_durable = replica_kind == ReplicaKind::Durable;
-        let trace_event = EventKind::Put { is_durable, wall: wall_ms, counter: write_id.counter };
-        self.run.record_and_hash(Some(host_index), trace_event, wall_ms ^ write_id.counter);
+        let trace_event = EventKind::Put { is_durable, wall: wall_ms, counter };
+
+        // XOR combines both values into one input for the hash that compares two runs.
+        let fingerprint = wall_ms ^ counter;
+        self.run.record_and_hash(Some(host_index), trace_event, fingerprint);
 
         let value = match change {
             Change::Put { value, .. } => Some(value.clone()),
@@ -100,11 +108,15 @@ impl CrdtWorld {
         host_index: u8,
         write: AcceptedWrite,
     ) -> Result<(), Violation> {
-        let needs_disk_sync = write.record_number.is_some();
-        if needs_disk_sync {
+        // A write with a log record waits for the disk sync. Processing the node's outputs passes
+        // the record to the disk.
+        let has_log_record = write.record_number.is_some();
+        if has_log_record {
             self.hosts[host_index].pending_writes.insert(write.operation.number, write);
             return self.process_outputs(host_index);
         }
+
+        // Any other write stays in memory. Send the node's messages, and respond at once.
         self.process_outputs(host_index)?;
         self.acknowledge(host_index, &write)
     }
@@ -129,13 +141,15 @@ impl CrdtWorld {
     /// Reports the success of a write to its client.
     fn acknowledge(&mut self, host_index: u8, write: &AcceptedWrite) -> Result<(), Violation> {
         let operation = write.operation;
-        let response = EventKind::Answer { request: operation.number, how: "done" };
-        self.run.record_and_hash(Some(host_index), response, operation.number);
+        let fingerprint = operation.number;
+        self.run.record_and_hash(Some(host_index), operation.success_event(), fingerprint);
         self.clients.finish(operation.number);
         self.write_logs[operation.replica_kind].acknowledge(host_index, write.id)?;
 
-        // Later reads of this client must not return an older write.
-        let seen_stamps = self.clients.seen_stamps(operation, host_index, write.id.author);
+        // Later reads of this client must not return an older write, as long as the client uses the
+        // same replica on the same host.
+        let replica_id = write.id.author;
+        let seen_stamps = self.clients.seen_stamps(operation, host_index, replica_id);
         record_seen_stamp(seen_stamps, &write.key, write.stamp);
         Ok(())
     }
@@ -153,4 +167,9 @@ impl CrdtWorld {
             self.clients.finish_with_unknown_outcome(operation_number);
         }
     }
+}
+
+const fn write_id(written: &WriteResult) -> WriteId {
+    // "Dot" is the CRDT term for the unique id of a write.
+    written.dot
 }
