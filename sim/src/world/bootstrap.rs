@@ -1,17 +1,17 @@
 //! Bootstraps a simulated cluster from nodes with empty disks, while faults occur.
 //!
 //! This module does the work of the production driver until a node is a member. Nodes without a
-//! cluster find each other with [`Hello`] messages. Each node then saves an *agreement*, the final
+//! cluster find each other with [`Hello`] messages. Each node then saves a *pledge*, the final
 //! promise to start a cluster with a fixed list of members. The cluster starts once all nodes on
-//! the list have made the same agreement. A member answers a hello with the id of its cluster, and
+//! the list have made the same pledge. A member answers a hello with the id of its cluster, and
 //! the sender joins that cluster instead.
 //!
 //! The simulator knows what each disk contains, and compares this with everything that a node sends
 //! or does.
 //!
 //! Each node expects a fixed number of members. In some runs, one extra node starts. The nodes may
-//! then agree to different lists and wait forever. As the manual asks, a simulated operator removes
-//! the extra node and empties the disks of nodes whose agreements conflict.
+//! then pledge to different lists and wait forever. As the manual asks, a simulated operator
+//! removes the extra node and empties the disks of nodes whose pledges conflict.
 
 use plimsoll::raft::{Bootstrap, ClusterId, Hello, Identity, Now};
 use plimsoll::storage::{MemDisk, Storage};
@@ -19,9 +19,13 @@ use plimsoll::storage::{MemDisk, Storage};
 use super::bootstrap_node::{BootstrapNode, BootstrapState};
 use super::disk_faults::{end_process, is_power_failure};
 use super::network::Packet;
-use super::{HostIndex, ProcessEvent, SHORTEST_DELAY_US, World};
+use super::{Host, HostIndex, ProcessEvent, SHORTEST_DELAY_US, World};
 use crate::choices::Subject;
-use crate::coverage::Situation;
+use crate::coverage::Situation::{
+    self, CrashInFounding as CrashInBootstrap, FoundersSplit as BootstrapConflict,
+    JoinsInstead as JoinsExistingCluster, MemberTellsFounder as ExistingClusterReported,
+    PledgedStart as RestartAfterPledge,
+};
 use crate::invariants::{FOUNDED_AFTER_HEALING, Violation, disk_does_not_open};
 use crate::names::NodeName;
 use crate::rng::mix;
@@ -70,11 +74,11 @@ impl World {
         storage: Storage<MemDisk>,
         identity: Identity,
     ) -> Result<(), Violation> {
-        // A restarted node may already have agreed to start a certain cluster.
+        // A restarted node may have saved a pledge: its final promise to start a certain cluster.
         self.checker.bootstraps.record_identity(&identity)?;
-        let has_agreed = identity.pledge.is_some();
-        if has_agreed {
-            self.run.coverage.count_situation(Situation::PledgedStart);
+        let has_pledge = identity.pledge.is_some();
+        if has_pledge {
+            self.run.coverage.count_situation(RestartAfterPledge);
         }
 
         let host = &mut self.hosts[index];
@@ -85,10 +89,11 @@ impl World {
         let bootstrap = self.new_bootstrap(index, identity);
         self.hosts[index].bootstrap_node = Some(BootstrapNode::new(bootstrap));
 
-        let start_number = u64::from(self.hosts[index].current_process().generation);
+        // The node has no log yet, and no start counter on its disk. Trace the process id instead.
+        let process_id = self.hosts[index].current_process().generation;
         let last_log_index = 0;
-        let event = EventKind::Start { start: start_number, last: last_log_index };
-        self.run.record_and_hash(Some(index), event, u64::from(has_agreed));
+        let event = EventKind::Start { start: u64::from(process_id), last: last_log_index };
+        self.run.record_and_hash(Some(index), event, u64::from(has_pledge));
         self.process_bootstrap_outputs(index)
     }
 
@@ -131,13 +136,15 @@ impl World {
         let now = host.now(self.run.now_us);
         let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
         let state_to_save = node.poll_state_to_save(host.id, now);
-        let hellos: Vec<_> = std::iter::from_fn(|| node.bootstrap.poll_transmit()).collect();
+        let messages: Vec<_> = std::iter::from_fn(|| node.bootstrap.poll_transmit()).collect();
 
         if let Some(state) = state_to_save {
             node.pending_save = Some(state);
             self.schedule_bootstrap_save(index);
         }
-        for (receiver, hello) in hellos {
+
+        // With hello messages, nodes find each other and agree on the cluster to start.
+        for (receiver, hello) in messages {
             self.checker.bootstraps.check_hello(&hello)?;
             self.send(index, Packet::Hello { to: receiver.id, hello: Box::new(hello) });
         }
@@ -176,21 +183,22 @@ impl World {
     ) -> Result<(), Violation> {
         let cluster_id = |identity: &Identity| identity.cluster.map_or(0, |cluster| cluster.0);
         match state {
-            // The node has pledged (agreed) to start a cluster, and now waits for its peers.
-            BootstrapState::Agreed(identity) => {
+            // The node has saved its promise to start a cluster, and now waits for its peers.
+            BootstrapState::PledgedToBootstrap(identity) => {
                 self.checker.bootstraps.record_identity(&identity)?;
-                let agreed_cluster_id = identity.pledge.map_or(0, |agreement| agreement.cluster.0);
-                self.run.record_text(Some(index), "has saved its pledge", agreed_cluster_id);
+                let fingerprint = identity.pledge.map_or(0, |pledge| pledge.cluster.0);
+                self.run.record_text(Some(index), "has saved its pledge", fingerprint);
                 self.call_bootstrap_node(index, Bootstrap::handle_saved)
             }
             BootstrapState::InNewCluster(identity, ..) => {
-                self.run.record_text(Some(index), "starts the new cluster", cluster_id(&identity));
+                let fingerprint = cluster_id(&identity);
+                self.run.record_text(Some(index), "starts the new cluster", fingerprint);
                 self.restart_as_member(index)
             }
             BootstrapState::InExistingCluster(identity) => {
-                let text = "joins the existing cluster";
-                self.run.record_text(Some(index), text, cluster_id(&identity));
-                self.run.coverage.count_situation(Situation::JoinsInstead);
+                let fingerprint = cluster_id(&identity);
+                self.run.record_text(Some(index), "joins the existing cluster", fingerprint);
+                self.run.coverage.count_situation(JoinsExistingCluster);
                 self.restart_as_member(index)
             }
         }
@@ -218,21 +226,15 @@ impl World {
         let mut disk = host.close_storage();
         let is_power_lost = end_process(&mut disk, crash_seed);
         host.disk = Some(disk.clone());
-
-        // A power failure must not undo the node's pledge (its agreement to start a cluster).
-        // Without a power failure, the pledge may be unsynced, so the next start checks it.
-        let opened = Storage::open(disk, self.run.plan.storage_options());
-        let (_, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
-        let identity = self.recover_identity(index, &recovered)?;
-        if is_power_lost && identity.cluster.is_none() {
-            self.checker.bootstraps.record_identity(&identity)?;
-        }
+        let identity = self.check_identity_after_crash(index, disk, is_power_lost)?;
 
         if let Some(delay_us) = restart_delay_us {
             self.schedule_start(index, delay_us);
         }
-        self.run.coverage.count_situation(Situation::CrashInFounding);
+        self.run.coverage.count_situation(CrashInBootstrap);
         self.stability.mark_unstable_until(self.run.now_us);
+
+        // A pledge is the node's saved promise to start a certain cluster.
         let text = if !is_power_lost {
             "is killed before it joins a cluster"
         } else if identity.pledge.is_some() {
@@ -240,8 +242,28 @@ impl World {
         } else {
             "loses power before it joins a cluster; its disk has no pledge"
         };
-        self.run.record_text(Some(index), text, crash_seed);
+        let fingerprint = crash_seed;
+        self.run.record_text(Some(index), text, fingerprint);
         Ok(())
+    }
+
+    /// Returns the identity on the disk of a crashed node, and checks that its pledge is unchanged.
+    fn check_identity_after_crash(
+        &mut self,
+        index: HostIndex,
+        disk: MemDisk,
+        is_power_lost: bool,
+    ) -> Result<Identity, Violation> {
+        let opened = Storage::open(disk, self.run.plan.storage_options());
+        let (_, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
+        let identity = self.recover_identity(index, &recovered)?;
+
+        // Only data that has survived a power failure is certain to be durable.
+        if is_power_lost && identity.cluster.is_none() {
+            // Fails if the node has lost or changed its promise to start a certain cluster.
+            self.checker.bootstraps.record_identity(&identity)?;
+        }
+        Ok(identity)
     }
 
     /// Handles a message of the bootstrap protocol. A member responds with the id of its cluster.
@@ -254,15 +276,8 @@ impl World {
         // Send the id of the existing cluster, so that the sender joins instead of starting one.
         let sender_has_cluster = hello.cluster.is_some();
         if !sender_has_cluster && host.is_up() {
-            let response = Hello {
-                member: host.member(),
-                cluster: Some(self.cluster),
-                wall: host.now(self.run.now_us).wall,
-                // A member takes no part in starting a new cluster.
-                pledge: None,
-                founds: false,
-            };
-            self.run.coverage.count_situation(Situation::MemberTellsFounder);
+            let response = hello_from_member(host, self.cluster, self.run.now_us);
+            self.run.coverage.count_situation(ExistingClusterReported);
             self.send(index, Packet::Hello { to: hello.member.id, hello: Box::new(response) });
         }
         Ok(())
@@ -278,7 +293,7 @@ impl World {
         let host = &mut self.hosts[index];
         if self.checker.bootstraps.joins_existing_cluster(host.id, cluster) {
             host.should_bootstrap = false;
-            self.operator.start_reconciling();
+            self.operator.start_maintenance();
             return Ok(());
         }
 
@@ -293,47 +308,53 @@ impl World {
             return Ok(());
         }
 
-        // Nodes that have pledged (agreed) to start different clusters would wait forever.
+        // Nodes that have promised to start different clusters would wait forever.
         for index in self.hosts.indexes() {
             let host = &self.hosts[index];
             let node_exists = |id| self.hosts.with_id(id).is_some();
             let is_stuck = host.should_bootstrap
                 && self.checker.bootstraps.is_bootstrap_stuck(host.id, node_exists);
             if is_stuck {
-                self.restart_with_empty_disk(index)?;
+                self.wipe_conflicting_node(index)?;
             }
         }
+
+        // Some runs start one node more than the cluster needs, which can block the bootstrap too.
         self.remove_extra_node()
     }
 
     /// Stops the last bootstrapping node if one node more than planned has started.
     fn remove_extra_node(&mut self) -> Result<(), Violation> {
+        // Some runs start one node too many on purpose. The simulated operator stops the last one.
         let node_count = self.bootstrap_node_count();
         let last_host = &self.hosts.as_slice()[node_count - 1];
-        let is_extra = node_count > self.initial_member_count() && last_host.should_bootstrap;
+        let has_started_too_many = node_count > self.initial_member_count();
+        let still_takes_part = last_host.should_bootstrap;
         let has_operator_noticed =
             self.run.is_healed || self.run.now_us > EXTRA_NODE_NOTICED_AFTER_US;
-        if !is_extra || !has_operator_noticed {
+        if !(has_started_too_many && still_takes_part && has_operator_noticed) {
             return Ok(());
         }
 
-        // Keep the node if another node has already agreed to start the cluster with it.
+        // Keep the node if another node has already promised to start the cluster with it.
         if self.checker.bootstraps.is_in_any_agreement(last_host.id) {
             return Ok(());
         }
         self.stop_and_wipe(last_host.index)
     }
 
-    /// Restarts a bootstrapping node with an empty disk, so that the node forgets its agreement.
-    fn restart_with_empty_disk(&mut self, index: HostIndex) -> Result<(), Violation> {
-        self.run.coverage.count_situation(Situation::FoundersSplit);
+    /// Restarts a bootstrapping node with an empty disk, so that the node forgets its pledge.
+    fn wipe_conflicting_node(&mut self, index: HostIndex) -> Result<(), Violation> {
+        self.run.coverage.count_situation(BootstrapConflict);
+
+        // With an empty disk, the node forgets which cluster it had promised to start.
         self.stop_and_wipe(index)?;
         let host = &mut self.hosts[index];
         host.should_be_member = true;
 
         // Bootstrap again, unless other nodes have started a cluster meanwhile.
         if self.checker.bootstraps.has_cluster() {
-            self.operator.start_reconciling();
+            self.operator.start_maintenance();
         } else {
             host.should_bootstrap = true;
         }
@@ -363,12 +384,24 @@ impl World {
     }
 }
 
+/// Returns the message with which a member reports its cluster to a bootstrapping node.
+fn hello_from_member(host: &Host, cluster: ClusterId, now_us: u64) -> Hello {
+    // A member does not want to found a new cluster, and has made no pledge (promise) to found one.
+    Hello {
+        member: host.member(),
+        cluster: Some(cluster),
+        wall: host.now(now_us).wall,
+        founds: false,
+        pledge: None,
+    }
+}
+
 /// Returns a short hash of a bootstrap message, for the check that two runs are identical.
 pub(crate) fn hello_fingerprint(hello: &Hello) -> u64 {
     let cluster_id = hello.cluster.map_or(0, |cluster| cluster.0);
-    let agreement_hash = match &hello.pledge {
-        Some(agreement) => agreement.cluster.0 ^ agreement.at.0,
+    let pledge_hash = match &hello.pledge {
+        Some(pledge) => pledge.cluster.0 ^ pledge.at.0,
         None => 0,
     };
-    mix(cluster_id).wrapping_add(agreement_hash)
+    mix(cluster_id).wrapping_add(pledge_hash)
 }

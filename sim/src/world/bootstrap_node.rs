@@ -1,9 +1,8 @@
 //! Simulated node that belongs to no cluster yet.
 //!
 //! The node starts a new cluster together with other nodes, or joins an existing one. Before a new
-//! cluster starts, each of its nodes saves an *agreement*: the final promise to start this cluster
-//! with a fixed list of members. Failure reports call the agreement a pledge, and the nodes
-//! founders.
+//! cluster starts, each of its nodes saves a *pledge*: the final promise to start this cluster with
+//! a fixed list of members. Failure reports call the nodes founders.
 
 use bytes::Bytes;
 use plimsoll::raft::{Bootstrap, BootstrapStatus, Identity, Now, RaftId};
@@ -21,8 +20,8 @@ pub(super) struct BootstrapNode {
 /// State that a bootstrapping node must save before it continues.
 #[derive(Debug)]
 pub(super) enum BootstrapState {
-    /// The node has agreed to start a new cluster with a fixed list of members.
-    Agreed(Identity),
+    /// The node has promised to start a new cluster with a fixed list of members.
+    PledgedToBootstrap(Identity),
     /// The node is a member of the new cluster, with this identity and this first snapshot.
     InNewCluster(Identity, SnapshotMeta, Bytes),
     /// The node has found an existing cluster, and joins it with this identity.
@@ -36,8 +35,9 @@ impl BootstrapNode {
 
     /// Returns the next state that the node must save, or None if there is nothing new to save.
     pub fn poll_state_to_save(&mut self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
+        // The protocol hands out the node's promise to start a cluster only once, so take it first.
         if let Some(identity) = self.bootstrap.poll_save() {
-            return Some(BootstrapState::Agreed(identity));
+            return Some(BootstrapState::PledgedToBootstrap(identity));
         }
         // Wait until the previous save has finished.
         if self.pending_save.is_some() {
@@ -49,14 +49,14 @@ impl BootstrapNode {
             return Some(BootstrapState::InExistingCluster(identity));
         }
 
-        // The new cluster exists once all its members have agreed to start it.
+        // Return None until all members have promised to start the same cluster.
         let (identity, snapshot_meta, snapshot_bytes) = self.bootstrap.initial_state()?;
         Some(BootstrapState::InNewCluster(identity, snapshot_meta, snapshot_bytes))
     }
 
     /// Describes the progress of the bootstrap on this node, for failure reports.
     pub fn status_text(&self, now: Now) -> String {
-        // A founder is a bootstrapping node. A pledge is an agreement to start a certain cluster.
+        // A founder is a bootstrapping node. A pledge is a promise to start a certain cluster.
         match self.bootstrap.status(now) {
             BootstrapStatus::Waiting { seen } => {
                 format!("waits for a cluster, sees {seen} founders")
@@ -74,7 +74,7 @@ impl BootstrapState {
     /// Saves the state. It is durable when this method returns.
     pub fn save(&self, storage: &mut Storage<MemDisk>) -> Result<(), StorageError> {
         match self {
-            Self::Agreed(identity) | Self::InExistingCluster(identity) => {
+            Self::PledgedToBootstrap(identity) | Self::InExistingCluster(identity) => {
                 storage.save_identity(&identity.encode())
             }
             Self::InNewCluster(identity, snapshot_meta, snapshot_bytes) => {

@@ -5,8 +5,10 @@ use super::disk::STORAGE_FAILED;
 use super::random_faults::draw_joint_configuration_crash;
 use super::{Host, HostIndex, NORMAL_ENTRY_TYPE, ProcessEvent, World};
 use crate::choices::Subject;
-use crate::coverage::Situation;
-use crate::invariants::{EQUAL_DIGESTS, NODE_LIVES, Violation};
+use crate::coverage::Situation::{self, ShortLeader as ShortLivedLeader};
+use crate::invariants::{
+    EQUAL_DIGESTS as SAME_STATE_ON_ALL_NODES, NODE_LIVES as NO_UNEXPECTED_STOP, Violation,
+};
 use crate::names::NodeName;
 use crate::report::command::{command_at, last_change};
 use crate::trace::EventKind;
@@ -20,34 +22,35 @@ impl World {
         if let Some(reason) = node.stopped()
             && reason != STORAGE_FAILED
         {
-            return Err(NODE_LIVES.broken(format!("{} stopped: {reason}", NodeName(index))));
+            return Err(NO_UNEXPECTED_STOP.broken(format!("{} stopped: {reason}", NodeName(index))));
         }
 
         // A node may start an election only if it has not heard from a leader for long enough.
-        host.campaign_monitor.check(node, self.run.plan.election_ticks)?;
+        host.election_checker.check(node, self.run.plan.election_ticks)?;
 
         // Compare the node with the other nodes, and with its own state at the last check.
         let applied_before = host.last_check.applied;
         let applied_now = node.applied();
-        let is_new_leader = match self.checker.check_node(node, &mut host.last_check) {
-            Ok(is_new_leader) => is_new_leader,
-            Err(violation) if violation.name == EQUAL_DIGESTS.name => {
-                return Err(violation.with_details(&self.describe_last_changes(applied_now)));
-            }
-            Err(violation) => return Err(violation),
-        };
+        let comparison = self.checker.check_node(node, &mut host.last_check);
+        let has_become_leader =
+            comparison.map_err(|violation| self.add_state_details(violation, applied_now))?;
 
         if applied_now != applied_before {
-            self.check_membership(index, applied_before)?;
+            self.handle_membership_changes(index, applied_before)?;
         }
-        if is_new_leader {
+        if has_become_leader {
             self.handle_new_leader(index);
         }
         Ok(())
     }
 
-    /// Describes the last command and its effect on each node that has this applied index.
-    fn describe_last_changes(&self, applied_index: u64) -> String {
+    /// Adds each node's last command and its effect to a violation about differing states.
+    fn add_state_details(&self, violation: Violation, applied_index: u64) -> Violation {
+        if violation.name != SAME_STATE_ON_ALL_NODES.name {
+            return violation;
+        }
+
+        // Describe each node that has applied the log up to the same index.
         let mut lines = Vec::new();
         for host in self.hosts.iter() {
             let Some(node) = host.node() else { continue };
@@ -56,21 +59,30 @@ impl World {
             }
             let name = NodeName(host.index);
             let command = command_at(node, applied_index).unwrap_or_else(|| "nothing".to_owned());
-            let last_change = last_change(node.machine());
-            lines.push(format!("{name} has executed \"{command}\" and is at {last_change}"));
+            let revision_and_keys = last_change(node.machine());
+            lines.push(format!("{name} has executed \"{command}\" and is at {revision_and_keys}"));
         }
-        lines.join("\n")
+        violation.with_details(&lines.join("\n"))
     }
 
-    /// Checks the membership if the node has applied a change of it after `applied_before`.
-    fn check_membership(&mut self, index: HostIndex, applied_before: u64) -> Result<(), Violation> {
+    /// Checks the membership changes that a node has applied after `applied_before`, and sometimes
+    /// crashes the node in the middle of a change.
+    fn handle_membership_changes(
+        &mut self,
+        index: HostIndex,
+        applied_before: u64,
+    ) -> Result<(), Violation> {
         let node = self.hosts[index].node().expect("only a running node applies entries");
         let mut change_indexes = Vec::new();
         let mut has_installed_snapshot = false;
         for log_index in applied_before + 1..=node.applied() {
             match node.log().entry(log_index) {
-                Some(entry) if entry.entry_type as i32 == NORMAL_ENTRY_TYPE => {}
-                Some(_) => change_indexes.push(log_index),
+                Some(entry) => {
+                    let is_membership_change = entry.entry_type as i32 != NORMAL_ENTRY_TYPE;
+                    if is_membership_change {
+                        change_indexes.push(log_index);
+                    }
+                }
                 // A snapshot has replaced the entry, and possibly the membership too.
                 None => has_installed_snapshot = true,
             }
@@ -79,6 +91,7 @@ impl World {
             return Ok(());
         }
 
+        // The checker compares the voters of all nodes, and detects the start of a joint consensus.
         let has_entered_joint_consensus = self.checker.membership.check(node, &change_indexes)?;
         self.stability.mark_unstable_until(self.run.now_us);
         if has_entered_joint_consensus {
@@ -106,24 +119,25 @@ impl World {
     fn handle_new_leader(&mut self, leader: HostIndex) {
         let host = &mut self.hosts[leader];
         host.leader_since_us = self.run.now_us;
-        let term = host.last_check.led_term;
+        let term = host.last_term_as_leader();
 
-        // Reads were allowed to fail until now, because the cluster had no leader.
+        // An election is an excuse for failed reads.
         self.stability.mark_unstable_until(self.run.now_us);
-        self.record_log_time_lag(leader, term);
-        self.mark_election_coverage(leader);
+        // The leader's timestamps may be behind the true time, so that keys expire late.
+        self.record_timestamp_lag(leader, term);
+        self.count_rare_election(leader);
         self.run.record_and_hash(Some(leader), EventKind::Lead { term }, term);
     }
 
     /// Notes for the coverage report whether an election was one of several rare cases.
-    fn mark_election_coverage(&mut self, new_leader: HostIndex) {
+    fn count_rare_election(&mut self, new_leader: HostIndex) {
         let short_term_us = self.run.plan.election_us() / 2;
         let was_replaced_soon = |host: &Host| {
-            let is_former_leader = host.index != new_leader && host.last_check.led_term > 0;
+            let is_former_leader = host.index != new_leader && host.last_term_as_leader() > 0;
             is_former_leader && self.run.now_us - host.leader_since_us < short_term_us
         };
         if self.hosts.iter().any(was_replaced_soon) {
-            self.run.coverage.count_situation(Situation::ShortLeader);
+            self.run.coverage.count_situation(ShortLivedLeader);
         }
 
         let leaders_so_far = self.checker.raft.leaders_len();

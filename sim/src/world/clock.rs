@@ -82,31 +82,34 @@ impl HostClock {
 mod tests {
     use super::*;
 
-    const MS: u64 = 1_000;
+    const fn ms_to_us(milliseconds: u64) -> u64 {
+        milliseconds * 1_000
+    }
 
     #[test]
     fn monotonic_clock_continues_through_jumps_and_drift() {
         let mut clock = HostClock::accurate();
-        assert_eq!(clock.now(5 * MS).monotonic_ms, 5);
+        assert_eq!(clock.now(ms_to_us(5)).monotonic_ms, 5);
 
         // The wall clock jumps back by 90 ms. The monotonic clock does not.
-        clock.step(-90);
-        assert_eq!(clock.now(5 * MS).monotonic_ms, 5);
-        assert_eq!(clock.error_ms(5 * MS), -90);
+        let jump_ms = -90;
+        clock.step(jump_ms);
+        assert_eq!(clock.now(ms_to_us(5)).monotonic_ms, 5);
+        assert_eq!(clock.error_ms(ms_to_us(5)), jump_ms);
 
         // The clock begins to run 10 % fast. In the next 10 ms, it advances by 11 ms.
         let ten_percent_fast_ppm = 100_000;
-        clock.set_drift(5 * MS, ten_percent_fast_ppm);
-        assert_eq!(clock.now(5 * MS).monotonic_ms, 5);
-        assert_eq!(clock.now(15 * MS).monotonic_ms, 5 + 11);
+        clock.set_drift(ms_to_us(5), ten_percent_fast_ppm);
+        assert_eq!(clock.now(ms_to_us(5)).monotonic_ms, 5);
+        assert_eq!(clock.now(ms_to_us(15)).monotonic_ms, 5 + 11);
 
         // The clock begins to run at half speed. In the next 10 ms, it advances by 5 ms.
         let half_speed_ppm = -500_000;
-        clock.set_drift(15 * MS, half_speed_ppm);
-        assert_eq!(clock.now(25 * MS).monotonic_ms, 16 + 5);
+        clock.set_drift(ms_to_us(15), half_speed_ppm);
+        assert_eq!(clock.now(ms_to_us(25)).monotonic_ms, 16 + 5);
 
         // At half speed, a timer of 5 ms fires after 10 ms.
-        let start_us = 25 * MS;
-        assert_eq!(clock.timer_expiry_us(start_us, 5 * MS), start_us + 10 * MS);
+        let start_us = ms_to_us(25);
+        assert_eq!(clock.timer_expiry_us(start_us, ms_to_us(5)), start_us + ms_to_us(10));
     }
 }

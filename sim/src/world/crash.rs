@@ -6,9 +6,9 @@
 
 use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, UnsyncedChange};
 
-use super::disk_faults::{crash_disk, crash_disk_and_report, end_process};
+use super::disk_faults::{crash_disk as cut_power, crash_disk_and_report, end_process};
 use super::{Event, HostIndex, ProcessEvent, World};
-use crate::coverage::Situation;
+use crate::coverage::Situation::{self, UnsyncedLeft as UnsyncedInPageCache};
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
 use crate::rng::Rng;
@@ -82,6 +82,7 @@ impl World {
         let disk_after = self.crash_host_disk(index, disk_before.clone(), crash_seed);
         self.record_crash(index, node.log().last_index(), &disk_after);
         if self.hosts[index].disk_faults.has_misdirected_write {
+            self.hosts[index].disk_faults.has_misdirected_write = false;
             self.check_misdirected_write(index, &disk_after)?;
         } else if let Err(violation) = self.check_disk(index, &disk_after) {
             let losses = disk_after.is_power_lost.then(|| describe_losses(disk_before, crash_seed));
@@ -108,10 +109,12 @@ impl World {
         crash_seed: u64,
     ) -> DiskAfterCrash {
         let host = &mut self.hosts[index];
+        // The seed decides whether the power fails too, or only the process ends.
         let mut is_power_lost = end_process(&mut disk, crash_seed);
-        // The simulator always cuts the power after a write to a wrong offset.
+
+        // The check of a write to a wrong offset needs a disk without unsynced data.
         if host.disk_faults.has_misdirected_write && !is_power_lost {
-            crash_disk(&mut disk, crash_seed);
+            cut_power(&mut disk, crash_seed);
             is_power_lost = true;
         }
 
@@ -121,7 +124,7 @@ impl World {
         let disk_queue = std::mem::take(&mut host.disk_queue);
         DiskAfterCrash {
             recovered: opened.map(|(_, recovered)| recovered),
-            unsynced_batch: disk_queue.unsynced.map(|unsynced| unsynced.batch),
+            unsynced_batch: disk_queue.unsynced_batch.map(|unsynced| unsynced.batch),
             is_power_lost,
         }
     }
@@ -129,8 +132,7 @@ impl World {
     /// Adds a crash to the trace, with the part of the log that has survived.
     fn record_crash(&mut self, index: HostIndex, last_index_in_memory: u64, disk: &DiskAfterCrash) {
         let Ok(recovered) = &disk.recovered else {
-            let text = "crashes, and its disk cannot be opened";
-            return self.run.record(Some(index), EventKind::Word(text));
+            return self.run.record_unhashed_text(index, "crashes, and its disk cannot be opened");
         };
 
         // The node had written its synced entries, and perhaps one unsynced batch.
@@ -138,6 +140,8 @@ impl World {
         if let Some(batch) = &disk.unsynced_batch {
             written_state.record_batch(batch);
         }
+
+        // Record where the log ended: as written, as kept by the crash, and in the node's memory.
         let crash = Crash {
             is_power_lost: disk.is_power_lost,
             written: written_state.last_index,
@@ -174,16 +178,13 @@ impl World {
         index: HostIndex,
         disk: &DiskAfterCrash,
     ) -> Result<(), Violation> {
+        // A fault has sent one write to a wrong file offset, where it may have destroyed data.
         let host = &mut self.hosts[index];
-        host.disk_faults.has_misdirected_write = false;
         match &disk.recovered {
             // The storage has detected the damage, so the node must refuse to start from now on.
             Err(_) => host.disk_faults.is_damaged = true,
             // The crash has prevented or undone the write, so no synced data may be missing.
-            Ok(recovered) => {
-                host.durable.check_recovered(index, recovered, None)?;
-                host.durable = DurableState::from_recovered(recovered);
-            }
+            Ok(recovered) => host.accept_recovered_state(recovered)?,
         }
         Ok(())
     }
@@ -194,10 +195,11 @@ impl World {
             disk.recovered.as_ref().map_err(|error| disk_does_not_open(index, error))?;
 
         // An unsynced batch may have overwritten the end of the log. Earlier entries must remain.
+        // If no batch changes the log, there is no such index, and all entries must remain.
         let unsynced_batch = disk.unsynced_batch.as_ref();
-        let last_safe_index = unsynced_batch.and_then(index_before_batch);
+        let overwritten_after = unsynced_batch.and_then(index_before_batch);
         let host = &mut self.hosts[index];
-        host.durable.check_recovered(index, recovered, last_safe_index)?;
+        host.durable.check_recovered(index, recovered, overwritten_after)?;
 
         // Remember what is durable now, for the check after the next crash.
         if disk.is_power_lost {
@@ -215,9 +217,9 @@ impl World {
         } else {
             // The batch is still in the page cache, so neither it nor the entries that it
             // overwrites are certain to survive a later power failure.
-            host.durable = host.durable.without_entries_after(last_safe_index);
+            host.durable = host.durable.without_entries_after(overwritten_after);
             if unsynced_batch.is_some() {
-                self.run.coverage.count_situation(Situation::UnsyncedLeft);
+                self.run.coverage.count_situation(UnsyncedInPageCache);
             }
         }
         host.received_entries = ReceivedEntries::default();

@@ -6,14 +6,13 @@
 
 use std::collections::VecDeque;
 
-use plimsoll::limits::RAFT_PERSISTS_MAX;
 use plimsoll::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
 use plimsoll::storage::{Batch, StorageError};
 
 use super::disk_faults::{DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, is_power_failure};
 use super::host::UnsyncedBatch;
 use super::{Host, HostIndex, ProcessEvent, World};
-use crate::coverage::Situation;
+use crate::coverage::Situation::{self, LogCut as LogEntriesOverwritten};
 use crate::faults::Fault;
 use crate::invariants::Violation;
 use crate::trace::EventKind;
@@ -27,7 +26,7 @@ const FIRST_WRITE_FAULT_FACTOR: u32 = 100;
 /// Multiplies the rates of disk faults while a node installs a snapshot from the leader.
 ///
 /// The node saves the snapshot and then resets its log, and a crash may occur between the two.
-const INSTALL_FAULT_FACTOR: u32 = 100;
+const LEADER_SNAPSHOT_FAULT_FACTOR: u32 = 100;
 /// Delay before a write starts on a healthy disk, in microseconds.
 const WRITE_DELAY_US: u64 = 30;
 /// Saving a snapshot takes this many times as long as a sync.
@@ -38,20 +37,15 @@ impl World {
     pub(super) fn enqueue_disk_write(&mut self, index: HostIndex, write: DiskWrite) {
         let host = &mut self.hosts[index];
         if host.would_overwrite_entries(&write.batch) {
-            self.run.coverage.count_situation(Situation::LogCut);
+            self.run.coverage.count_situation(LogEntriesOverwritten);
         }
 
-        // Record when the entries were proposed, for the expiry check. A node holds entries back
-        // while its queue is full, so they may be as old as the time at which the queue filled up.
+        // The expiry check needs the earliest time at which the entries can have been proposed.
+        // That is now, unless a full disk queue has made the node hold the entries back.
+        let earliest_proposal_us = host.disk_queue.filled_at_us.unwrap_or(self.run.now_us);
         let node = host.node.as_ref().expect("only a running node writes");
-        let queue = &mut host.disk_queue;
-        let earliest_proposal_us = queue.full_since_us.unwrap_or(self.run.now_us);
         let entries = self.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
-
-        queue.unsynced_entries.push_back((write.number, entries));
-        queue.waiting.push_back(write);
-        let is_full = queue.unsynced_entries.len() >= RAFT_PERSISTS_MAX;
-        queue.full_since_us = is_full.then_some(self.run.now_us);
+        host.disk_queue.push(write, entries, self.run.now_us);
     }
 
     /// Schedules the next write if data is waiting and the disk is idle.
@@ -71,7 +65,7 @@ impl World {
         let host = &mut self.hosts[index];
         let operation = self.run.next_disk_operation(index);
         let fault = self.run.draw_disk_fault(index, operation, host.next_write_fault_factor());
-        host.disk_queue.has_written = true;
+        host.disk_queue.has_attempted_write = true;
 
         let Some(write) = take_merged_writes(&mut host.disk_queue.waiting) else {
             host.disk_queue.is_busy = false;
@@ -84,31 +78,29 @@ impl World {
 
         let DiskWrite { number: write_number, batch, .. } = write;
         let last_index = batch.entries.last().map_or(0, |entry| entry.index);
-        host.disk_queue.unsynced = Some(UnsyncedBatch { write_number, batch, fault });
+        host.disk_queue.unsynced_batch = Some(UnsyncedBatch { write_number, batch, fault });
         let sync_duration_us = host.disk_faults.delay_us + self.run.disk_duration_us(operation);
         self.schedule_for_process(index, sync_duration_us, ProcessEvent::SyncBatch);
 
         let event = EventKind::Write { number: write_number, last: last_index };
-        self.run.record_and_hash(Some(index), event, write_number ^ (last_index << 20));
+        self.run.record_and_hash(Some(index), event, write_fingerprint(write_number, last_index));
         Ok(())
     }
 
     /// Syncs the written batch and reports it to the node as durable.
     pub(super) fn sync_batch(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // Sync, and then preallocate the next log file.
         let host = &mut self.hosts[index];
-        let storage = host.storage_mut();
-        if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
-            let fault = host.disk_queue.unsynced.as_ref().and_then(|unsynced| unsynced.fault);
+        if let Err(error) = host.sync_and_preallocate_log_file() {
+            let fault = host.disk_queue.unsynced_batch.as_ref().and_then(|unsynced| unsynced.fault);
             return self.handle_storage_error(index, &error, fault);
         }
         host.disk_queue.is_busy = false;
-        let Some(synced) = host.disk_queue.unsynced.take() else { return Ok(()) };
+        let Some(synced) = host.disk_queue.unsynced_batch.take() else { return Ok(()) };
         host.durable.record_batch(&synced.batch);
 
         // Compare the entries that have just become durable with the logs of the other nodes.
         let write_number = synced.write_number;
-        let pending = &mut host.disk_queue.unsynced_entries;
+        let pending = &mut host.disk_queue.entries_to_check;
         while let Some((_, entries)) = pending.pop_front_if(|(number, _)| *number <= write_number) {
             self.checker.raft.check_entries(&entries)?;
         }
@@ -130,6 +122,7 @@ impl World {
 
     /// Saves a snapshot of a node's state machine, and removes the log entries that it replaces.
     pub(super) fn save_snapshot(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // A random fault may make the save fail. Snapshots are rare, so they get more faults.
         let fault = self.run.draw_next_disk_fault(index, RARE_OPERATION_FAULT_FACTOR);
         let host = &mut self.hosts[index];
         let Some(job) = host.disk_queue.snapshot_job.take() else { return Ok(()) };
@@ -150,9 +143,14 @@ impl World {
         let saved = SavedSnapshot { meta, length, bytes: job.needs_bytes(length).then_some(bytes) };
         let now = host.now(self.run.now_us);
         let node = host.node.as_mut().expect("only a running node saves a snapshot");
-        if let Some(covered_index) = node.handle_snapshot_saved(saved, now)
-            && let Err(error) = host.storage_mut().compact(covered_index)
-        {
+        let last_obsolete_index = node.handle_snapshot_saved(saved, now);
+
+        // Remove the log entries that the snapshot replaces.
+        let compaction = match last_obsolete_index {
+            Some(log_index) => host.storage_mut().compact(log_index),
+            None => Ok(()),
+        };
+        if let Err(error) = compaction {
             return self.handle_storage_error(index, &error, fault);
         }
         self.process_outputs(index)
@@ -203,11 +201,12 @@ impl Host {
     fn next_write_fault_factor(&self) -> u32 {
         // Rare and critical writes get more faults, so that the runs test them too.
         let queue = &self.disk_queue;
-        let has_snapshot = queue.waiting.front().is_some_and(|write| write.snapshot.is_some());
-        if !queue.has_written {
+        let has_snapshot_from_leader =
+            queue.waiting.front().is_some_and(|write| write.snapshot.is_some());
+        if !queue.has_attempted_write {
             FIRST_WRITE_FAULT_FACTOR
-        } else if has_snapshot {
-            INSTALL_FAULT_FACTOR
+        } else if has_snapshot_from_leader {
+            LEADER_SNAPSHOT_FAULT_FACTOR
         } else {
             1
         }
@@ -221,12 +220,25 @@ impl Host {
         }
         self.storage_mut().write(&write.batch)
     }
+
+    fn sync_and_preallocate_log_file(&mut self) -> Result<(), StorageError> {
+        self.storage_mut().sync()?;
+        // Create a spare log file if the log will need one soon.
+        self.storage_mut().make_spare()
+    }
 }
 
 /// Returns the delay before a write begins, in microseconds.
 pub(crate) const fn write_delay_us(slow_disk_delay_us: u64) -> u64 {
     // A slow disk delays a sync in full, and a write only by a quarter.
     WRITE_DELAY_US + slow_disk_delay_us / 4
+}
+
+/// Combines the numbers of a write into one, for the hash that compares two runs.
+const fn write_fingerprint(write_number: u64, last_log_index: u64) -> u64 {
+    // Shift the index, so that two equal numbers do not cancel each other out.
+    const INDEX_SHIFT_BITS: u32 = 20;
+    write_number ^ (last_log_index << INDEX_SHIFT_BITS)
 }
 
 /// Removes writes from the front of the queue and merges them, so that they share one sync.

@@ -27,6 +27,7 @@ const DOWN_MAX_MS: u64 = 3_000;
 
 /// Decides at random whether a disk operation fails. Returns the fault, or None if it succeeds.
 pub(super) fn draw_disk_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng) -> Option<Fault> {
+    // The highest factors are meant to provoke crashes, so limit the factor for failed syncs.
     let sync_error_rate =
         rates.per_million(FaultKind::SyncError) * rate_factor.min(SYNC_ERROR_FACTOR_MAX);
     if rng.chance(sync_error_rate) {
@@ -37,8 +38,9 @@ pub(super) fn draw_disk_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng) ->
     // A write consists of several file operations, and the power may fail at any of them.
     if rng.chance(rates.per_million(FaultKind::CrashInWrite) * rate_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
-        let operations_until_crash = rng.below(POWER_FAILURE_WINDOW_OPERATIONS).cast_signed();
-        let fault = Fault { amount: operations_until_crash, ..Fault::new(FaultKind::CrashInWrite) };
+        let operations_until_crash = rng.below(POWER_FAILURE_WINDOW_OPERATIONS);
+        let fault =
+            Fault::new(FaultKind::CrashInWrite).with_operations_until_crash(operations_until_crash);
         return Some(fault.lasting(down_ms).with_crash_seed(rng.next()));
     }
     None
@@ -49,8 +51,7 @@ pub(crate) fn arm_disk_fault(disk: &mut MemDisk, fault: Fault) {
     match fault.kind {
         FaultKind::SyncError => disk.fail_next_sync(),
         FaultKind::CrashInWrite => {
-            let operations_until_crash = fault.amount.unsigned_abs();
-            disk.stop_after(disk.operations() + operations_until_crash);
+            disk.stop_after(disk.operations() + fault.operations_until_crash());
         }
         _ => {}
     }
@@ -66,8 +67,7 @@ pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
 pub(crate) fn end_process(disk: &mut MemDisk, crash_seed: u64) -> bool {
     // After a failed folder sync, a real file system is read-only until the computer reboots.
     let must_reboot = disk.has_folder_sync_failed();
-    let first_hex_digit = crash_seed >> 60;
-    let is_power_lost = must_reboot || !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit);
+    let is_power_lost = must_reboot || seed_chooses_power_failure(crash_seed);
     if is_power_lost {
         crash_disk(disk, crash_seed);
     } else {
@@ -75,6 +75,14 @@ pub(crate) fn end_process(disk: &mut MemDisk, crash_seed: u64) -> bool {
         disk.end_faults();
     }
     is_power_lost
+}
+
+/// Returns true if a crash with this seed is a power failure, and false if only the process ends.
+fn seed_chooses_power_failure(crash_seed: u64) -> bool {
+    // The seed is random, so its first hex digit serves as a die: 3 of 16 values spare the power.
+    const BITS_PER_HEX_DIGIT: u32 = 4;
+    let first_hex_digit = crash_seed >> (u64::BITS - BITS_PER_HEX_DIGIT);
+    !PROCESS_ONLY_CRASH_DIGITS.contains(&first_hex_digit)
 }
 
 /// Returns the disk that a process leaves behind if it crashes while it opens its storage.

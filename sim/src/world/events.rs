@@ -33,11 +33,11 @@ pub(super) enum Event {
     /// A message arrives at its receiver.
     Deliver(Packet),
     /// A request arrives at a node.
-    ReceiveRequest { host: HostIndex, request: Box<SentRequest> },
+    ReceiveRequest { node: HostIndex, request: Box<SentRequest> },
     /// A timer of the simulated clients fires. `token` identifies the timer.
     WorkloadTimer { token: u32 },
     /// A time slot begins, in which the simulator may inject one fault.
-    FaultSlot,
+    MaybeInjectFault,
     /// A fault with a limited duration ends.
     EndFault(Fault),
     /// The simulated operator does its regular work, such as adding and removing members.

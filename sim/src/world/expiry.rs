@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use plimsoll::raft::AppliedCommand;
 
 use super::{Host, HostIndex, World};
-use crate::coverage::Situation;
+use crate::coverage::Situation::ClockUnresolved as ElectedWithoutAgreedTime;
 use crate::invariants::ExpiryConditions;
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.
@@ -26,7 +26,7 @@ pub(super) struct ClockErrors {
     /// Number of elections in which no majority of clocks agreed on the current time.
     elections_without_agreed_time: u64,
     /// Maximum lag of each term's log timestamps behind the true time, in microseconds.
-    log_time_lag_us_by_term: BTreeMap<u64, u64>,
+    timestamp_lag_us_by_term: BTreeMap<u64, u64>,
 }
 
 impl ClockErrors {
@@ -76,22 +76,25 @@ impl World {
     }
 
     /// Records how far the timestamps of a new leader may lag behind the true time.
-    pub(super) fn record_log_time_lag(&mut self, leader: HostIndex, term: u64) {
+    pub(super) fn record_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
         let node = self.hosts[leader].node().expect("the leader is running");
-        let lags_us = &mut self.clock_errors.log_time_lag_us_by_term;
+        let lag_us_by_term = &mut self.clock_errors.timestamp_lag_us_by_term;
 
-        // If a majority of clocks has agreed on the time, the leader's timestamps are correct.
-        if !node.status().clock_unresolved {
-            lags_us.insert(term, 0);
-            return;
-        }
+        // A new leader takes the time for its log timestamps from a majority of agreeing clocks.
+        let do_clocks_disagree = node.status().clock_unresolved;
+        let lag_us = if do_clocks_disagree {
+            self.clock_errors.elections_without_agreed_time += 1;
+            self.run.coverage.count_situation(ElectedWithoutAgreedTime);
 
-        // Otherwise, the leader continues from the last timestamp in the log, and inherits its lag.
-        let previous_term = lags_us.range(..term).next_back();
-        let previous_lag_us = previous_term.map_or(0, |(_, lag_us)| *lag_us);
-        lags_us.insert(term, self.checker.expiry.lag_us(previous_lag_us, self.run.now_us));
-        self.clock_errors.elections_without_agreed_time += 1;
-        self.run.coverage.count_situation(Situation::ClockUnresolved);
+            // The leader continues from the last timestamp in the log instead. Its timestamps are
+            // behind the true time by the previous leader's lag, plus the time since that entry.
+            let previous_term = lag_us_by_term.range(..term).next_back();
+            let previous_lag_us = previous_term.map_or(0, |(_, lag_us)| *lag_us);
+            self.checker.expiry.lag_us(previous_lag_us, self.run.now_us)
+        } else {
+            0
+        };
+        lag_us_by_term.insert(term, lag_us);
     }
 
     /// Returns the times and clock errors that are needed to check the key expiries of a command.
@@ -102,17 +105,18 @@ impl World {
         }
         let errors = &self.clock_errors;
         let is_error_limited = !errors.has_lost_correct_majority;
-        let leader_clock_error_us = is_error_limited.then(|| self.leader_clock_error_max_us());
 
         let proposed_us = self.checker.raft.proposed_us(applied.index, applied.term);
-        let log_time_lag_us = errors.log_time_lag_us_by_term.get(&applied.term).copied();
+        let timestamp_lag_us = errors.timestamp_lag_us_by_term.get(&applied.term).copied();
         ExpiryConditions {
             now_us: self.run.now_us,
             proposed_us: proposed_us.unwrap_or(self.run.now_us),
             term: applied.term,
-            anchor_error_us: leader_clock_error_us,
+            // A new leader anchors its log timestamps to the time on which most clocks agree.
+            anchor_error_us: is_error_limited.then(|| self.leader_clock_error_max_us()),
+            // If the clocks disagree, the leader has no such time, and its timestamps lag behind.
             leaders_without_clock: errors.elections_without_agreed_time,
-            lag_us: log_time_lag_us.unwrap_or(UNLIMITED_LAG_US),
+            lag_us: timestamp_lag_us.unwrap_or(UNLIMITED_LAG_US),
         }
     }
 

@@ -13,8 +13,8 @@ use plimsoll::raft::{Node, RaftId, Status};
 
 use super::{Event, HashedEvent, Host, HostIndex, SHORTEST_DELAY_US, World};
 use crate::invariants::{
-    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_KNOWS, RESOLVED_AFTER_HEALING,
-    Violation, check_recomputed,
+    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_KNOWS as REMOVED_NODE_IS_NO_VOTER,
+    RESOLVED_AFTER_HEALING, Violation, check_recomputed,
 };
 use crate::names::{MemberName, NodeName, member_names};
 use crate::scenario::Plan;
@@ -34,6 +34,8 @@ const RETRY_WAITS_MAX_US: u64 = 5_000_000;
 const EXPIRY_DELAY_FACTOR: u64 = 4;
 /// Time that the members get to catch up with the leader before the final checks, in microseconds.
 const CATCH_UP_US: u64 = 5_000_000;
+/// Marks an event in the trace that concerns no single node.
+const WHOLE_CLUSTER: Option<HostIndex> = None;
 
 impl World {
     /// Repairs all faults, and begins the last phase of the run.
@@ -41,7 +43,11 @@ impl World {
         // Inject no more faults from now on.
         self.run.is_healed = true;
         self.pending_majority_loss = None;
-        self.run.record_text(None, "all faults are repaired", HashedEvent::Repair as u64);
+        self.run.record_text(
+            WHOLE_CLUSTER,
+            "all faults are repaired",
+            HashedEvent::Repair.fingerprint(),
+        );
 
         let released_packets = self.network.heal();
         for packet in released_packets {
@@ -52,8 +58,9 @@ impl World {
         }
         self.call_workload(|workload, context| workload.heal(context));
 
-        let election_max_us = ELECTION_TIMEOUTS_MAX * self.run.plan.election_us();
-        self.schedule_after(election_max_us, Event::ExpectLeader);
+        // The cluster must elect a leader within a few election timeouts.
+        let election_timeout_us = self.run.plan.election_us();
+        self.schedule_after(ELECTION_TIMEOUTS_MAX * election_timeout_us, Event::ExpectLeader);
         Ok(())
     }
 
@@ -123,7 +130,10 @@ impl World {
         self.check_members_converged(leader, leader_node)?;
         self.check_removed_nodes_do_not_vote()?;
         self.check_all_members_are_up()?;
-        self.run.record_text(None, "end of the run", leader_node.applied());
+
+        // The fingerprint goes into the hash that shows whether two runs are identical.
+        let fingerprint = leader_node.applied();
+        self.run.record_text(WHOLE_CLUSTER, "end of the run", fingerprint);
         Ok(())
     }
 
@@ -165,12 +175,15 @@ impl World {
     }
 
     fn check_removed_nodes_do_not_vote(&self) -> Result<(), Violation> {
-        for host in self.hosts.iter().filter(|host| host.removed_at_us.is_some()) {
+        let removed_hosts = self.hosts.iter().filter(|host| host.removed_at_us.is_some());
+        for host in removed_hosts {
             let Some(status) = host.node().map(Node::status) else { continue };
-            if !status.is_removed && status.voters.contains(&status.id) {
+            let knows_of_its_removal = status.is_removed;
+            let counts_itself_as_voter = status.voters.contains(&status.id);
+            if counts_itself_as_voter && !knows_of_its_removal {
                 let name = NodeName(host.index);
                 let details = format!("{name} was removed, but counts itself as a voter");
-                return Err(REMOVED_KNOWS.broken(details));
+                return Err(REMOVED_NODE_IS_NO_VOTER.broken(details));
             }
         }
         Ok(())

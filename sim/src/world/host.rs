@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, Index, IndexMut, Range};
 
 use bytes::Bytes;
+use plimsoll::limits::RAFT_PERSISTS_MAX as UNSYNCED_WRITES_MAX;
 use plimsoll::raft::{
     DiskWrite, Identity, Member, Node, Now, RaftId, RequestId, Role, SnapshotJob,
 };
-use plimsoll::storage::{Batch, MemDisk, SnapshotMeta, Storage, StorageOptions};
+use plimsoll::storage::{Batch, MemDisk, Recovered, SnapshotMeta, Storage, StorageOptions};
 
 use super::bootstrap_node::BootstrapNode;
 use super::clock::HostClock;
@@ -19,7 +20,7 @@ use super::disk_faults::arm_disk_fault;
 use super::events::{Event, HostIndex, ProcessId};
 use crate::faults::Fault;
 use crate::invariants::{
-    CampaignMonitor, DurableState, EntryFingerprint, LastCheck, ReceivedEntries,
+    CampaignMonitor, DurableState, EntryFingerprint, LastCheck, ReceivedEntries, Violation,
 };
 
 /// The successive disks of a host are numbered, starting with this value.
@@ -66,7 +67,7 @@ pub struct Host {
     /// State of the node when its invariants were last checked.
     pub(super) last_check: LastCheck,
     /// Checks that the node does not start an election without a reason.
-    pub(super) campaign_monitor: CampaignMonitor,
+    pub(super) election_checker: CampaignMonitor,
     /// Time at which the node last became the leader, in microseconds.
     pub(super) leader_since_us: u64,
 
@@ -129,16 +130,31 @@ pub(super) struct DiskQueue {
     pub waiting: VecDeque<DiskWrite>,
     /// True if a write or a sync is scheduled.
     pub is_busy: bool,
-    /// True if the node has written a batch since its start.
-    pub has_written: bool,
+    /// True if the node has tried to write a batch since its start.
+    pub has_attempted_write: bool,
     /// Batch that is written but not synced.
-    pub unsynced: Option<UnsyncedBatch>,
+    pub unsynced_batch: Option<UnsyncedBatch>,
     /// Snapshot that the node is about to save.
     pub snapshot_job: Option<SnapshotJob>,
-    /// Log entries of each write that is not synced yet, with the sequence number of the write.
-    pub unsynced_entries: VecDeque<(u64, Vec<EntryFingerprint>)>,
-    /// Time at which the queue became full, in microseconds, or None if the queue has room.
-    pub full_since_us: Option<u64>,
+    /// Log entries of each unsynced write, with the sequence number of the write. The simulator
+    /// checks the entries after their sync.
+    pub entries_to_check: VecDeque<(u64, Vec<EntryFingerprint>)>,
+    /// Time at which the queue last became full, in microseconds, or None if the newest write left
+    /// room in the queue.
+    pub filled_at_us: Option<u64>,
+}
+
+impl DiskQueue {
+    /// Adds a write to the queue. `entries` are the fingerprints of the write's log entries.
+    pub fn push(&mut self, write: DiskWrite, entries: Vec<EntryFingerprint>, now_us: u64) {
+        self.entries_to_check.push_back((write.number, entries));
+        self.waiting.push_back(write);
+
+        // At this limit, the node hands out no further write until a sync has made room.
+        let unsynced_write_count = self.entries_to_check.len();
+        let is_full = unsynced_write_count >= UNSYNCED_WRITES_MAX;
+        self.filled_at_us = is_full.then_some(now_us);
+    }
 }
 
 /// Batch of log entries that is written but not synced.
@@ -172,7 +188,7 @@ impl Host {
             durable: DurableState::default(),
             received_entries: ReceivedEntries::default(),
             last_check: LastCheck::default(),
-            campaign_monitor: CampaignMonitor::default(),
+            election_checker: CampaignMonitor::default(),
             leader_since_us: 0,
             should_be_member: false,
             should_bootstrap: false,
@@ -223,6 +239,11 @@ impl Host {
     /// Returns true if the node considers itself the leader.
     pub(super) fn is_leader(&self) -> bool {
         self.node().is_some_and(|node| node.role() == Role::Leader)
+    }
+
+    /// Returns the last term in which the running node was the leader, or 0.
+    pub(super) const fn last_term_as_leader(&self) -> u64 {
+        self.last_check.led_term
     }
 
     /// Returns the time that the host's clocks show. `true_us` is the simulated time in
@@ -278,6 +299,19 @@ impl Host {
         if let Some(fault) = fault {
             arm_disk_fault(self.storage_mut().disk_mut(), fault);
         }
+    }
+
+    /// Checks that the disk still has all data that the node had synced, and takes the recovered
+    /// state as the durable one from now on.
+    pub(super) fn accept_recovered_state(
+        &mut self,
+        recovered: &Recovered,
+    ) -> Result<(), Violation> {
+        // Require the whole log, with no exception for entries that a write was replacing.
+        let overwritten_after = None;
+        self.durable.check_recovered(self.index, recovered, overwritten_after)?;
+        self.durable = DurableState::from_recovered(recovered);
+        Ok(())
     }
 
     /// Makes the disk accept writes again after it was full.

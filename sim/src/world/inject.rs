@@ -11,8 +11,12 @@ use super::disk_faults::{corrupt_log_sector, written_log_sectors};
 use super::random_faults::draw_slot_fault;
 use super::{Event, HostIndex, Injection, ProcessEvent, SHORTEST_DELAY_US, SLOT_US, World};
 use crate::choices::Subject;
+use crate::faults::FaultKind::{
+    Add as AddMember, Misdirection as WriteToWrongOffset, Remove as RemoveMember,
+    Transfer as TransferLeadership,
+};
 use crate::faults::{Fault, FaultKind};
-use crate::invariants::{Violation, damage_was_opened};
+use crate::invariants::{Violation, damage_was_opened as undetected_damage};
 use crate::rng::Rng;
 use crate::trace::EventKind;
 
@@ -25,24 +29,25 @@ const RESTART_JITTER_US: u64 = 500_000;
 
 impl World {
     /// Begins the next time slot, and injects at most one random fault.
-    pub(super) fn begin_fault_slot(&mut self) -> Result<(), Violation> {
+    pub(super) fn maybe_inject_fault(&mut self) -> Result<(), Violation> {
         if self.run.is_healed {
             return Ok(());
         }
-        self.schedule_after(SLOT_US, Event::FaultSlot);
+
+        // A run is divided into short time slots, and at most one fault begins in each slot.
+        self.schedule_after(SLOT_US, Event::MaybeInjectFault);
         self.run.slots += 1;
-        let slot = Subject::Slot { n: self.run.slots };
-        let Some(fault) = self.choose_slot_fault(slot) else { return Ok(()) };
+        let slot_id = Subject::Slot { n: self.run.slots };
+        let Some(fault) = self.choose_slot_fault(slot_id) else { return Ok(()) };
 
         match self.inject(fault)? {
             Injection::Done => {
                 self.stability.mark_unstable_until(self.run.now_us + fault.duration_us());
                 self.run.coverage.count_fault(fault.kind);
-                let hash_input = fault.set ^ fault.for_ms;
-                self.run.record_and_hash(None, EventKind::Fault(fault), hash_input);
+                self.run.record_and_hash(None, EventKind::Fault(fault), fault.fingerprint());
             }
             // Record only faults that had an effect, because a replay needs no others.
-            Injection::Skipped => self.run.choices.skip(slot),
+            Injection::Skipped => self.run.choices.skip(slot_id),
         }
         Ok(())
     }
@@ -64,6 +69,14 @@ impl World {
         let can_damage_disk = || host.is_up() && self.tolerates_disk_loss_of(index);
 
         match fault.kind {
+            // These faults decide by themselves whether they are possible.
+            FaultKind::Corruption if can_damage_disk() => return self.corrupt_log(fault),
+            FaultKind::LostMajority => return self.inject_majority_loss(fault),
+            TransferLeadership => return Ok(self.request_leadership_transfer(index)),
+            AddMember => return Ok(self.add_member()),
+            RemoveMember => return Ok(self.remove_member(index)),
+
+            // The remaining faults always take effect if their guard holds.
             kind if kind.has_links() => {
                 self.network.begin_fault(fault);
                 self.schedule_after(fault.duration_us(), Event::EndFault(fault));
@@ -73,28 +86,24 @@ impl World {
             }
             FaultKind::Crash if is_running => {
                 self.crash_and_restart(index, fault.crash_seed(), fault.duration_us())?;
-                self.schedule_repeated_crash(fault);
+                self.schedule_second_crash(fault);
             }
             FaultKind::CrashAll => self.crash_all(fault)?,
-
             FaultKind::LostDisk if self.tolerates_disk_loss_of(index) => self.lose_disk(fault)?,
-            FaultKind::Misdirection if can_damage_disk() => self.misdirect_next_write(fault),
-            FaultKind::Corruption if can_damage_disk() => return self.corrupt_log(fault),
-            FaultKind::LostMajority => return self.inject_majority_loss(fault),
+            WriteToWrongOffset if can_damage_disk() => self.misdirect_next_write(fault),
             FaultKind::DiskFull if is_running => self.fill_disk(fault),
             FaultKind::SlowDisk => {
                 self.hosts[index].disk_faults.delay_us += fault.delay_us();
                 self.schedule_after(fault.duration_us(), Event::EndFault(fault));
             }
-
-            FaultKind::ClockStep => self.jump_clock(index, fault.amount),
-            FaultKind::ClockDrift => {
-                self.hosts[index].clock.set_drift(self.run.now_us, fault.amount)
+            FaultKind::ClockStep => {
+                let jump_ms = fault.amount;
+                self.jump_clock(index, jump_ms);
             }
-
-            FaultKind::Transfer => return Ok(self.request_leadership_transfer(index)),
-            FaultKind::Add => return Ok(self.add_member()),
-            FaultKind::Remove => return Ok(self.remove_member(index)),
+            FaultKind::ClockDrift => {
+                let drift_ppm = fault.amount;
+                self.hosts[index].clock.set_drift(self.run.now_us, drift_ppm);
+            }
             _ => return Ok(Injection::Skipped),
         }
         Ok(Injection::Done)
@@ -130,15 +139,11 @@ impl World {
     }
 
     /// Schedules a second crash soon after the restart, if the first crash asks for one.
-    fn schedule_repeated_crash(&mut self, first_crash: Fault) {
-        let is_repeated = first_crash.amount > 0;
-        if !is_repeated {
-            return;
-        }
+    fn schedule_second_crash(&mut self, first_crash: Fault) {
+        let Some(uptime_us) = first_crash.second_crash_delay_us() else { return };
         let down_us = first_crash.duration_us();
-        let uptime_us = first_crash.delay_us();
         let restarted_process = self.hosts[first_crash.node].next_process();
-        let second_crash = ProcessEvent::Crash(first_crash.with_delay_us(0));
+        let second_crash = ProcessEvent::Crash(first_crash.without_second_crash());
         self.schedule_after(down_us + uptime_us, Event::Process(restarted_process, second_crash));
     }
 
@@ -181,21 +186,22 @@ impl World {
     fn lose_disk(&mut self, fault: Fault) -> Result<(), Violation> {
         self.stop_node(fault.node)?;
         self.start_on_new_disk(fault.node, fault.duration_us());
-        self.operator.start_reconciling();
+        self.operator.start_maintenance();
         Ok(())
     }
 
     /// Makes the next write of a node land at a wrong offset of its file.
     fn misdirect_next_write(&mut self, fault: Fault) {
-        let Fault { node: index, amount: target_sector, .. } = fault;
-        let offset = target_sector.unsigned_abs() * SECTOR_BYTES as u64;
+        let index = fault.node;
+        let offset = fault.wrong_sector() * SECTOR_BYTES as u64;
         let host = &mut self.hosts[index];
         host.storage_mut().disk_mut().misdirect_next_write(offset);
         host.disk_faults.has_misdirected_write = true;
 
         // A node reads its files only when it starts, so crash it to make it detect the damage.
         self.schedule_for_process(index, CRASH_AFTER_MISDIRECTION_US, ProcessEvent::Crash(fault));
-        self.operator.start_reconciling();
+        // The simulated operator must then replace the damaged disk.
+        self.operator.start_maintenance();
     }
 
     /// Stops a node, corrupts a synced sector of its log, and checks that the storage detects it.
@@ -209,11 +215,12 @@ impl World {
         self.stop_node(index)?;
         let host = &mut self.hosts[index];
         let disk = host.disk.as_mut().expect("a stopped host has its disk");
-        let corrupt_sector = corrupt_log_sector(disk, fault.crash_seed());
+        let sector_seed = fault.crash_seed(); // A fault has one seed for all its random choices.
+        let corrupt_sector = corrupt_log_sector(disk, sector_seed);
         if let Some(sector) = &corrupt_sector {
             let is_detected = Storage::open(disk.clone(), self.run.plan.storage_options()).is_err();
             if !is_detected {
-                return Err(damage_was_opened(index, sector));
+                return Err(undetected_damage(index, sector));
             }
         }
         host.disk_faults.is_damaged = corrupt_sector.is_some();
@@ -221,7 +228,7 @@ impl World {
         // The node will refuse to start on a damaged disk, which the operator then replaces.
         host.cancel_scheduled_events();
         self.schedule_start(index, fault.duration_us());
-        self.operator.start_reconciling();
+        self.operator.start_maintenance();
         Ok(Injection::Done)
     }
 }

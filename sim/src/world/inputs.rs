@@ -41,18 +41,20 @@ impl World {
 
     /// Advances the timer of a node by one tick, and schedules the next tick.
     pub(super) fn tick(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // The end of the pause starts the timer again.
+        // A paused node has no ticks. `resume` restarts the timer when the pause ends.
         if self.hosts[index].is_paused() {
             return Ok(());
         }
         self.schedule_tick(index);
-        self.run.record_and_hash(Some(index), EventKind::Tick, HashedEvent::Tick as u64);
+
+        // The tick goes into the trace, and into the hash that compares two runs.
+        self.run.record_and_hash(Some(index), EventKind::Tick, HashedEvent::Tick.fingerprint());
 
         let host = &mut self.hosts[index];
         if host.bootstrap_node.is_some() {
             return self.call_bootstrap_node(index, Bootstrap::handle_tick);
         }
-        host.campaign_monitor.tick();
+        host.election_checker.tick();
         self.call_node(index, Node::handle_tick)?;
         self.check_no_request_is_overdue(index)
     }
@@ -87,13 +89,17 @@ impl World {
         let Some(pause) = host.pause.take() else { return Ok(()) };
         let process = host.current_process();
 
-        let led_term = host.last_check.led_term;
-        let has_newer_leader = self.hosts.iter().any(|other| other.last_check.led_term > led_term);
+        let own_term = host.last_term_as_leader();
+        let has_newer_leader =
+            self.hosts.iter().any(|other| other.last_term_as_leader() > own_term);
         if pause.was_leader && has_newer_leader {
             self.run.coverage.count_situation(Situation::PausedLeaderReturns);
         }
+        let text = "continues after a pause";
+        self.run.record_text(Some(index), text, HashedEvent::Resume.fingerprint());
+
+        // The pause is an excuse for reads that have failed until now.
         self.stability.mark_unstable_until(self.run.now_us);
-        self.run.record_text(Some(index), "continues after a pause", HashedEvent::Resume as u64);
 
         for event in pause.postponed_events {
             self.handle_event(event)?;
@@ -146,19 +152,19 @@ impl World {
         receiver: HostIndex,
         envelope: Envelope,
     ) -> Result<(), Violation> {
-        self.mark_message_coverage(&envelope);
+        self.count_rare_message(&envelope);
 
         // Later checks of acknowledgements and elections depend on what the node has received.
         let host = &mut self.hosts[receiver];
         host.received_entries.record_append(&envelope);
         let node = host.node.as_ref().expect("only a running node receives messages");
-        host.campaign_monitor.record_message(&envelope, node);
+        host.election_checker.record_message(&envelope, node);
 
         self.call_node(receiver, |node, now| node.handle_message(envelope, now))
     }
 
     /// Notes the rare kinds of messages for the coverage report.
-    fn mark_message_coverage(&mut self, envelope: &Envelope) {
+    fn count_rare_message(&mut self, envelope: &Envelope) {
         match &envelope.body {
             Body::Forward { .. } => self.run.coverage.count_situation(Situation::Forwarded),
             Body::Decline { .. } => self.run.coverage.count_situation(Situation::Declined),
@@ -183,13 +189,17 @@ impl World {
             return Ok(());
         }
         if host.is_paused() {
-            host.postpone(Event::ReceiveRequest { host: index, request });
+            host.postpone(Event::ReceiveRequest { node: index, request });
             return Ok(());
         }
 
         let SentRequest { id, request, timeout_ms } = *request;
         let deadline_ms = host.now(self.run.now_us).monotonic_ms + timeout_ms;
-        self.record_with_payload(index, EventKind::Ask { request: id.0 }, id.0);
+        let RequestId(request_number) = id;
+        let fingerprint = request_number;
+        self.record_with_contents(index, EventKind::Ask { request: request_number }, fingerprint);
+
+        // Remember the request for later checks. A read in a stable cluster must not time out.
         let open_request = OpenRequest {
             id,
             deadline_ms,

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use plimsoll::check::history::LogPosition;
 use plimsoll::kv::LogEntry;
 use plimsoll::raft::{AppliedCommand, ClusterId, Identity, Recovery, force_new_cluster};
-use plimsoll::storage::{MemDisk, Storage, StorageError};
+use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 
 use super::{Host, HostIndex, Injection, NORMAL_ENTRY_TYPE, World};
 use crate::coverage::Situation;
@@ -28,12 +28,12 @@ const RESTART_DELAY_MAX_US: u64 = 1_000_000;
 impl World {
     /// Destroys the disks of all nodes but one, either now or during the next election.
     pub(super) fn inject_majority_loss(&mut self, fault: Fault) -> Result<Injection, Violation> {
-        let waits_for_election = fault.amount > 0;
-        if !waits_for_election {
-            return self.lose_majority(fault.node, fault.crash_seed());
+        if !fault.waits_for_election() {
+            return self.lose_majority_and_recover(fault.node, fault.crash_seed());
         }
 
-        // Crash the leader to cause an election. Only one fault can wait for that election.
+        // Test that the recovery keeps a term which is not in the log yet: crash the leader now,
+        // and destroy the disks during the next election. Only one such fault can wait at a time.
         let Some(leader) = self.hosts.leader() else { return Ok(Injection::Skipped) };
         if self.pending_majority_loss.is_some() {
             return Ok(Injection::Skipped);
@@ -51,20 +51,20 @@ impl World {
         let Some(fault) = self.pending_majority_loss else { return Ok(()) };
 
         // Keep waiting until the node that will keep its disk is in the middle of an election.
-        let can_survive = |host: &&Host| {
-            has_saved_term_newer_than_log(host) && self.has_all_committed_entries(host)
-        };
+        let can_survive =
+            |host: &&Host| is_in_election(host) && self.has_all_committed_entries(host);
         let Some(survivor) = self.hosts.iter().find(can_survive) else { return Ok(()) };
 
         self.pending_majority_loss = None;
-        if self.lose_majority(survivor.index, fault.crash_seed())? == Injection::Done {
+        let injection = self.lose_majority_and_recover(survivor.index, fault.crash_seed())?;
+        if injection == Injection::Done {
             self.run.coverage.count_situation(Situation::RecoveredInNewerTerm);
         }
         Ok(())
     }
 
     /// Destroys the disks of all nodes but one, and recovers the cluster from the remaining disk.
-    fn lose_majority(
+    fn lose_majority_and_recover(
         &mut self,
         preferred_survivor: HostIndex,
         seed: u64,
@@ -72,18 +72,20 @@ impl World {
         let Some(survivor) = self.find_survivor(preferred_survivor) else {
             return Ok(Injection::Skipped);
         };
-        let recovered_commands = self.predict_recovered_commands(survivor);
+
+        // The recovery applies the rest of the survivor's log, and the checks need the results.
+        let recovered_commands = self.preview_unapplied_commands(survivor);
         self.stop_all_and_wipe_disks_except(survivor)?;
 
         // The new cluster has a new id and epoch, so that old versions and sessions are invalid.
         let mut rng = Rng::new(seed);
         self.cluster = ClusterId(rng.next());
         let epoch = rng.next();
-        let first_log_index = self.recover_cluster_on_disk(survivor, epoch)?;
-        self.announce_recovery(first_log_index, epoch, &recovered_commands)?;
+        let first_snapshot = self.recover_cluster_on_disk(survivor, epoch)?;
+        self.update_checks_after_recovery(first_snapshot.index, epoch, &recovered_commands)?;
 
         // Start all nodes. The operator adds those with empty disks to the new cluster.
-        self.operator.start_reconciling();
+        self.operator.start_maintenance();
         for index in self.hosts.indexes() {
             if self.hosts[index].should_be_member {
                 self.schedule_start(index, rng.between(1, RESTART_DELAY_MAX_US));
@@ -112,15 +114,17 @@ impl World {
         let is_synced = host.durable.last_index >= commit_index;
 
         // Waiting disk operations could still replace entries.
-        let is_disk_idle = host.disk_queue.waiting.is_empty() && host.disk_queue.unsynced.is_none();
+        let is_disk_idle =
+            host.disk_queue.waiting.is_empty() && host.disk_queue.unsynced_batch.is_none();
         host.should_be_member && is_in_log && is_synced && is_disk_idle
     }
 
     /// Returns the commands in a node's log that no node has applied yet, with their results.
     ///
     /// The recovery will apply these commands, and the checks need to know the results.
-    fn predict_recovered_commands(&self, survivor: HostIndex) -> Vec<AppliedCommand> {
-        let node = self.hosts[survivor].node().expect("the survivor is running");
+    fn preview_unapplied_commands(&self, host: HostIndex) -> Vec<AppliedCommand> {
+        // Apply the rest of the log to a copy of the state machine, to learn the results.
+        let node = self.hosts[host].node().expect("the node is running");
         let mut machine_copy = node.machine().clone();
         let mut new_commands = Vec::new();
         for index in node.applied() + 1..=node.log().last_index() {
@@ -135,10 +139,11 @@ impl World {
             let outcome = machine_copy.apply(index, stamp, &command);
             let log_time = machine_copy.log_time();
             let term = entry.term;
-            let applied = AppliedCommand { index, term, log_time, origin: None, command, outcome };
+            let origin = None; // No request waits for the result.
+            let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
 
-            // Skip commands that another node has already applied.
-            if self.checker.machines.is_new(&applied) {
+            let is_first_to_apply = self.checker.machines.is_new(&applied);
+            if is_first_to_apply {
                 new_commands.push(applied);
             }
         }
@@ -153,6 +158,8 @@ impl World {
             // A node that was already down may have a scheduled restart.
             let host = &mut self.hosts[index];
             host.cancel_scheduled_events();
+
+            // Forget pending removals, which concern the old cluster.
             host.removed_at_us = None;
             if index != survivor {
                 host.replace_disk();
@@ -162,12 +169,12 @@ impl World {
     }
 
     /// Makes a stopped node the only member of a new cluster, like the command `plimsoll recover`.
-    /// Returns the log index at which the new cluster begins.
+    /// Returns the metadata of the snapshot with which the new cluster begins.
     fn recover_cluster_on_disk(
         &mut self,
         survivor: HostIndex,
         new_epoch: u64,
-    ) -> Result<u64, Violation> {
+    ) -> Result<SnapshotMeta, Violation> {
         let host = &mut self.hosts[survivor];
         let disk = host.disk.take().expect("a stopped host has its disk");
         let (mut storage, recovered) =
@@ -182,7 +189,8 @@ impl World {
         host.disk = Some(storage.into_disk());
 
         // A node must never return to an earlier term, because it could vote twice in a term.
-        let term = recovery.batch.hard_state.map_or(0, |hard_state| hard_state.term);
+        let term_and_vote = recovery.batch.hard_state;
+        let term = term_and_vote.map_or(0, |saved| saved.term);
         if term < host.durable.term {
             return Err(term_was_forgotten(host.durable.term, term));
         }
@@ -193,22 +201,23 @@ impl World {
         host.durable.record_batch(&recovery.batch);
         host.durable.record_snapshot(snapshot_meta);
         host.last_check = LastCheck::default();
-        let first_log_index = snapshot_meta.index;
-        Ok(first_log_index)
+        Ok(snapshot_meta)
     }
 
-    /// Reports to the checkers and the simulated clients that a new cluster has replaced the old.
-    fn announce_recovery(
+    /// Checks the recovered commands, and moves the checkers and the clients to the new cluster.
+    fn update_checks_after_recovery(
         &mut self,
         first_log_index: u64,
         epoch: u64,
         recovered_commands: &[AppliedCommand],
     ) -> Result<(), Violation> {
-        // The commands that the recovery has applied may have expired keys.
+        // Check that the commands which the recovery has applied expire keys at the right time.
         for applied in recovered_commands {
             let conditions = self.expiry_conditions(applied);
             self.checker.expiry.check_applied(applied, conditions)?;
         }
+
+        // The new cluster continues from the log time (the timestamp of the last command).
         let log_time = match recovered_commands.last() {
             Some(last_command) => last_command.log_time,
             None => self.checker.machines.log_time(),
@@ -228,7 +237,8 @@ impl World {
 }
 
 /// Returns true if a node has saved a newer term than the term of its last log entry.
-fn has_saved_term_newer_than_log(host: &Host) -> bool {
+fn is_in_election(host: &Host) -> bool {
+    // A node saves a new term during the election, before the winner appends an entry in that term.
     let Some(node) = host.node() else { return false };
     let last_entry_term = node.log().term_at(node.log().last_index());
     last_entry_term.is_some_and(|term| term < host.durable.term)

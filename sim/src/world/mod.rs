@@ -82,7 +82,9 @@ use events::{Event, HostIndex, ProcessEvent, ProcessId, SentRequest};
 use expiry::ClockErrors;
 use host::Hosts;
 use operator::{OPERATOR_INTERVAL_US, Operator};
+use run::fault_free_seed;
 use stability::Stability;
+use workload::Order::{Ask as SendRequest, Wake as SetTimer};
 
 /// Length of a time slot in microseconds. At most one fault begins in each slot.
 pub(crate) const SLOT_US: u64 = 100_000;
@@ -108,7 +110,7 @@ pub struct World {
     last_request_id: u64,
     workload: Box<dyn Workload>,
     /// Requests and timers of the simulated clients that are not in the event queue yet.
-    workload_actions: Vec<Order>,
+    workload_orders: Vec<Order>,
     operator: Operator,
     checker: Checker,
     /// Invariants that the user has added with [`World::add_invariant`].
@@ -135,7 +137,7 @@ impl World {
     ) -> Result<Self, Violation> {
         // Spare hosts stay idle until a new node joins the cluster.
         let host_count = u8::try_from(plan.nodes + plan.spares).expect("a world has few hosts");
-        let Plan { natural: seed, .. } = plan;
+        let seed = fault_free_seed(&plan);
         let mut world = Self {
             run: Run::new(plan, fault_source, print_filter),
             queue: Queue::default(),
@@ -145,7 +147,7 @@ impl World {
             joint_configuration_count: 0,
             last_request_id: 0,
             workload,
-            workload_actions: Vec::new(),
+            workload_orders: Vec::new(),
             operator: Operator::default(),
             checker: Checker::default(),
             custom_invariants: Vec::new(),
@@ -155,7 +157,7 @@ impl World {
         };
         world.schedule_first_events();
         world.call_workload(|workload, context| workload.start(context));
-        world.schedule_workload_actions();
+        world.schedule_workload_orders();
         Ok(world)
     }
 
@@ -166,19 +168,20 @@ impl World {
 
     fn schedule_first_events(&mut self) {
         if self.bootstrap_node_count() == 0 {
-            self.create_existing_cluster();
+            self.create_bootstrapped_cluster();
         } else {
             self.schedule_bootstrap_nodes();
         }
-        self.schedule_after(SLOT_US, Event::FaultSlot);
+        self.schedule_after(SLOT_US, Event::MaybeInjectFault);
         self.schedule_after(OPERATOR_INTERVAL_US, Event::RunOperator);
         self.schedule_after(self.run.plan.duration_ms * 1_000, Event::Heal);
     }
 
     /// Writes the first snapshot of the cluster to each member's disk, and schedules the starts.
-    fn create_existing_cluster(&mut self) {
+    fn create_bootstrapped_cluster(&mut self) {
         let member_count = self.initial_member_count();
         let members: Vec<_> = self.hosts.iter().take(member_count).map(Host::member).collect();
+        // The epoch tells a cluster from its recovered successors. Any random number will do.
         let epoch = mix(self.cluster.0);
         let snapshot = first_snapshot(self.cluster, epoch, UnixMillis(WALL_START_MS), &members);
 
@@ -213,7 +216,7 @@ impl World {
         let Some(event) = self.run.next_event(&mut self.queue) else { return Ok(false) };
         self.handle_event(event)?;
         self.inject_pending_majority_loss()?;
-        self.schedule_workload_actions();
+        self.schedule_workload_orders();
         self.check_custom_invariants()?;
 
         let has_more_steps = !self.run.is_over;
@@ -224,12 +227,13 @@ impl World {
         match event {
             Event::Process(process, event) => self.handle_process_event(process, event)?,
             Event::Deliver(packet) => self.deliver(packet)?,
-            Event::ReceiveRequest { host, request } => self.receive_request(host, request)?,
+            Event::ReceiveRequest { node, request } => self.receive_request(node, request)?,
             Event::WorkloadTimer { token } => {
                 self.call_workload(|workload, context| workload.wake(token, context));
             }
-            Event::FaultSlot => self.begin_fault_slot()?,
+            Event::MaybeInjectFault => self.maybe_inject_fault()?,
             Event::EndFault(fault) => self.end_fault(fault),
+            // The operator is a simulated administrator who replaces disks and changes members.
             Event::RunOperator => self.run_operator()?,
             Event::Heal => self.heal()?,
             Event::ExpectLeader => self.expect_leader()?,
@@ -292,23 +296,27 @@ impl World {
             nodes: &*self.hosts,
             choices: &mut self.run.choices,
             coverage: &mut self.run.coverage,
-            orders: &mut self.workload_actions,
+            // The clients add their new requests and timers to this list.
+            orders: &mut self.workload_orders,
+            // Requests are numbered in sequence, so their count is also the last id.
             requests: &mut self.last_request_id,
         };
         call(self.workload.as_mut(), &mut context);
     }
 
     /// Moves the new requests and timers of the simulated clients into the event queue.
-    fn schedule_workload_actions(&mut self) {
-        for action in self.workload_actions.drain(..) {
-            match action {
-                Order::Wake { at_us, token } => {
+    fn schedule_workload_orders(&mut self) {
+        // An order of a simulated client either sets a timer or sends a request.
+        for order in self.workload_orders.drain(..) {
+            match order {
+                SetTimer { at_us, token } => {
                     self.queue.push(at_us, Event::WorkloadTimer { token });
                 }
-                Order::Ask { node, id, request, patience_ms: timeout_ms } => {
-                    let request = Box::new(SentRequest { id, request, timeout_ms });
+                // The client's patience is the timeout of its request.
+                SendRequest { node, id, request, patience_ms } => {
+                    let request = Box::new(SentRequest { id, request, timeout_ms: patience_ms });
                     let arrival_us = self.run.now_us + CLIENT_DELAY_US;
-                    self.queue.push(arrival_us, Event::ReceiveRequest { host: node, request });
+                    self.queue.push(arrival_us, Event::ReceiveRequest { node, request });
                 }
             }
         }
@@ -319,17 +327,17 @@ impl World {
         let mut invariants = std::mem::take(&mut self.custom_invariants);
         let result = invariants.iter_mut().try_for_each(|invariant| {
             let Err(details) = invariant.check(self) else { return Ok(()) };
-            let violation = invariant.promise().broken_in(invariant.location(), details);
-            Err(violation)
+            let name_and_description = invariant.promise();
+            Err(name_and_description.broken_in(invariant.location(), details))
         });
         self.custom_invariants = invariants;
         result
     }
 
     /// Records an event whose line in the trace includes the text of a request or a command.
-    fn record_with_payload(&mut self, index: HostIndex, event: EventKind, hash_input: u64) {
+    fn record_with_contents(&mut self, index: HostIndex, event: EventKind, fingerprint: u64) {
         let describe = |payload| describe_payload(self.workload.as_ref(), &self.hosts, payload);
-        self.run.record_with_contents(index, event, hash_input, describe);
+        self.run.record_with_contents(index, event, fingerprint, describe);
     }
 }
 
@@ -384,4 +392,11 @@ pub(crate) enum HashedEvent {
     Resume = 4,
     Repair = 5,
     ReplicaStop = 7,
+}
+
+impl HashedEvent {
+    /// Returns the value that the event adds to the hash that compares two runs.
+    const fn fingerprint(self) -> u64 {
+        self as u64
+    }
 }

@@ -18,8 +18,13 @@ use crate::faults::{Fault, FaultKind};
 const NODES_MAX: usize = 8;
 /// Set of all nodes, with one bit for each node.
 const ALL_NODES: u64 = (1 << NODES_MAX) - 1;
+/// Empty set of links.
+pub(super) const NO_LINKS: u64 = 0;
 /// Maximum number of messages that wait on a clogged link. Further messages are lost.
 const CLOGGED_MESSAGES_MAX: usize = 4_096;
+
+/// Simulated time at which a message arrives, in microseconds.
+type ArrivalUs = u64;
 
 /// Message on the network.
 #[derive(Clone, Debug)]
@@ -144,7 +149,7 @@ impl<M> Network<M> {
         now_us: u64,
         latency_us: u64,
         fault: Option<Fault>,
-    ) -> Vec<(u64, M)>
+    ) -> Vec<(ArrivalUs, M)>
     where
         M: Clone,
     {
@@ -153,17 +158,18 @@ impl<M> Network<M> {
             return vec![(link.arrival_in_order_us(now_us, latency_us), message)];
         };
 
-        // A delayed message or copy may arrive after messages that were sent later.
-        let delayed_arrival_us =
-            link.arrival_out_of_order_us(now_us, latency_us + fault.delay_us());
-        match fault.kind {
-            FaultKind::Drop => Vec::new(),
-            FaultKind::Duplicate => {
-                let normal_arrival_us = link.arrival_in_order_us(now_us, latency_us);
-                vec![(normal_arrival_us, message.clone()), (delayed_arrival_us, message)]
-            }
-            _reorder => vec![(delayed_arrival_us, message)],
+        if fault.kind == FaultKind::Drop {
+            return Vec::new();
         }
+
+        // The message is delayed, and may arrive after messages that were sent later.
+        let late_arrival_us = link.arrival_out_of_order_us(now_us, latency_us + fault.delay_us());
+        if fault.kind == FaultKind::Duplicate {
+            // Another copy arrives on time.
+            let normal_arrival_us = link.arrival_in_order_us(now_us, latency_us);
+            return vec![(normal_arrival_us, message.clone()), (late_arrival_us, message)];
+        }
+        vec![(late_arrival_us, message)]
     }
 
     /// Begins a fault that makes links lose, keep or delay their messages.
@@ -240,12 +246,13 @@ pub const fn link(from: u8, to: u8) -> u64 {
 /// nodes, with one bit for each node.
 #[must_use]
 pub const fn links_between(senders: u64, receivers: u64) -> u64 {
-    // The result has one byte for each sender. That byte is the bit set of its receivers.
-    let mut links = 0;
+    // The result is a bit matrix. Each sender has a row of `NODES_MAX` bits, one for each receiver.
+    let row = receivers & ALL_NODES;
+    let mut links = NO_LINKS;
     let mut sender = 0;
     while sender < NODES_MAX {
         if has_bit(senders, sender) {
-            links |= (receivers & ALL_NODES) << (sender * NODES_MAX);
+            links |= row << (sender * NODES_MAX);
         }
         sender += 1;
     }

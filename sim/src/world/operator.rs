@@ -37,14 +37,14 @@ pub(super) struct Operator {
     open_requests: BTreeSet<RequestId>,
     /// Number of membership changes requested so far.
     change_count: u32,
-    /// True if the operator regularly compares the actual membership with the desired one.
-    is_reconciling: bool,
+    /// True if the operator regularly replaces damaged disks and adjusts the membership.
+    has_started_maintenance: bool,
 }
 
 impl Operator {
-    /// Makes the simulated operator adjust the membership regularly from now on.
-    pub const fn start_reconciling(&mut self) {
-        self.is_reconciling = true;
+    /// Makes the simulated operator replace damaged disks and adjust the membership from now on.
+    pub const fn start_maintenance(&mut self) {
+        self.has_started_maintenance = true;
     }
 
     /// Returns true if an open request comes from the operator, and not from a client.
@@ -72,12 +72,16 @@ impl World {
         if self.run.is_over {
             return Ok(());
         }
+
+        // The operator is a simulated administrator who looks after the cluster at intervals.
         self.schedule_after(OPERATOR_INTERVAL_US, Event::RunOperator);
         self.resolve_bootstrap_conflicts()?;
-        if self.operator.is_reconciling {
+
+        // Maintenance starts with the first fault that damages a disk or changes the members.
+        if self.operator.has_started_maintenance {
             self.replace_damaged_disks();
             self.stop_removed_nodes()?;
-            self.reconcile_membership();
+            self.request_next_change();
         }
         Ok(())
     }
@@ -119,7 +123,7 @@ impl World {
     }
 
     /// Requests the next change if the membership differs from the desired one.
-    fn reconcile_membership(&mut self) {
+    fn request_next_change(&mut self) {
         let Some(leader) = self.hosts.leader() else { return };
         let status = self.hosts[leader].node().expect("the leader is running").status();
 
@@ -150,7 +154,8 @@ impl World {
         let to_promote = learners.iter().copied().find(|id| desired_ids.contains(id) && is_up(*id));
         let to_remove = members.iter().copied().find(|id| !desired_ids.contains(id));
         match (to_promote, to_remove) {
-            // Do both at once, unless the only voter could not hand over its leadership first.
+            // Promote and remove in one change. A sole voter needs two changes, because it can
+            // hand over its leadership only after the promotion.
             (Some(learner), Some(member)) if voters.len() > 1 => {
                 vec![MemberChange::Promote(learner), MemberChange::Remove(member)]
             }
@@ -175,10 +180,10 @@ impl World {
 
         // Send the request to a random running node.
         self.operator.change_count += 1;
-        let operation =
-            Subject::Operation { client: OPERATOR_CLIENT_ID, n: self.operator.change_count };
+        let n = self.operator.change_count;
+        let mut rng = self.run.rng_for(Subject::Operation { client: OPERATOR_CLIENT_ID, n });
         let running: Vec<_> = self.hosts.indexes().filter(|i| self.hosts[*i].is_up()).collect();
-        let receiver = self.run.rng_for(operation).pick(&running);
+        let receiver = rng.pick(&running);
         self.send_operator_request(receiver, Request::Change(changes));
     }
 
@@ -197,7 +202,7 @@ impl World {
 
         self.hosts[index].should_be_member = true;
         self.start_on_new_disk(index, SHORTEST_DELAY_US);
-        self.operator.start_reconciling();
+        self.operator.start_maintenance();
         Injection::Done
     }
 
@@ -205,6 +210,7 @@ impl World {
     ///
     /// Does nothing during the bootstrap, or if too few members would remain.
     pub(super) fn remove_member(&mut self, index: HostIndex) -> Injection {
+        // A removal is one of the injected faults. Skip the fault if the cluster cannot afford it.
         if self.desired_members().count() <= MEMBERS_MIN || self.is_bootstrapping() {
             return Injection::Skipped;
         }
@@ -213,10 +219,10 @@ impl World {
             return Injection::Skipped;
         }
 
-        // The operator requests the removal in its next round.
+        // The operator (a simulated administrator) requests the removal in its next maintenance.
         host.should_be_member = false;
         host.removed_at_us = Some(self.run.now_us);
-        self.operator.start_reconciling();
+        self.operator.start_maintenance();
         Injection::Done
     }
 
@@ -235,6 +241,6 @@ impl World {
         let id = RequestId(self.last_request_id);
         self.operator.open_requests.insert(id);
         let request = Box::new(SentRequest { id, request, timeout_ms: REQUEST_TIMEOUT_MS });
-        self.schedule_after(SHORTEST_DELAY_US, Event::ReceiveRequest { host: receiver, request });
+        self.schedule_after(SHORTEST_DELAY_US, Event::ReceiveRequest { node: receiver, request });
     }
 }

@@ -1,15 +1,16 @@
 //! Processes a simulated node's outputs: disk writes, messages, applied commands and responses.
 
-use plimsoll::raft::{AppliedCommand, Node, Response, StateChange};
+use plimsoll::raft::{AppliedCommand, Node, RequestId, Response, StateChange};
 
 use super::network::Packet;
 use super::random_faults::draw_message_fault;
 use super::{Event, HostIndex, World, host_of};
-use crate::choices::Subject;
-use crate::coverage::Situation;
+use crate::choices::Subject as ChoiceId;
+use crate::coverage::Situation::{self, ExpiredUnderOther as ExpiredUnderLaterLeader};
 use crate::faults::Fault;
 use crate::invariants::Violation;
 use crate::rng::mix;
+use crate::trace::EventKind::Troubled as MessageFaultEvent;
 use crate::trace::{EventKind, RaftMessage};
 
 /// Multiplies the rates of network faults for bootstrap messages, which are rare.
@@ -56,28 +57,29 @@ impl World {
     /// Checks a change of a node's state machine, and reports it to the simulated clients.
     fn handle_state_change(
         &mut self,
-        index: HostIndex,
+        host: HostIndex,
         change: &StateChange,
     ) -> Result<(), Violation> {
         let mut is_first_to_apply = false;
         match change {
-            StateChange::Installed { index: log_index } => {
+            StateChange::Installed { index } => {
                 self.run.coverage.count_situation(Situation::SnapshotInstalled);
-                let event = EventKind::Install { index: *log_index };
-                self.run.record_and_hash(Some(index), event, *log_index);
+                self.run.record_and_hash(Some(host), EventKind::Install { index: *index }, *index);
             }
             StateChange::Applied(applied) => {
                 let event = EventKind::Apply { index: applied.index, term: applied.term };
-                self.record_with_payload(index, event, applied.index);
+                self.record_with_contents(host, event, applied.index);
                 // Check each command only once, on the first node that applies it.
                 is_first_to_apply = self.checker.machines.is_new(applied);
                 if is_first_to_apply {
-                    self.check_new_command(index, applied)?;
+                    self.check_new_command(host, applied)?;
                 }
             }
         }
+
+        // Report the change to the simulated clients.
         self.call_workload(|workload, context| {
-            workload.progress(index, change, is_first_to_apply, context);
+            workload.progress(host, change, is_first_to_apply, context);
         });
         Ok(())
     }
@@ -91,12 +93,13 @@ impl World {
         let node = self.hosts[index].node().expect("only a running node applies commands");
         self.checker.machines.check_applied(applied, node.machine().epoch())?;
 
-        // Check that the command expires keys neither too early nor too late.
+        // Check that the command expires keys neither too early nor too late. The check also
+        // reports the rare case that a key expires under a later leader than the one that wrote it.
         let conditions = self.expiry_conditions(applied);
-        let has_expired_under_other_leader =
+        let has_expired_under_later_leader =
             self.checker.expiry.check_applied(applied, conditions)?;
-        if has_expired_under_other_leader {
-            self.run.coverage.count_situation(Situation::ExpiredUnderOther);
+        if has_expired_under_later_leader {
+            self.run.coverage.count_situation(ExpiredUnderLaterLeader);
         }
         Ok(())
     }
@@ -106,7 +109,7 @@ impl World {
         let open_requests = &mut self.hosts[index].open_requests;
         let Some(request) = open_requests.remove(&response.request) else { return Ok(()) };
         if let Err(failure) = &response.result {
-            self.check_failed_request(index, failure, &request)?;
+            self.check_read_may_fail(index, failure, &request)?;
         }
 
         let outcome = match &response.result {
@@ -114,8 +117,7 @@ impl World {
             Err(failure) => failure.outcome.as_str(),
         };
         let event = EventKind::Answer { request: request.id.0, how: outcome };
-        let hash_input = request.id.0 ^ outcome.len() as u64;
-        self.run.record_and_hash(Some(index), event, hash_input);
+        self.run.record_and_hash(Some(index), event, response_fingerprint(request.id, outcome));
 
         // Replace the node's local request id with the sender's id.
         let response = Response { request: request.id, ..response };
@@ -133,14 +135,18 @@ impl World {
         if !self.hosts.indexes().contains(&to) {
             return;
         }
-        let message_id =
-            Subject::Message { from, to, n: self.network.next_message_number(from, to) };
+
+        // The id of the message seeds the random choices of its delay and its fault.
+        let sequence_number = self.network.next_message_number(from, to);
+        let message_id = ChoiceId::Message { from, to, n: sequence_number };
 
         // A cut link loses the message. A clogged link keeps it until the fault ends.
         let summary = RaftMessage::from_packet(&packet);
         let is_cut = self.network.is_cut(from, to);
         let event = if is_cut { EventKind::SendLost(summary) } else { EventKind::Send(summary) };
-        self.run.record_and_hash(Some(from), event, mix(summary.fingerprint()));
+        // Scramble the fingerprint, so that sending and receiving add different values to the hash.
+        let send_fingerprint = mix(summary.fingerprint());
+        self.run.record_and_hash(Some(from), event, send_fingerprint);
         if is_cut {
             return;
         }
@@ -159,7 +165,7 @@ impl World {
     fn choose_message_fault(
         &mut self,
         from: HostIndex,
-        message_id: Subject,
+        message_id: ChoiceId,
         packet: &Packet,
     ) -> Option<Fault> {
         if self.run.is_healed {
@@ -173,8 +179,14 @@ impl World {
 
         self.stability.message_faults += 1;
         self.run.coverage.count_fault(fault.kind);
-        let fault_event = EventKind::Troubled(RaftMessage::from_packet(packet), fault);
+        let fault_event = MessageFaultEvent(RaftMessage::from_packet(packet), fault);
         self.run.record_and_hash(Some(from), fault_event, fault.kind as u64);
         Some(fault)
     }
+}
+
+/// Combines a request's id and outcome into one number, for the hash that compares two runs.
+const fn response_fingerprint(request: RequestId, outcome: &str) -> u64 {
+    // The length of the text is a cheap stand-in for a hash of the text.
+    request.0 ^ outcome.len() as u64
 }

@@ -5,6 +5,9 @@
 //! of each seed.
 
 use super::network::{link, links_between};
+use crate::faults::FaultKind::{
+    SetBack as RestartFromOldSnapshot, Straggle as MessagesArriveAfterRestart,
+};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
@@ -14,7 +17,7 @@ const SLOT_FAULT_KINDS: &[FaultKind] = &[
     FaultKind::Corruption,
     FaultKind::Misdirection,
     FaultKind::LostDisk,
-    FaultKind::SetBack,
+    RestartFromOldSnapshot,
     FaultKind::CrashAll,
     FaultKind::Add,
     FaultKind::Remove,
@@ -30,7 +33,7 @@ const SLOT_FAULT_KINDS: &[FaultKind] = &[
     FaultKind::ClockStep,
     FaultKind::ClockDrift,
     FaultKind::Transfer,
-    FaultKind::Straggle,
+    MessagesArriveAfterRestart,
 ];
 
 /// Probability of one half, per million.
@@ -45,15 +48,22 @@ const ZERO_DRIFT_PER_MILLION: u32 = 200_000;
 const DRIFT_PPM_MAX: u64 = 20_000;
 /// Maximum delay of a crash that the simulator injects into a membership change, in microseconds.
 const JOINT_CRASH_DELAY_MAX_US: u64 = 30_000;
+/// Minimum extra delay of a duplicated or reordered message, in microseconds.
+const MESSAGE_DELAY_MIN_US: u64 = 200;
+/// Maximum extra delay of a duplicated or reordered message, in microseconds.
+const MESSAGE_DELAY_MAX_US: u64 = 400_000;
 
 /// Decides at random whether a message is dropped, duplicated or delayed.
 pub(crate) fn draw_message_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng) -> Option<Fault> {
-    if rng.chance(rates.per_million(FaultKind::Drop) * rate_factor) {
+    // `rate_factor` makes faults more likely for rare kinds of messages.
+    let per_million = |kind| rates.per_million(kind) * rate_factor;
+    if rng.chance(per_million(FaultKind::Drop)) {
         return Some(Fault::new(FaultKind::Drop));
     }
     for kind in [FaultKind::Duplicate, FaultKind::Reorder] {
-        if rng.chance(rates.per_million(kind) * rate_factor) {
-            return Some(Fault::new(kind).with_delay_us(rng.between(200, 400_000)));
+        if rng.chance(per_million(kind)) {
+            let delay_us = rng.between(MESSAGE_DELAY_MIN_US, MESSAGE_DELAY_MAX_US);
+            return Some(Fault::new(kind).with_delay_us(delay_us));
         }
     }
     None
@@ -80,6 +90,7 @@ pub(crate) fn draw_slot_fault(
     leader: Option<u8>,
     rng: &mut Rng,
 ) -> Option<Fault> {
+    // At most one fault begins in each time slot of a run: the first kind whose chance comes up.
     let kind = *SLOT_FAULT_KINDS
         .iter()
         .find(|kind| rng.chance(rates.per_million(**kind) * rate_factor))?;
@@ -93,14 +104,17 @@ pub(crate) fn draw_slot_fault(
     let fault = Fault { node, ..Fault::new(kind) };
 
     Some(match kind {
+        // A partition may be complete, one-way, or leave one node as a bridge between its sides.
         FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge => {
             let duration_ms = rng.pick(&[300, 1_000, 2_000, 4_000]);
             fault.with_links(draw_cut_links(kind, node_count, node, rng)).lasting(duration_ms)
         }
+        // A clogged link holds its messages until the fault ends. A slow link delays each message.
         FaultKind::Clog | FaultKind::SlowLink => {
             let peer = draw_node(node_count, rng);
             let delay_us = rng.between(5_000, 300_000);
             let duration_ms = rng.between(200, 3_000);
+            // The second link is the way back, or leads elsewhere if the leader was picked above.
             let links = link(node, peer) | link(peer, random_node);
             fault.with_links(links).with_delay_us(delay_us).lasting(duration_ms)
         }
@@ -113,36 +127,34 @@ fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
     // `lasting` takes milliseconds: the duration of the fault, or the downtime after a crash.
     match fault.kind {
         FaultKind::Pause => fault.lasting(rng.pick(&[100, 500, 1_500, 4_000])),
-        FaultKind::Straggle => fault.lasting(rng.between(10, 500)),
+        MessagesArriveAfterRestart => fault.lasting(rng.between(10, 500)),
         FaultKind::Crash => {
             let second_crash_delay_us = rng.between(1_000, 400_000);
             let crash = fault.with_crash_seed(rng.next());
             let crash = crash.lasting(rng.pick(&[20, 50, 300, 1_000, 4_000]));
             let is_repeated = rng.chance(REPEATED_CRASH_PER_MILLION);
-            if is_repeated { crash.with_delay_us(second_crash_delay_us) } else { crash }
+            if is_repeated { crash.with_second_crash(second_crash_delay_us) } else { crash }
         }
-        FaultKind::LostDisk | FaultKind::SetBack => {
+        FaultKind::LostDisk | RestartFromOldSnapshot => {
             fault.with_crash_seed(rng.next()).lasting(rng.pick(&[50, 300, 1_000, 4_000]))
         }
         FaultKind::Misdirection => {
-            let target_sector = rng.between(1, 30).cast_signed();
-            let fault = Fault { amount: target_sector, ..fault };
+            let fault = fault.with_wrong_sector(rng.between(1, 30));
             fault.with_crash_seed(rng.next()).lasting(rng.between(100, 1_000))
         }
         FaultKind::CrashAll | FaultKind::Corruption => {
             fault.with_crash_seed(rng.next()).lasting(rng.between(100, 1_500))
         }
         FaultKind::LostMajority => {
-            let waits_for_election = rng.chance(FIFTY_PERCENT);
-            let fault = Fault { amount: i64::from(waits_for_election), ..fault };
+            let fault = fault.with_wait_for_election(rng.chance(FIFTY_PERCENT));
             fault.with_crash_seed(rng.next()).lasting(rng.between(100, 1_500))
         }
         FaultKind::DiskFull => fault.lasting(rng.between(200, 3_000)),
         FaultKind::SlowDisk => {
             fault.with_delay_us(rng.between(5_000, 200_000)).lasting(rng.between(500, 5_000))
         }
-        FaultKind::ClockStep => Fault { amount: draw_clock_jump_ms(rng), ..fault },
-        FaultKind::ClockDrift => Fault { amount: draw_clock_drift_ppm(rng), ..fault },
+        FaultKind::ClockStep => fault.with_amount(draw_clock_jump_ms(rng)),
+        FaultKind::ClockDrift => fault.with_amount(draw_clock_drift_ppm(rng)),
         _ => fault,
     }
 }

@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::disk_faults::draw_disk_fault;
 use super::events::Queue;
+use super::network::NO_LINKS;
 use super::workload::Summary;
 use crate::choices::{Choices, Schedule, Subject};
 use crate::coverage::Coverage;
@@ -90,7 +91,7 @@ impl Run {
     /// Creates the state at the start of a run. Events that match the filter are printed as they
     /// occur.
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
-        let Plan { natural: seed, .. } = plan;
+        let seed = fault_free_seed(&plan);
         let (choices, rates) = match fault_source {
             FaultSource::Drawn(fault_seed, rates) => (Choices::random(seed, fault_seed), rates),
             // A replay injects only the recorded faults, and no random ones.
@@ -102,7 +103,7 @@ impl Run {
             choices,
             now_us: 0,
             steps: 0,
-            slots: 0,
+            slots: 0, // Time slots, in each of which a fault may begin.
             disk_operations: [0; HOSTS_MAX as usize],
             coverage: Coverage::default(),
             trace: Trace::new(print_filter),
@@ -135,20 +136,25 @@ impl Run {
         Schedule { plan: self.plan.clone(), deviations: faults }
     }
 
-    /// Adds an event to the trace, and mixes `hash_input` into the hash that compares two runs.
-    pub fn record_and_hash(&mut self, node: Option<u8>, event: EventKind, hash_input: u64) {
-        self.add_to_hash(hash_input);
+    /// Adds an event to the trace, and mixes `fingerprint` into the hash that compares two runs.
+    pub fn record_and_hash(&mut self, node: Option<u8>, event: EventKind, fingerprint: u64) {
+        self.add_to_hash(fingerprint);
         self.record(node, event);
     }
 
-    /// Adds a text to the trace, and mixes `hash_input` into the hash that compares two runs.
-    pub fn record_text(&mut self, node: Option<u8>, text: &'static str, hash_input: u64) {
-        self.record_and_hash(node, EventKind::Word(text), hash_input);
+    /// Adds a text to the trace, and mixes `fingerprint` into the hash that compares two runs.
+    pub fn record_text(&mut self, node: Option<u8>, text: &'static str, fingerprint: u64) {
+        self.record_and_hash(node, EventKind::Word(text), fingerprint);
+    }
+
+    /// Adds a text about a node to the trace, and leaves the hash of the run unchanged.
+    pub fn record_unhashed_text(&mut self, node: u8, text: &'static str) {
+        self.record(Some(node), EventKind::Word(text));
     }
 
     /// Mixes a value and the current time into the hash that shows whether two runs are identical.
-    pub fn add_to_hash(&mut self, hash_input: u64) {
-        self.hash = mix(self.hash ^ hash_input).wrapping_add(self.now_us);
+    pub fn add_to_hash(&mut self, fingerprint: u64) {
+        self.hash = mix(self.hash ^ fingerprint).wrapping_add(self.now_us);
     }
 
     /// Adds an event to the trace for failure reports.
@@ -156,28 +162,34 @@ impl Run {
     /// The event does not affect the hash that compares two runs, so it should be a direct
     /// consequence of an event that does.
     pub fn record(&mut self, node: Option<u8>, event: EventKind) {
-        let note = Note { step: self.steps, at_us: self.now_us, node, what: event };
-        self.trace.record(note, |_| None);
+        let entry = self.new_trace_entry(node, event);
+        self.trace.record(entry, |_| None);
     }
 
     /// Records and hashes an event that refers to a request or a command.
     ///
-    /// `describe_payload` returns the text of the request or command, which `--trace` prints.
+    /// `describe_contents` returns the text of the request or command, which `--trace` prints.
     pub fn record_with_contents(
         &mut self,
         node: u8,
         event: EventKind,
-        hash_input: u64,
-        describe_payload: impl FnOnce(Payload) -> Option<String>,
+        fingerprint: u64,
+        describe_contents: impl FnOnce(Payload) -> Option<String>,
     ) {
-        self.add_to_hash(hash_input);
-        let note = Note { step: self.steps, at_us: self.now_us, node: Some(node), what: event };
-        self.trace.record(note, describe_payload);
+        // The hash of all events shows whether two runs are identical.
+        self.add_to_hash(fingerprint);
+        let entry = self.new_trace_entry(Some(node), event);
+        self.trace.record(entry, describe_contents);
+    }
+
+    const fn new_trace_entry(&self, node: Option<u8>, event: EventKind) -> Note {
+        Note { step: self.steps, at_us: self.now_us, node, what: event }
     }
 
     /// Adds the end of a network fault or a disk fault to the trace.
     pub fn record_end_of_fault(&mut self, fault: Fault) {
-        // The trace does not distinguish the variants of a partition when they end.
+        // A partition may be one-way, or leave one node as a bridge between its sides. The trace
+        // reports the end of both variants as the end of a partition.
         let kind = match fault.kind {
             FaultKind::OneWay | FaultKind::Bridge => FaultKind::Partition,
             kind => kind,
@@ -185,7 +197,8 @@ impl Run {
         if kind.has_links() {
             self.record(None, EventKind::FaultEnds { kind, links: fault.links() });
         } else {
-            self.record(Some(fault.node), EventKind::FaultEnds { kind, links: 0 });
+            // A disk fault affects one node and no network links.
+            self.record(Some(fault.node), EventKind::FaultEnds { kind, links: NO_LINKS });
         }
     }
 
@@ -226,7 +239,7 @@ impl Run {
     pub fn draw_disk_fault(
         &mut self,
         node: u8,
-        operation: Subject,
+        operation_id: Subject,
         rate_factor: u32,
     ) -> Option<Fault> {
         // The last phase of a run has no faults.
@@ -234,9 +247,11 @@ impl Run {
             return None;
         }
         let fault =
-            self.draw_fault(operation, |rates, rng| draw_disk_fault(rates, rate_factor, rng))?;
+            self.draw_fault(operation_id, |rates, rng| draw_disk_fault(rates, rate_factor, rng))?;
         self.coverage.count_fault(fault.kind);
-        self.record_and_hash(Some(node), EventKind::Fault(fault), fault.crash_seed());
+        self.record(Some(node), EventKind::Fault(fault));
+        // The hash of all events shows whether two runs are identical.
+        self.add_to_hash(fault.crash_seed());
         Some(fault)
     }
 
@@ -245,4 +260,9 @@ impl Run {
         let operation = self.next_disk_operation(node);
         self.draw_disk_fault(node, operation, rate_factor)
     }
+}
+
+/// Returns the seed of all random choices except faults, such as message delays and keys.
+pub(super) const fn fault_free_seed(plan: &Plan) -> u64 {
+    plan.natural
 }

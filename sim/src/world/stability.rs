@@ -67,15 +67,19 @@ impl World {
     }
 
     /// Returns a violation if a read has timed out although the cluster was stable all the time.
-    pub(super) fn check_failed_request(
+    pub(super) fn check_read_may_fail(
         &self,
         index: HostIndex,
         failure: &Failure,
         request: &OpenRequest,
     ) -> Result<(), Violation> {
-        let has_timed_out =
+        // Only a read that arrived in a stable cluster must be served.
+        if !request.is_read_in_stable_cluster {
+            return Ok(());
+        }
+        let was_unavailable =
             matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
-        if !request.is_read_in_stable_cluster || !has_timed_out {
+        if !was_unavailable {
             return Ok(());
         }
 

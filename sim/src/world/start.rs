@@ -10,11 +10,13 @@ use super::disk_faults::{RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after
 use super::host::DiskQueue;
 use super::{HashedEvent, HostIndex, ProcessEvent, World};
 use crate::choices::Subject;
-use crate::coverage::Situation;
+use crate::coverage::Situation::{
+    self, DamageRefused as StartRefusedOnDamagedDisk, StartedFromBoth as StartedFromSnapshotAndLog,
+};
 use crate::faults::Fault;
 use crate::invariants::{
-    CampaignMonitor, DurableState, LastCheck, Violation, damage_was_opened, disk_does_not_open,
-    does_not_open,
+    CampaignMonitor, LastCheck, Violation, damage_was_opened as undetected_damage,
+    disk_does_not_open, does_not_open as start_violation,
 };
 use crate::names::NodeName;
 use crate::trace::EventKind;
@@ -44,8 +46,10 @@ impl World {
         // Open a copy, because a failed open does not return the disk.
         match Storage::open(disk.clone(), self.run.plan.storage_options()) {
             Err(error) => self.handle_failed_open(index, disk, &error, fault),
+            // The storage must refuse to open a damaged disk.
             Ok(_) if self.hosts[index].disk_faults.is_damaged => {
-                Err(damage_was_opened(index, "a synced sector"))
+                let damaged_part = "a synced sector";
+                Err(undetected_damage(index, damaged_part))
             }
             Ok((mut storage, recovered)) => {
                 // Disarm a power failure that the open has not reached.
@@ -84,9 +88,9 @@ impl World {
         // Without an injected fault, the open may fail only if the disk is damaged or full.
         host.disk = Some(disk);
         if host.disk_faults.is_damaged {
-            self.run.coverage.count_situation(Situation::DamageRefused);
+            self.run.coverage.count_situation(StartRefusedOnDamagedDisk);
             let text = "refuses to start, because its disk is damaged";
-            self.run.record_text(Some(index), text, HashedEvent::DamagedDisk as u64);
+            self.run.record_text(Some(index), text, HashedEvent::DamagedDisk.fingerprint());
             Ok(())
         } else if host.disk_faults.is_full {
             self.retry_start(index);
@@ -103,7 +107,7 @@ impl World {
         }
         self.schedule_start(index, RETRY_DELAY_US);
         let event = EventKind::Detail("cannot start, because its disk fails or is full");
-        self.run.record_and_hash(Some(index), event, HashedEvent::FailedStart as u64);
+        self.run.record_and_hash(Some(index), event, HashedEvent::FailedStart.fingerprint());
     }
 
     /// Continues the start of a node after its storage has been opened.
@@ -114,9 +118,7 @@ impl World {
         recovered: Recovered,
     ) -> Result<(), Violation> {
         // The disk must still contain everything that the node had synced.
-        let host = &mut self.hosts[index];
-        host.durable.check_recovered(index, &recovered, None)?;
-        host.durable = DurableState::from_recovered(&recovered);
+        self.hosts[index].accept_recovered_state(&recovered)?;
 
         // A node without a cluster must bootstrap one first.
         let mut identity = self.recover_identity(index, &recovered)?;
@@ -127,7 +129,8 @@ impl World {
             self.finish_bootstrap(index, cluster)?;
         }
 
-        // Count this start on disk, so that request ids differ from those of earlier processes.
+        // Increment the start counter on disk, so that request ids differ from those of earlier
+        // processes.
         identity.start += 1;
         if storage.save_identity(&identity.encode()).is_err() {
             self.hosts[index].disk = Some(storage.into_disk());
@@ -147,7 +150,7 @@ impl World {
         match &recovered.identity {
             Some(bytes) => Identity::decode(bytes.clone()).map_err(|error| {
                 let name = NodeName(index);
-                does_not_open(&format!("the identity on the disk of {name} is damaged: {error}"))
+                start_violation(&format!("the identity on the disk of {name} is damaged: {error}"))
             }),
             None if host.should_bootstrap => Ok(Identity::new(host.id)),
             // Any other node with an empty disk joins the existing cluster.
@@ -166,7 +169,7 @@ impl World {
         let last_log_index = recovered.entries.last().map_or(0, |entry| entry.index);
         let has_snapshot = recovered.snapshot.as_ref().is_some_and(|(meta, _)| meta.index > 0);
         if last_log_index > 0 && has_snapshot {
-            self.run.coverage.count_situation(Situation::StartedFromBoth);
+            self.run.coverage.count_situation(StartedFromSnapshotAndLog);
         }
 
         // Each process gets its own seed, for example for its election timeouts.
@@ -175,24 +178,27 @@ impl World {
         host.cancel_scheduled_events();
         let seed = self.run.rng_for(Subject::Start { node: index, n: host.start_count }).next();
         let now = host.now(self.run.now_us);
-        let node = Node::new(identity, self.run.plan.options(), recovered, seed, now)
-            .map_err(|why| does_not_open(&format!("{} does not start: {why}", NodeName(index))))?;
+        let node =
+            Node::new(identity, self.run.plan.options(), recovered, seed, now).map_err(|why| {
+                start_violation(&format!("{} does not start: {why}", NodeName(index)))
+            })?;
         host.node = Some(node);
         host.storage = Some(storage);
 
         // Forget the state of the previous process.
         host.disk_queue = DiskQueue::default();
         host.last_check = LastCheck::default();
-        host.campaign_monitor = CampaignMonitor::default();
+        host.election_checker = CampaignMonitor::default();
         self.schedule_tick(index);
         self.stability.mark_unstable_until(self.run.now_us);
 
-        let is_first_start_on_disk = identity.start == 1;
-        if is_first_start_on_disk && self.hosts[index].has_replacement_disk() {
-            self.run.record(Some(index), EventKind::Word("has a new, empty disk"));
+        let starts_on_this_disk = identity.start;
+        if starts_on_this_disk == 1 && self.hosts[index].has_replacement_disk() {
+            self.run.record_unhashed_text(index, "has a new, empty disk");
         }
-        let event = EventKind::Start { start: identity.start, last: last_log_index };
-        self.run.record_and_hash(Some(index), event, seed ^ last_log_index);
+        let event = EventKind::Start { start: starts_on_this_disk, last: last_log_index };
+        let fingerprint = seed ^ last_log_index;
+        self.run.record_and_hash(Some(index), event, fingerprint);
         self.process_outputs(index)
     }
 }
