@@ -247,6 +247,11 @@ pub enum RejectionReason {
 }
 
 impl Rejection {
+    /// Creates a rejection that concerns no particular write of a transaction.
+    pub(super) const fn for_whole_command(reason: RejectionReason) -> Self {
+        Self { reason, index: None }
+    }
+
     /// Converts the rejection of a write to `key` into an error for the client.
     ///
     /// An earlier attempt at the same command may have succeeded, so the caller must add the write's
@@ -267,6 +272,7 @@ impl Rejection {
                 Error::unavailable("the client session is no longer known")
                     .with_detail("reason", "session_expired")
             }
+            // The client declared earlier that it would never retry this sequence number.
             RejectionReason::SequenceTooLow => {
                 Error::invalid("the client has given up asking about this operation")
             }

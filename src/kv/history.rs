@@ -76,8 +76,10 @@ impl RevisionChange {
         // Chain the hashes: each one is the seed of the next.
         let mut hash = self.revision;
         for event in &*self.events {
+            // Mix the kind into the seed, so that a delete and an expiry of a key hash differently.
             let kind_bits = (event.kind as u64) << HIGHEST_BYTE_SHIFT;
-            hash = xxh3_64_with_seed(event.key.as_bytes(), hash ^ kind_bits);
+            let seed = hash ^ kind_bits;
+            hash = xxh3_64_with_seed(event.key.as_bytes(), seed);
             if let Some(record) = &event.record {
                 hash = xxh3_64_with_seed(&record.hash().0.to_be_bytes(), hash);
             }

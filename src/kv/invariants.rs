@@ -22,8 +22,11 @@ use crate::clock::UnixMillis;
 use crate::entry::{EventKind, Version};
 use crate::limits::{REMOVALS_MAX, TTL_MS_MAX};
 
-/// Result of a check. The error names what the decoder expected to find in the snapshot.
-pub(super) type Validation = Result<(), &'static str>;
+/// Result of a check.
+pub(super) type Validation = Result<(), Expected>;
+
+/// Error of a check: describes what a valid snapshot would contain instead.
+pub(super) struct Expected(pub &'static str);
 
 /// Last event of each key in the history.
 type LastEvents<'a> = BTreeMap<&'a QualifiedKey, &'a KeyEvent>;
@@ -49,31 +52,35 @@ impl StateMachine {
             Version::Numbered { revision, .. } => (1..=self.revision).contains(&revision),
             Version::Unversioned | Version::Stamped { .. } => false,
         };
-        require(is_in_range, "a version up to the current revision")
+        require(is_in_range, Expected("a version up to the current revision"))
     }
 
     fn check_deadline(&self, deadline: Option<UnixMillis>) -> Validation {
         let Some(deadline) = deadline else { return Ok(()) };
         let latest = self.log_time.after(TTL_MS_MAX);
         let is_possible = UnixMillis(0) < deadline && deadline <= latest;
-        require(is_possible, "a deadline within the maximum TTL")
+        require(is_possible, Expected("a deadline within the maximum TTL"))
     }
 
     fn check_session(&self, id: SessionId, session: &ClientSession) -> Validation {
-        require(id.epoch == self.epoch, "a session of the current epoch")?;
+        require(id.epoch == self.epoch, Expected("a session of the current epoch"))?;
 
         let opened_index = id.index;
         let has_no_commands = session.min_retry_seq == 0 && session.results.is_empty();
         let is_unused = session.last_used_index == opened_index && has_no_commands;
         let was_used_later = session.last_used_index > opened_index;
-        require(is_unused || was_used_later, "a session used after it was opened")?;
+        require(is_unused || was_used_later, Expected("a session used after it was opened"))?;
 
         for (seq, CachedResult { execution, result }) in &session.results {
-            require(session.is_in_window(*seq), "a sequence number within the window")?;
+            // The window is the range of sequence numbers that the client may still retry.
+            require(session.is_in_window(*seq), Expected("a sequence number within the window"))?;
 
             let is_during_session = is_index_during_session(execution.index, id, session);
             let is_in_past = execution.log_time <= self.log_time;
-            require(is_during_session && is_in_past, "a command executed during its session")?;
+            require(
+                is_during_session && is_in_past,
+                Expected("a command executed during its session"),
+            )?;
 
             self.check_cached_result(result, id, session)?;
         }
@@ -90,14 +97,18 @@ impl StateMachine {
         match result {
             CommandResult::Written(write) => self.check_write_results(std::slice::from_ref(write)),
             CommandResult::Transacted(writes) => self.check_write_results(writes),
-            CommandResult::Advanced(removed_entries) => {
-                require(*removed_entries <= REMOVALS_MAX, "a removal count within the limit")
-            }
-            // A client can use its session to open a child session.
-            CommandResult::SessionOpened(child) => require(
-                child.epoch == self.epoch && is_index_during_session(child.index, id, session),
-                "a session opened during its parent session",
+            // Advancing log time removes a limited number of expired entries.
+            CommandResult::Advanced(expired_count) => require(
+                *expired_count <= REMOVALS_MAX,
+                Expected("a removal count within the limit"),
             ),
+            // A client can use its session to open a child session.
+            CommandResult::SessionOpened(child) => {
+                let opened_at_log_index = child.index;
+                let is_during_parent = child.epoch == self.epoch
+                    && is_index_during_session(opened_at_log_index, id, session);
+                require(is_during_parent, Expected("a session opened during its parent session"))
+            }
             CommandResult::Refused(rejection) => self.check_cached_rejection(*rejection),
         }
     }
@@ -110,10 +121,11 @@ impl StateMachine {
             self.check_version(version)?;
             self.check_deadline(deadline)?;
 
+            // A command creates one revision, so all of its puts have the version of the first.
             let command_version = *first_version.get_or_insert(version);
             require(
                 version == command_version && self.has_current_epoch(version),
-                "one version of the current epoch per command",
+                Expected("one version of the current epoch per command"),
             )?;
         }
         Ok(())
@@ -121,7 +133,8 @@ impl StateMachine {
 
     /// Checks that a rejection in a session's result cache reports a failed condition.
     fn check_cached_rejection(&self, rejection: Rejection) -> Validation {
-        require(rejection.index != Some(0), "a write position counted from 1")?;
+        let position_in_transaction = rejection.index;
+        require(position_in_transaction != Some(0), Expected("a write position counted from 1"))?;
         match rejection.reason {
             RejectionReason::Exists(version) | RejectionReason::OtherVersion(version) => {
                 self.check_version(version)
@@ -130,7 +143,9 @@ impl StateMachine {
             // Sessions never cache these rejections, because the command was not executed.
             RejectionReason::SessionExpired
             | RejectionReason::SequenceTooLow
-            | RejectionReason::SequenceTooHigh => Err("a rejection for a failed condition"),
+            | RejectionReason::SequenceTooHigh => {
+                Err(Expected("a rejection for a failed condition"))
+            }
         }
     }
 
@@ -140,12 +155,12 @@ impl StateMachine {
 
     /// Checks that the recent changes lead to the current entries.
     fn check_history(&self) -> Validation {
-        let last_events = self.replay_history()?;
+        let last_events = self.check_events_and_collect_last()?;
 
         // Each changed key must have the record of its last event, or be absent after a removal.
         for (key, event) in &last_events {
             let matches_event = self.entries.get(*key) == event.record.as_ref();
-            require(matches_event, "entries that match the history")?;
+            require(matches_event, Expected("entries that match the history"))?;
         }
 
         // Each entry must have an event, unless its revision has been compacted away.
@@ -153,16 +168,19 @@ impl StateMachine {
             let Version::Numbered { revision, .. } = record.version else { continue };
             let is_compacted = revision <= self.history.compacted_revision();
             let has_event = last_events.contains_key(key);
-            require(is_compacted || has_event, "an event for each recently written entry")?;
+            require(
+                is_compacted || has_event,
+                Expected("an event for each recently written entry"),
+            )?;
         }
         Ok(())
     }
 
     /// Checks the events of the history in order, and returns the last event of each key.
-    fn replay_history(&self) -> Result<LastEvents<'_>, &'static str> {
+    fn check_events_and_collect_last(&self) -> Result<LastEvents<'_>, Expected> {
         let mut last_events = LastEvents::new();
         for change in self.history.iter() {
-            require(!change.events.is_empty(), "a revision with an event")?;
+            require(!change.events.is_empty(), Expected("a revision with an event"))?;
             for event in &*change.events {
                 let previous_event = last_events.insert(&event.key, event);
                 match &event.record {
@@ -177,7 +195,7 @@ impl StateMachine {
     /// Checks that a record written at `revision` has that revision's version and a valid deadline.
     fn check_put(&self, revision: u64, record: &Record) -> Validation {
         let version = Version::Numbered { epoch: self.epoch, revision };
-        require(record.version == version, "a write with the version of its revision")?;
+        require(record.version == version, Expected("a write with the version of its revision"))?;
         self.check_deadline(record.deadline)
     }
 
@@ -185,6 +203,7 @@ impl StateMachine {
     fn check_removal(&self, kind: EventKind, previous_event: Option<&KeyEvent>) -> Validation {
         let is_possible = match previous_event {
             // After a put, the key can be deleted at any time, but expire only after its deadline.
+            // Events have no time, so check only that the deadline has passed by now.
             Some(KeyEvent { record: Some(record), .. }) => {
                 kind == EventKind::Delete || !record.is_live(self.log_time)
             }
@@ -193,7 +212,7 @@ impl StateMachine {
             // The key's put is not in the history, so the put must have been compacted away.
             None => self.history.compacted_revision() > 0,
         };
-        require(is_possible, "a removal of an existing entry")
+        require(is_possible, Expected("a removal of an existing entry"))
     }
 }
 
@@ -202,6 +221,6 @@ const fn is_index_during_session(index: u64, id: SessionId, session: &ClientSess
     id.index < index && index <= session.last_used_index
 }
 
-fn require(is_valid: bool, expected: &'static str) -> Validation {
+fn require(is_valid: bool, expected: Expected) -> Validation {
     if is_valid { Ok(()) } else { Err(expected) }
 }

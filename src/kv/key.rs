@@ -122,7 +122,7 @@ impl Comparable<QualifiedKey> for KeyRef<'_> {
             [b'\0', other_key @ ..] => self.key.cmp(other_key),
             // The other keyspace has a longer name.
             [_, ..] => Ordering::Less,
-            // All of `other` is a prefix of this reference.
+            // `other` ends within the keyspace of `self`, so `self` is longer.
             [] => Ordering::Greater,
         })
     }

@@ -38,7 +38,7 @@ const HEADER_BYTES: usize = 9;
 
 const ACTION_WRITE: u8 = 0;
 const ACTION_TRANSACT: u8 = 1;
-const ACTION_ADVANCE: u8 = 2;
+const ACTION_ADVANCE_TIME: u8 = 2;
 const ACTION_OPEN_SESSION: u8 = 3;
 
 const WRITE_PUT: u8 = 0;
@@ -150,6 +150,7 @@ fn decode_session_stamp(reader: &mut Reader) -> Decoded<SessionStamp> {
 }
 
 fn encode_action(writer: &mut Writer, action: &Action) {
+    // With `make_room`, a write first removes expired entries to free space in a full store.
     match action {
         Action::Write { write, make_room } => {
             writer.byte(ACTION_WRITE);
@@ -164,12 +165,13 @@ fn encode_action(writer: &mut Writer, action: &Action) {
                 encode_write(writer, write);
             }
         }
-        Action::Advance => writer.byte(ACTION_ADVANCE),
+        Action::Advance => writer.byte(ACTION_ADVANCE_TIME),
         Action::OpenSession => writer.byte(ACTION_OPEN_SESSION),
     }
 }
 
 fn decode_action(reader: &mut Reader) -> Decoded<Action> {
+    // With `make_room`, a write first removes expired entries to free space in a full store.
     Ok(match reader.byte("an action")? {
         ACTION_WRITE => {
             Action::Write { make_room: decode_flag(reader)?, write: decode_write(reader)? }
@@ -177,7 +179,7 @@ fn decode_action(reader: &mut Reader) -> Decoded<Action> {
         ACTION_TRANSACT => {
             Action::Transact { make_room: decode_flag(reader)?, writes: decode_writes(reader)? }
         }
-        ACTION_ADVANCE => Action::Advance,
+        ACTION_ADVANCE_TIME => Action::Advance,
         ACTION_OPEN_SESSION => Action::OpenSession,
         _ => return Err(reader.expected("an action")),
     })
@@ -306,12 +308,17 @@ mod tests {
         ];
 
         let session = SessionId { epoch: 1, index: 2 };
-        let min_retry_seq = 1;
-        let stamp = SessionStamp { session, seq: 3, low: min_retry_seq };
+        // The client sends its command number 3, and may still retry those from number 1 on.
+        let stamp = SessionStamp { session, seq: 3, low: 1 };
+
+        // With `make_room`, a write first removes expired entries to free space in a full store.
+        let single_write = Action::Write { write: put(Condition::None), make_room: false };
+        let transaction = Action::Transact { writes, make_room: true };
+        let advance_log_time = Action::Advance;
         vec![
-            Command::new(Action::Write { write: put(Condition::None), make_room: false }),
-            Command { session: Some(stamp), action: Action::Transact { writes, make_room: true } },
-            Command::new(Action::Advance),
+            Command::new(single_write),
+            Command { session: Some(stamp), action: transaction },
+            Command::new(advance_log_time),
             Command::new(Action::OpenSession),
         ]
     }

@@ -100,7 +100,9 @@ impl StateMachine {
                 applied
             }
             Admission::Duplicate(cached) => ApplyResult::duplicate(cached),
-            Admission::Reject(reason) => ApplyResult::rejected(Rejection { reason, index: None }),
+            Admission::Reject(reason) => {
+                ApplyResult::rejected(Rejection::for_whole_command(reason))
+            }
         }
     }
 
@@ -123,6 +125,7 @@ impl StateMachine {
                 let results = writes.iter().map(|write| self.execute_write(write, &mut events));
                 CommandResult::Transacted(results.collect())
             }
+            // This action only advances log time, which lets entries expire.
             Action::Advance => CommandResult::Advanced(expired_count),
             Action::OpenSession => {
                 let id = SessionId { epoch: self.epoch, index };
@@ -293,6 +296,7 @@ impl StateMachine {
     /// Returns a hash of the whole state, to compare replicas. Takes constant time.
     #[must_use]
     pub fn digest(&self) -> Digest {
+        // Encode the scalar fields as fixed-width integers.
         let mut header = Writer::with_capacity(4 * size_of::<u64>());
         header.fixed(self.epoch);
         header.fixed(self.revision);

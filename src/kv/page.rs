@@ -10,6 +10,9 @@ use super::key::{KeyRef, QualifiedKey};
 use crate::entry::ListQuery;
 use crate::limits::PAGE_BYTES_MAX;
 
+/// Size of an entry's value in bytes.
+type ValueBytes = usize;
+
 /// Part of a sorted list of keys, with data of type `T` for each key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPage<T> {
@@ -53,8 +56,9 @@ impl<'a> PageQuery<'a> {
         self,
         entries: impl Iterator<Item = (&'b str, Option<StoredEntry>)>,
         is_visible: impl Fn(&str) -> bool,
-        to_item: impl Fn(StoredEntry) -> (QualifiedKey, PageItem, usize),
+        to_item: impl Fn(StoredEntry) -> (QualifiedKey, PageItem, ValueBytes),
     ) -> KeyPage<PageItem> {
+        // Fill a page with the entries that match the query, up to its limits in count and bytes.
         let Self { keyspace, query } = self;
         let qualified_prefix = [keyspace.as_bytes(), b"\0", &query.prefix].concat();
         let mut page = KeyPage::default();

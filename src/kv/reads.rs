@@ -60,10 +60,12 @@ impl StateMachine {
         let now = now.max(self.log_time);
         let page_query = PageQuery { keyspace, query };
 
+        // Keep the keys of expired entries, so that the scan can stop at the end of the prefix.
         let candidates = self.entries.range(page_query.start()).map(|(key, record)| {
             let live_entry = record.is_live(now).then_some((key, record));
             (key.as_str(), live_entry)
         });
+        // A page item is a key and its record. The size of the value counts towards the page limit.
         page_query.fill(candidates, is_visible, |(key, record)| {
             let value_bytes = record.value.len();
             (key.clone(), Arc::clone(record), value_bytes)
@@ -90,7 +92,8 @@ impl StateMachine {
     ) -> FreeSpace {
         let now = now.max(self.log_time);
 
-        // An expired entry still takes up space: a put reuses that space, and a delete frees none.
+        // Count the new keys and the deleted live entries. An expired entry keeps its space until
+        // it is evicted, so neither overwriting nor deleting it changes the count.
         let mut added = 0;
         let mut deleted = 0;
         for write in writes {

@@ -74,9 +74,10 @@ impl Sessions {
     ///
     /// Also marks the session as used, and drops the cached results that the client no longer needs.
     pub fn admit(&mut self, index: u64, stamp: SessionStamp) -> Admission {
+        // With each command, the client sends the lowest sequence number that it may still retry.
         let SessionStamp { session: id, seq, low: min_retry_seq } = stamp;
 
-        // An unknown session may have executed this command before it was evicted.
+        // An evicted session has lost its cached results, so a retry could execute a second time.
         let Some(session) = self.sessions.get(&id) else {
             return Admission::Reject(RejectionReason::SessionExpired);
         };

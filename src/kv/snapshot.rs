@@ -26,6 +26,7 @@ use imbl::OrdMap;
 use super::command::SessionId;
 use super::entries::Entries;
 use super::history::{History, KeyEvent, RevisionChange};
+use super::invariants::Expected;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
 use super::record::Record;
@@ -127,7 +128,7 @@ impl StateMachine {
         if reader.raw(DIGEST_BYTES, "the digest")? != machine.digest().0.to_be_bytes()[..] {
             return Err(reader.expected("a snapshot that matches its digest"));
         }
-        machine.check_invariants().map_err(|expected| reader.expected(expected))?;
+        machine.check_invariants().map_err(|Expected(what)| reader.expected(what))?;
         reader.finish("the end of the snapshot")?;
         Ok(machine)
     }
@@ -169,7 +170,7 @@ impl Iterator for SnapshotParts {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        // Leave room for the last entry, which takes the part beyond `PART_BYTES`.
+        // Reserve extra capacity, because the last entry of a part usually overshoots `PART_BYTES`.
         let mut writer = Writer::with_capacity(PART_BYTES + PART_BYTES / 4);
         let start = match &self.progress {
             Progress::NotStarted => {
@@ -183,8 +184,8 @@ impl Iterator for SnapshotParts {
         };
 
         // Encode entries until the part is full.
-        let full_at_key = encode_entries(&mut writer, &self.machine.entries, start);
-        self.progress = match full_at_key {
+        let resume_after = encode_entries(&mut writer, &self.machine.entries, start);
+        self.progress = match resume_after {
             Some(key) => Progress::EncodedThrough(key),
             None => {
                 self.machine.encode_trailer(&mut writer);
@@ -205,6 +206,7 @@ fn encode_entries(
         encode_key(writer, key);
         encode_record(writer, record);
         if writer.len() >= PART_BYTES {
+            // This part of the snapshot is full. The next part resumes after this key.
             return Some(key.clone());
         }
     }
@@ -303,7 +305,8 @@ fn decode_history(
 
     let mut history = History::starting_after(compacted_revision);
     for revision in compacted_revision + 1..=current_revision {
-        // Detach the events from the input, so that the snapshot's bytes can be freed.
+        // Decoded values point into the snapshot's buffer. Copy each value, or share it with an
+        // equal entry, so that the buffer can be freed.
         let events = decode_events(reader)?;
         let events = events.iter().map(|event| detach_event(event, entries)).collect();
         history.push(RevisionChange { revision, events });

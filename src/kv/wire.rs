@@ -35,7 +35,7 @@ pub use crate::old_names::kv::wire_functions::*;
 
 const RESULT_WRITTEN: u8 = 0;
 const RESULT_TRANSACTED: u8 = 1;
-const RESULT_ADVANCED: u8 = 2;
+const RESULT_TIME_ADVANCED: u8 = 2;
 const RESULT_SESSION_OPENED: u8 = 3;
 const RESULT_REJECTED: u8 = 4;
 
@@ -98,6 +98,7 @@ pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
     // A version is an epoch of 8 bytes and a revision.
     let revision = match record.version {
         Version::Numbered { revision, .. } => revision,
+        // Only other kinds of stores have these versions, never the state machine.
         Version::Unversioned | Version::Stamped { .. } => 0,
     };
     let version_len = 8 + varint_len(revision);
@@ -204,9 +205,10 @@ pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
                 encode_write_result(writer, *write_result);
             }
         }
-        CommandResult::Advanced(removed_entries) => {
-            writer.byte(RESULT_ADVANCED);
-            writer.count(*removed_entries);
+        // The command has advanced log time, and removed the entries that had expired by then.
+        CommandResult::Advanced(expired_count) => {
+            writer.byte(RESULT_TIME_ADVANCED);
+            writer.count(*expired_count);
         }
         CommandResult::SessionOpened(id) => {
             writer.byte(RESULT_SESSION_OPENED);
@@ -228,7 +230,7 @@ pub fn decode_result(reader: &mut Reader) -> Decoded<CommandResult> {
     Ok(match reader.byte("a reply")? {
         RESULT_WRITTEN => CommandResult::Written(decode_write_result(reader)?),
         RESULT_TRANSACTED => CommandResult::Transacted(decode_write_results(reader)?),
-        RESULT_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
+        RESULT_TIME_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
         RESULT_SESSION_OPENED => CommandResult::SessionOpened(decode_session_id(reader)?),
         RESULT_REJECTED => CommandResult::Refused(decode_rejection(reader)?),
         _ => return Err(reader.expected("a reply")),
