@@ -107,7 +107,7 @@ impl MemDisk {
         // Decide which creations, renames and removals of files had reached the disk.
         for change in std::mem::take(&mut self.name_changes) {
             if survives(UnsyncedChange::Name { name: change.name() }) {
-                change.apply(&mut self.durable_names);
+                change.apply_to_folder(&mut self.durable_names);
             }
         }
         self.names.clone_from(&self.durable_names);
@@ -265,7 +265,7 @@ impl MemDisk {
     }
 
     fn change_names(&mut self, change: NameChange) {
-        change.apply(&mut self.names);
+        change.apply_to_folder(&mut self.names);
         self.name_changes.push(change);
     }
 
@@ -341,6 +341,7 @@ impl Disk for MemDisk {
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
+        // Simulate an fsync of the folder, which makes created, renamed and removed files durable.
         let operation = self.begin_operation("syncing", "the names")?;
         let must_fail = self.faults.take_sync_failure(operation);
         if must_fail {
@@ -353,7 +354,7 @@ impl Disk for MemDisk {
             return Ok(());
         }
         for change in self.name_changes.drain(..) {
-            change.apply(&mut self.durable_names);
+            change.apply_to_folder(&mut self.durable_names);
         }
         self.free_removed_files();
         Ok(())
@@ -387,9 +388,9 @@ impl NameChange {
     }
 
     /// Applies this creation, rename or removal to a folder's map from file names to files.
-    fn apply(&self, names: &mut BTreeMap<String, FileId>) {
-        // Remove a name only if it refers to the expected file. If a crash has lost an earlier
-        // change, the name can still belong to an older file.
+    fn apply_to_folder(&self, names: &mut BTreeMap<String, FileId>) {
+        // A simulated crash loses some changes of the folder and keeps others, so a name can still
+        // belong to an older file. Remove a name only if it refers to the expected file.
         let mut remove_if_same_file = |name: &String, file| {
             if names.get(name) == Some(file) {
                 names.remove(name);

@@ -359,6 +359,7 @@ fn repair_and_open_wal<D: Disk>(
     }
 
     let wal = if let Some(log) = log {
+        // This creates the marker if needed, and durably overwrites the torn batch.
         Wal::resume(disk, segment_bytes, log, has_zeroing_marker)?
     } else {
         // A crash may have interrupted the creation of the first segment.
@@ -369,7 +370,7 @@ fn repair_and_open_wal<D: Disk>(
         Wal::create(disk, segment_bytes)?
     };
 
-    // The zeros are durable now, so the marker can go.
+    // The repair is complete. Remove the marker, and sync the folder to make the removals durable.
     if has_torn_batch || has_zeroing_marker {
         disk.remove(wal::ZEROING_MARKER)?;
     }

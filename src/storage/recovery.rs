@@ -59,9 +59,9 @@ pub(super) struct LastBatch {
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogContent {
     /// Index and term of the entry directly before `entries`.
-    base: Position,
-    /// False if the term of `base` is unknown, because its entry was in a removed segment file.
-    is_base_term_known: bool,
+    preceding_entry: Position,
+    /// False if the term of `preceding_entry` is unknown, because its segment file was removed.
+    is_preceding_term_known: bool,
     entries: Vec<StoredEntry>,
     pub hard_state: HardState,
 }
@@ -99,6 +99,8 @@ pub(super) fn read<D: Disk>(
             return Ok(None);
         }
 
+        // The log consists of the first segment and each one that follows a sealed segment. A file
+        // after an unsealed segment was created just before a crash, and never used.
         if log.expects_next_segment() {
             log.replay_segment(&file)?;
         } else {
@@ -111,6 +113,8 @@ pub(super) fn read<D: Disk>(
 
     match log.content.entries_after(snapshot)? {
         LogAfterSnapshot::Entries(entries) => log.entries_after_snapshot = entries,
+        // The node crashed after saving a snapshot and before recording in the log that the
+        // snapshot replaces all entries. The next write records that.
         LogAfterSnapshot::ReplacedBySnapshot => log.unlogged_snapshot = snapshot,
     }
     Ok(Some(log))
@@ -147,6 +151,7 @@ impl RecoveredLog {
         let header = file.header()?;
         if self.segments.is_empty() {
             self.content = LogContent::starting_after(header.previous_entry, header.hard_state);
+            // Batch numbers increase across segments, so all earlier batches have lower numbers.
             self.max_batch_number = header.next_batch_number.saturating_sub(1);
         } else if header.previous_entry != self.content.last_entry()
             || header.hard_state != self.content.hard_state
@@ -162,7 +167,8 @@ impl RecoveredLog {
         self.last_segment_end = summary.end;
         self.max_batch_number = summary.max_batch_number;
 
-        // Keep the last batch, so that it can be written again in case its sync had failed.
+        // The last batch may have been read from the page cache after a failed sync. Keep its
+        // bytes, so that the caller can write it to the disk again.
         if let Some(sectors) = summary.last_batch_sectors {
             let first_sector = sectors.start;
             let bytes = file.slice(sectors);
@@ -187,13 +193,13 @@ impl RecoveredLog {
 
 impl LogContent {
     /// Returns an empty log that starts after a position.
-    pub const fn starting_after(base: Position, hard_state: HardState) -> Self {
-        Self { base, is_base_term_known: true, entries: Vec::new(), hard_state }
+    pub const fn starting_after(preceding_entry: Position, hard_state: HardState) -> Self {
+        Self { preceding_entry, is_preceding_term_known: true, entries: Vec::new(), hard_state }
     }
 
     /// Returns the index and term of the last log entry.
     pub fn last_entry(&self) -> Position {
-        let Some(last) = self.entries.last() else { return self.base };
+        let Some(last) = self.entries.last() else { return self.preceding_entry };
         Position { index: last.index, term: last.term }
     }
 
@@ -221,13 +227,13 @@ impl LogContent {
 
     /// Removes all entries after `last_index`.
     fn truncate_after(&mut self, last_index: u64) {
-        if last_index >= self.base.index {
-            self.entries.truncate((last_index - self.base.index) as usize);
+        if last_index >= self.preceding_entry.index {
+            self.entries.truncate((last_index - self.preceding_entry.index) as usize);
         } else {
             // The entry at `last_index` was in a file that compaction removed, so its term is lost.
             self.entries.clear();
-            self.base = Position { index: last_index, term: 0 };
-            self.is_base_term_known = false;
+            self.preceding_entry = Position { index: last_index, term: 0 };
+            self.is_preceding_term_known = false;
         }
     }
 
@@ -243,7 +249,7 @@ impl LogContent {
             what: what.to_owned(),
         };
 
-        if self.base.index > snapshot_index {
+        if self.preceding_entry.index > snapshot_index {
             return Err(damage("entries are missing between the snapshot and the log"));
         }
         if commit_index > self.last_entry().index.max(snapshot_index) {
@@ -252,7 +258,7 @@ impl LogContent {
         let Some(snapshot) = snapshot else {
             return Ok(LogAfterSnapshot::Entries(self.entries.clone()));
         };
-        if snapshot.index == self.base.index && !self.is_base_term_known {
+        if snapshot.index == self.preceding_entry.index && !self.is_preceding_term_known {
             return Err(damage("the log lacks the term of the snapshot's last entry"));
         }
 
@@ -271,10 +277,10 @@ impl LogContent {
 
     /// Returns the term of the entry at `index`, or None if the index is outside the log.
     fn term_at(&self, index: u64) -> Option<u64> {
-        if index == self.base.index {
-            return Some(self.base.term);
+        if index == self.preceding_entry.index {
+            return Some(self.preceding_entry.term);
         }
-        let offset = index.checked_sub(self.base.index + 1)?;
+        let offset = index.checked_sub(self.preceding_entry.index + 1)?;
         self.entries.get(offset as usize).map(|entry| entry.term)
     }
 }

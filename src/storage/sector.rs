@@ -74,18 +74,18 @@ pub(super) fn encode(
     let payloads = bytes.chunks(PAYLOAD_BYTES);
     for (index, (sector, payload)) in (first_sector..).zip(sectors.zip(payloads)) {
         // The position lets a reader detect sectors that the disk has written to a wrong place.
-        sector[SEGMENT].copy_from_slice(&segment_number.to_be_bytes());
-        sector[BATCH].copy_from_slice(&batch_number.to_be_bytes());
-        sector[INDEX].copy_from_slice(&index.to_be_bytes());
-        sector[FIRST_INDEX].copy_from_slice(&first_sector.to_be_bytes());
-        sector[LAST_INDEX].copy_from_slice(&last_sector.to_be_bytes());
-        sector[PAYLOAD_LENGTH].copy_from_slice(&(payload.len() as u16).to_be_bytes());
-        sector[VERSION] = FORMAT_VERSION;
+        sector[SEGMENT_RANGE].copy_from_slice(&segment_number.to_be_bytes());
+        sector[BATCH_RANGE].copy_from_slice(&batch_number.to_be_bytes());
+        sector[INDEX_RANGE].copy_from_slice(&index.to_be_bytes());
+        sector[FIRST_INDEX_RANGE].copy_from_slice(&first_sector.to_be_bytes());
+        sector[LAST_INDEX_RANGE].copy_from_slice(&last_sector.to_be_bytes());
+        sector[PAYLOAD_LENGTH_RANGE].copy_from_slice(&(payload.len() as u16).to_be_bytes());
+        sector[VERSION_OFFSET] = FORMAT_VERSION;
         sector[HEADER_BYTES..HEADER_BYTES + payload.len()].copy_from_slice(payload);
 
         // The checksum covers the rest of the sector, so compute it last.
-        let checksum = xxh3_64(&sector[CHECKSUM.end..]);
-        sector[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
+        let checksum = xxh3_64(&sector[CHECKSUM_RANGE.end..]);
+        sector[CHECKSUM_RANGE].copy_from_slice(&checksum.to_be_bytes());
     }
 }
 
@@ -94,30 +94,30 @@ pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector
     if sector == ZEROS {
         return Sector::Empty;
     }
-    if read_field(sector, CHECKSUM) != xxh3_64(&sector[CHECKSUM.end..]) {
+    if read_field(sector, CHECKSUM_RANGE) != xxh3_64(&sector[CHECKSUM_RANGE.end..]) {
         return Sector::Damaged("its checksum is wrong");
     }
-    if sector[VERSION] != FORMAT_VERSION {
-        return Sector::UnknownVersion(sector[VERSION]);
+    if sector[VERSION_OFFSET] != FORMAT_VERSION {
+        return Sector::UnknownVersion(sector[VERSION_OFFSET]);
     }
 
     // A disk can write a valid sector to a wrong place.
-    let is_misplaced = read_field(sector, SEGMENT) != segment_number
-        || read_field(sector, INDEX) != u64::from(index);
+    let is_misplaced = read_field(sector, SEGMENT_RANGE) != segment_number
+        || read_field(sector, INDEX_RANGE) != u64::from(index);
     if is_misplaced {
         return Sector::Damaged("it belongs elsewhere");
     }
 
     let batch = BatchSectors {
-        number: read_field(sector, BATCH),
-        first: read_field(sector, FIRST_INDEX) as u32,
-        last: read_field(sector, LAST_INDEX) as u32,
+        number: read_field(sector, BATCH_RANGE),
+        first: read_field(sector, FIRST_INDEX_RANGE) as u32,
+        last: read_field(sector, LAST_INDEX_RANGE) as u32,
     };
     let is_within_batch = (batch.first..=batch.last).contains(&index);
     // Only the last sector of a batch may be partly filled.
     let min_payload_len = if index == batch.last { 1 } else { PAYLOAD_BYTES };
     let is_length_valid = (min_payload_len..=PAYLOAD_BYTES).contains(&payload_len(sector));
-    if !is_within_batch || !is_length_valid || sector[UNUSED] != 0 {
+    if !is_within_batch || !is_length_valid || sector[UNUSED_OFFSET] != 0 {
         return Sector::Damaged("its header is inconsistent");
     }
     Sector::Batch(batch)
@@ -129,7 +129,7 @@ pub(super) fn payload(sector: &[u8]) -> &[u8] {
 }
 
 fn payload_len(sector: &[u8]) -> usize {
-    read_field(sector, PAYLOAD_LENGTH) as usize
+    read_field(sector, PAYLOAD_LENGTH_RANGE) as usize
 }
 
 /// Reads the big-endian number in a field of the sector.
@@ -138,15 +138,15 @@ fn read_field(sector: &[u8], field: Range<usize>) -> u64 {
 }
 
 // Positions of the fields in a sector, as the table at the start of this file describes them.
-const CHECKSUM: Range<usize> = 0..8;
-const SEGMENT: Range<usize> = 8..16;
-const BATCH: Range<usize> = 16..24;
-const INDEX: Range<usize> = 24..28;
-const FIRST_INDEX: Range<usize> = 28..32;
-const LAST_INDEX: Range<usize> = 32..36;
-const PAYLOAD_LENGTH: Range<usize> = 36..38;
-const VERSION: usize = 38;
-const UNUSED: usize = 39;
+const CHECKSUM_RANGE: Range<usize> = 0..8;
+const SEGMENT_RANGE: Range<usize> = 8..16;
+const BATCH_RANGE: Range<usize> = 16..24;
+const INDEX_RANGE: Range<usize> = 24..28;
+const FIRST_INDEX_RANGE: Range<usize> = 28..32;
+const LAST_INDEX_RANGE: Range<usize> = 32..36;
+const PAYLOAD_LENGTH_RANGE: Range<usize> = 36..38;
+const VERSION_OFFSET: usize = 38;
+const UNUSED_OFFSET: usize = 39;
 /// Size of a sector's header in bytes. The payload follows the header.
 const HEADER_BYTES: usize = 40;
 const ZEROS: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];

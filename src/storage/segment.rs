@@ -129,7 +129,8 @@ impl SegmentFile {
     pub fn header(&self) -> Result<Header, StorageError> {
         let damaged = |what: &str| self.damaged(HEADER_SECTOR, what);
 
-        // The header is stored like a batch of one sector, with the number of the next batch.
+        // Every sector carries a batch number. In the header's sector, it is the number that the
+        // next batch had when the segment was created.
         let Sector::Batch(BatchSectors { number: next_batch_number, .. }) =
             self.check_sector(HEADER_SECTOR)?
         else {
@@ -256,13 +257,15 @@ pub(super) fn read_batches(
         }
     }
 
-    // Never reuse the number of a torn batch, or its sectors could pass for part of a later batch.
-    let torn_batch = find_torn_batch(file, next_sector, max_batch_number)?;
-    let end = match torn_batch {
+    let end = match find_torn_batch(file, next_sector, max_batch_number)? {
         None => SegmentEnd::Open(next_sector),
-        Some(_) => SegmentEnd::Torn(next_sector),
+        Some(torn_batch) => {
+            // Count its number as used. A new batch with the same number could be confused with
+            // leftover sectors of the torn one.
+            max_batch_number = torn_batch.number;
+            SegmentEnd::Torn(next_sector)
+        }
     };
-    let max_batch_number = torn_batch.map_or(max_batch_number, |batch| batch.number);
     Ok(SegmentSummary { end, max_batch_number, last_batch_sectors })
 }
 
@@ -273,7 +276,7 @@ pub(super) fn read_batches(
 fn find_torn_batch(
     file: &SegmentFile,
     start_sector: u32,
-    max_batch_number: u64,
+    last_complete_number: u64,
 ) -> Result<Option<BatchSectors>, StorageError> {
     let mut torn_batch: Option<BatchSectors> = None;
     for index in start_sector..file.sector_count() {
@@ -281,7 +284,7 @@ fn find_torn_batch(
 
         // Each batch is synced before the next is written, so a crash can tear only one batch: the
         // successor of the last complete batch. Any other batch means that synced data was lost.
-        let is_successor = batch.first == start_sector && batch.number > max_batch_number;
+        let is_successor = batch.first == start_sector && batch.number > last_complete_number;
         let is_second_torn_batch = torn_batch.is_some_and(|found| found != batch);
         if !is_successor || is_second_torn_batch {
             return Err(file.damaged(index, "an earlier batch is missing"));

@@ -86,8 +86,8 @@ impl Wal {
             SegmentEnd::Sealed => unreachable!("the last segment is never sealed"),
         };
 
-        // New batches must be written over zeros, so erase a torn (half-written) batch. A marker
-        // file makes the next start repeat this step if the zeros do not reach the disk.
+        // New batches must be written over zeros, so erase a torn (half-written) batch. Until the
+        // caller removes it, a marker file makes each start repeat the erasing.
         if log.has_torn_batch() && !has_zeroing_marker {
             create_zeroing_marker(disk)?;
         }
@@ -105,6 +105,7 @@ impl Wal {
             next_batch_number: log.max_batch_number + 1,
             hard_state: log.content.hard_state,
             last_entry: log.content.last_entry(),
+            // A snapshot that replaces the log, if a crash kept the log from recording that.
             unlogged_snapshot: log.unlogged_snapshot,
             ..Self::default()
         })
@@ -124,9 +125,10 @@ impl Wal {
             "a batch is written only when the one before it was synced"
         );
 
-        // If a snapshot replaces the log, now or just before a crash, the log restarts after it.
-        let new_snapshot = batch.reset.map(|(index, term)| Position { index, term });
-        let installed_snapshot = new_snapshot.or(self.unlogged_snapshot);
+        // An installed snapshot replaces all earlier entries. The batch records its own snapshot,
+        // or else one that was installed just before a crash and is not in the log yet.
+        let snapshot_of_batch = batch.reset.map(|(index, term)| Position { index, term });
+        let installed_snapshot = snapshot_of_batch.or(self.unlogged_snapshot);
         let log_end = installed_snapshot.unwrap_or(self.last_entry);
         let new_log_end = log_end_after_appending(log_end, &batch.entries);
 
@@ -303,13 +305,13 @@ fn log_end_after_appending(log_end: Position, entries: &[StoredEntry]) -> Positi
 
 /// Rewrites the last batch of a recovered log, and syncs the end of the log.
 fn make_tail_durable<D: Disk>(disk: &mut D, log: &RecoveredLog) -> Result<(), StorageError> {
-    // If the last batch's sync failed, the batch may exist only in the page cache, where another
-    // sync would skip it. So write the batch again. All earlier batches were synced successfully.
+    // After a failed sync, Linux treats the unwritten pages as clean, and no later sync writes
+    // them. Only the last batch can be affected, so write that batch again.
     if let Some(LastBatch { segment, first_sector, bytes }) = &log.last_batch {
         disk.write(&segment_name(*segment), sector_offset(*first_sector), bytes)?;
     }
 
-    // Sync two segments, because the last batch may be the end marker of the second to last.
+    // Sync the last two segments: if the newest one is still empty, the last batch is in the other.
     for segment in log.segments.iter().rev().take(2) {
         disk.sync(&segment_name(segment.number))?;
     }

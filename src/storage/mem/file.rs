@@ -69,7 +69,8 @@ impl File {
         let bytes_before = std::mem::replace(&mut self.bytes, Arc::clone(&self.durable_bytes));
         let mut writes = std::mem::take(&mut self.unsynced_writes);
 
-        // If a sync has failed, the list of writes is incomplete. Treat the whole file as one write.
+        // A failed sync forgets its writes without making them durable, so any sector may be
+        // unsynced. Treat the whole file as one write.
         let has_sync_failed = std::mem::take(&mut self.has_sync_failed);
         if has_sync_failed {
             writes = vec![(0, bytes_before.to_vec())];
@@ -79,8 +80,10 @@ impl File {
         for (write_index, (offset, bytes)) in writes.iter().enumerate() {
             for range in split_into_sectors(*offset, bytes.len()) {
                 let written = &bytes[range.start - offset..range.end - offset];
-                if has_sync_failed && self.bytes.get(range.clone()) == Some(written) {
-                    continue; // The sector was already durable.
+                let is_already_durable =
+                    has_sync_failed && self.bytes.get(range.clone()) == Some(written);
+                if is_already_durable {
+                    continue;
                 }
                 let sector = range.start / SECTOR_BYTES;
                 if survives(UnsyncedChange::Sector { name, write: write_index, sector }) {
