@@ -152,12 +152,15 @@ impl RaftEvents {
         if !has_wrong_clock && self.has_wrong_clock {
             info!(target: CLOCK, node, "clock agrees with the majority again");
         }
-        if status.clock_unresolved && !self.leads_without_clock_majority {
+
+        // A leader's clock is unresolved if no majority of the clocks agreed at its election.
+        let leads_without_clock_majority = status.clock_unresolved;
+        if leads_without_clock_majority && !self.leads_without_clock_majority {
             let term = status.term;
             warn!(target: CLOCK, node, term, "leads although no majority of the clocks agrees");
         }
         self.has_wrong_clock = has_wrong_clock;
-        self.leads_without_clock_majority = status.clock_unresolved;
+        self.leads_without_clock_majority = leads_without_clock_majority;
     }
 
     /// Logs which members were added, changed or removed since the last tick.

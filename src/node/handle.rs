@@ -103,7 +103,8 @@ impl NodeHandle {
             other => unreachable!("unexpected answer to a write: {other:?}"),
         });
 
-        // A snapshot can skip the command's log entry. The node then misses the result and retries.
+        // A snapshot installed meanwhile may have contained the command. The node then never saw
+        // the command's result, and proposed the command again.
         let may_have_retried = self.installed_snapshots() != snapshots_before;
         (result, may_have_retried)
     }

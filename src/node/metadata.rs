@@ -17,7 +17,7 @@ use super::namespace_settings::published_settings;
 use super::options::NodeOptions;
 use crate::codec::{Reader, Writer};
 use crate::error::{Error, Result};
-use crate::limits::GOSSIP_ABOUT_BYTES_MAX;
+use crate::limits::GOSSIP_ABOUT_BYTES_MAX as METADATA_BYTES_MAX;
 use crate::protocol::{Decoded, read_flag};
 use crate::raft::RaftId;
 
@@ -110,12 +110,12 @@ impl PublishedMetadata {
             namespaces: published_settings(&options.namespaces),
         };
 
-        // Gossip messages about this node contain the metadata, so its length is limited.
+        // The metadata must fit into a gossip message. Only the names have unlimited length.
         let length = metadata.encode().len();
-        if length > GOSSIP_ABOUT_BYTES_MAX {
+        if length > METADATA_BYTES_MAX {
             let message = format!(
                 "the names of the node and of its failure domain are too long: {length} bytes of \
-                 metadata, at most {GOSSIP_ABOUT_BYTES_MAX} are possible"
+                 metadata, at most {METADATA_BYTES_MAX} are possible"
             );
             return Err(Error::invalid(message).with_detail("field", "cluster.name"));
         }
@@ -138,7 +138,9 @@ impl PublishedMetadata {
         let name = reader.text("a name")?;
         let node = NodeMetadata::read(&mut reader)?;
 
-        let namespace_count = reader.count(size_of::<u64>(), "the number of namespaces")?;
+        // Each namespace is published as one number, which encodes its settings.
+        let bytes_per_namespace = size_of::<u64>();
+        let namespace_count = reader.count(bytes_per_namespace, "the number of namespaces")?;
         let mut namespaces = Vec::new();
         for _ in 0..namespace_count {
             namespaces.push(reader.fixed("a namespace")?);
@@ -176,9 +178,9 @@ mod tests {
             failure_domain: Some("x".repeat(domain_bytes)),
             ..NodeOptions::alone("n1", clock.clone())
         };
-        assert!(PublishedMetadata::from_options(&with_domain_length(128)).is_ok());
-        assert!(
-            PublishedMetadata::from_options(&with_domain_length(GOSSIP_ABOUT_BYTES_MAX)).is_err()
-        );
+        let well_below_limit = with_domain_length(128);
+        let too_long = with_domain_length(METADATA_BYTES_MAX);
+        assert!(PublishedMetadata::from_options(&well_below_limit).is_ok());
+        assert!(PublishedMetadata::from_options(&too_long).is_err());
     }
 }

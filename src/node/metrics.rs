@@ -175,14 +175,14 @@ impl Default for Metrics {
             rejections: Default::default(),
             connects_failed: Counter::default(),
             watches: Gauge::default(),
-            applied: Counter::default(),
+            applied: Counter::default(), // Applied commands.
             elections_started: Counter::default(),
             elections_won: Counter::default(),
             leader_changes: Counter::default(),
             snapshots_taken: Counter::default(),
             snapshots_sent: Counter::default(),
             snapshots_installed: Counter::default(),
-            durable_times: Histogram::new(TIME_BOUNDS_NS),
+            durable_times: Histogram::new(TIME_BOUNDS_NS), // Time to write and sync a log batch.
             batch_entries: Histogram::new(BATCH_BOUNDS),
             apply_times: Histogram::new(TIME_BOUNDS_NS),
         }
@@ -287,19 +287,20 @@ mod tests {
 
     #[test]
     fn label_values_are_distinct_and_in_order() {
-        assert_distinct_and_in_order(&RequestKind::ALL.map(|kind| (kind as usize, kind.as_str())));
-        assert_distinct_and_in_order(
+        // Each variant must be at the index of its discriminant in `ALL`, and have its own label.
+        assert_indexed_and_distinct(&RequestKind::ALL.map(|kind| (kind as usize, kind.as_str())));
+        assert_indexed_and_distinct(
             &RequestResult::ALL.map(|result| (result as usize, result.as_str())),
         );
-        assert_distinct_and_in_order(
+        assert_indexed_and_distinct(
             &ConnectionKind::ALL.map(|kind| (kind as usize, kind.as_str())),
         );
-        assert_distinct_and_in_order(
+        assert_indexed_and_distinct(
             &ConnectionRejection::ALL.map(|reason| (reason as usize, reason.as_str())),
         );
     }
 
-    fn assert_distinct_and_in_order(variants: &[(usize, &str)]) {
+    fn assert_indexed_and_distinct(variants: &[(usize, &str)]) {
         let mut names = std::collections::BTreeSet::new();
         for (index, (discriminant, name)) in variants.iter().enumerate() {
             // The discriminant of an enum variant serves as the index into an array of metrics.

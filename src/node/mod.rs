@@ -197,7 +197,7 @@ impl ClusterNode {
         let (members, members_receiver) = watch::channel(members);
         let (gossip_sender, gossip) = watch::channel(None);
 
-        log_start(&options, &identity);
+        report_node_start(&options, &identity);
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
         let context = replica_driver::Context {
             options: options.clone(),
@@ -278,16 +278,19 @@ impl Drop for ClusterNode {
 }
 
 /// Logs the start of a node, with its ids and addresses.
-fn log_start(options: &NodeOptions, identity: &Identity) {
+fn report_node_start(options: &NodeOptions, identity: &Identity) {
     let network = options.network.as_ref();
+    let address_for_members = network.and_then(NetworkOptions::member_listen_address);
+    let address_for_clients = network.and_then(|network| network.listen_clients.as_deref());
+    let start_count = identity.start;
     info!(
         target: NODE,
         node = options.name,
         id = %identity.id,
-        start = identity.start,
+        start = start_count,
         cluster = identity.cluster.map(|cluster| cluster.to_string()),
-        members = network.and_then(NetworkOptions::member_listen_address),
-        clients = network.and_then(|network| network.listen_clients.as_deref()),
+        members = address_for_members,
+        clients = address_for_clients,
         "starts"
     );
 }
@@ -306,7 +309,7 @@ async fn open_storage<D: SharedDisk + Send + 'static>(
         let mut identity = saved_identity(&recovered)?.unwrap_or_else(|| Identity::new(new_id));
 
         // Count this start durably, so that late responses to an earlier start can be recognized.
-        identity.start += 1;
+        identity.increment_start_count();
         storage.save_identity(&identity.encode()).map_err(|error| storage_error(&error))?;
         Ok((storage, recovered, identity))
     };

@@ -142,8 +142,8 @@ impl NodeOptions {
             // Without a network, the node bootstraps a cluster alone and is its only voter.
             network: None,
             bootstrap_expect: 1,
-            may_found: true,
-            is_eligible: true,
+            may_found: true,   // The node may create a new cluster.
+            is_eligible: true, // The node may become a voter.
             failure_domain: None,
             voters_max: VOTERS_MAX_DEFAULT,
             standbys_max: STANDBYS_MAX_DEFAULT,
@@ -153,8 +153,13 @@ impl NodeOptions {
             namespaces: BTreeMap::new(),
             crdt_snapshot_bytes_min: CRDT_SNAPSHOT_BYTES_MIN,
             storage: StorageOptions::default(),
-            probe: None,
+            probe: None, // No test or simulator observes the node.
         }
+    }
+
+    /// Returns the observer through which a test or simulator follows the node.
+    pub(super) fn observer(&self) -> Option<&Arc<dyn NodeObserver>> {
+        self.probe.as_ref()
     }
 
     /// Returns the time without an acknowledgement after which a connection counts as dead.

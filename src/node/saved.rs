@@ -34,7 +34,7 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
 
     let identity = saved_identity(&recovered)?;
     let Some(identity) = identity.filter(|identity| identity.cluster.is_some()) else {
-        // The node has never belonged to a cluster.
+        // The node has neither founded nor joined a cluster, so it has no data.
         return Ok(SavedMachine::Unfounded);
     };
 
@@ -42,7 +42,9 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
     let machine = machine_of_only_member(&identity, recovered)
         .map_err(|error| Error::internal(format!("the data can't be read: {error}")))?;
     match machine {
+        // The node is the only member, so its directory has the whole state.
         Some(machine) => Ok(SavedMachine::Whole(Box::new(machine))),
+        // The state is shared with other members, and cannot be read from this node alone.
         None => Ok(SavedMachine::Shared),
     }
 }
@@ -56,14 +58,15 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
     let saved = read_durable_replica(disk, options.clock_bound_ms)?;
     let Some((metadata, saved_state)) = saved else { return Ok(None) };
 
-    // Reading is not a restart of the node, so reuse the saved start number.
+    // The incarnation numbers the starts of the node. Reading is no start, so keep the number.
     let Incarnation(saved_start_number) = saved_state.author().incarnation;
     let start = StartOptions {
         member: metadata.member,
         number: saved_start_number,
         members: metadata.member_list,
+        // Upper bound of the timestamps that the node may have given to its writes.
         reserved: metadata.reserved_until,
-        // This copy is only read, so it never has to wait for a disk.
+        // Load the saved replica as an in-memory copy, which never writes to the disk.
         is_durable: false,
         options,
     };

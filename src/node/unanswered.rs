@@ -28,7 +28,7 @@ pub(super) struct DeadConnectionDetector {
 /// Raft messages that one member has not answered.
 #[derive(Debug, Default)]
 struct UnansweredMessages {
-    count: u32,
+    messages: u32,
     /// Number of ticks of the Raft node since the first unanswered message.
     ticks: u64,
 }
@@ -39,8 +39,8 @@ impl DeadConnectionDetector {
     }
 
     /// Counts a Raft message that the member must answer.
-    pub fn record_message(&mut self, member: RaftId) {
-        self.silent_members.entry(member).or_default().count += 1;
+    pub fn record_sent_message(&mut self, member: RaftId) {
+        self.silent_members.entry(member).or_default().messages += 1;
     }
 
     /// Records an answer of a member, which proves that the connection to it works.
@@ -54,12 +54,12 @@ impl DeadConnectionDetector {
         for (member, unanswered) in &mut self.silent_members {
             unanswered.ticks += 1;
             let has_timed_out = unanswered.ticks >= self.timeout_ticks;
-            if has_timed_out && unanswered.count >= UNANSWERED_THRESHOLD {
+            if has_timed_out && unanswered.messages >= UNANSWERED_THRESHOLD {
                 dead.push(*member);
             }
         }
 
-        // The caller replaces these connections, so the counts start again from zero.
+        // The caller reconnects to these members, so their counts start again from zero.
         for member in &dead {
             self.silent_members.remove(member);
         }
@@ -80,13 +80,13 @@ mod tests {
     fn connection_is_dead_once_messages_stay_unanswered_for_long_enough() {
         let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
         for _ in 1..TIMEOUT_TICKS {
-            detector.record_message(SILENT_MEMBER);
-            detector.record_message(ANSWERING_MEMBER);
+            detector.record_sent_message(SILENT_MEMBER);
+            detector.record_sent_message(ANSWERING_MEMBER);
             assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
             detector.record_answer(ANSWERING_MEMBER);
         }
 
-        detector.record_message(ANSWERING_MEMBER);
+        detector.record_sent_message(ANSWERING_MEMBER);
         let dead_connections = detector.tick();
         assert_eq!(dead_connections, [SILENT_MEMBER]);
         assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS, "a dead connection is reported once");
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn connection_survives_a_single_unanswered_message() {
         let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
-        detector.record_message(SILENT_MEMBER);
+        detector.record_sent_message(SILENT_MEMBER);
         for _ in 0..=TIMEOUT_TICKS {
             assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
         }
@@ -105,9 +105,12 @@ mod tests {
     fn member_that_answers_late_keeps_its_connection() {
         let mut detector = DeadConnectionDetector::new(TIMEOUT_TICKS);
         for _ in 0..10 {
-            detector.record_message(ANSWERING_MEMBER);
-            detector.record_message(ANSWERING_MEMBER);
-            for _ in 1..TIMEOUT_TICKS {
+            for _ in 0..UNANSWERED_THRESHOLD {
+                detector.record_sent_message(ANSWERING_MEMBER);
+            }
+
+            // The member answers one tick before the timeout.
+            for _ in 0..TIMEOUT_TICKS - 1 {
                 assert_eq!(detector.tick(), NO_DEAD_CONNECTIONS);
             }
             detector.record_answer(ANSWERING_MEMBER);

@@ -109,7 +109,7 @@ impl Hello {
 
     /// Returns the first message of a founder, which has neither a cluster nor an agreement yet.
     #[cfg(test)]
-    pub(super) const fn from_founder(member: Member, wall: UnixMillis) -> Self {
+    pub(crate) const fn from_founder(member: Member, wall: UnixMillis) -> Self {
         let is_founder = true;
         Self { member, cluster: None, pledge: None, wall, founds: is_founder }
     }
@@ -185,6 +185,8 @@ impl Bootstrap {
     pub fn joining(own_member: Member, identity: Identity, peer_timeout_ms: u64) -> Self {
         // A joining node never proposes a cluster, so it needs no founders and no random ids.
         let unused_cluster_and_epoch = (ClusterId(0), 0);
+
+        // `new` rejects a founder count of 0, so pass a valid count and reset it afterwards.
         let placeholder_count = 1;
         let bootstrap = Self::new(
             own_member,
@@ -274,13 +276,14 @@ impl Bootstrap {
         let agreement = self.identity.bootstrap_agreement()?;
         let BootstrapAgreement { cluster, epoch, at: start_time, founders } = agreement;
 
-        // The cluster starts once all founders have agreed. A founder that already runs in the
-        // cluster must have seen all agreements, so that is proof too.
+        // Start once all founders have agreed. This node knows that either from their hellos, or
+        // because another founder has started, which no founder does earlier.
         let have_all_agreed = self.agreed_founder_count(agreement) == founders.len();
         if !have_all_agreed && !self.has_any_founder_started(agreement) {
             return None;
         }
 
+        // All founders derive the same snapshot: an empty state whose key versions carry `epoch`.
         let (meta, snapshot) = first_snapshot(*cluster, *epoch, *start_time, founders);
         Some((self.identity.as_member_of(*cluster), meta, snapshot))
     }
@@ -296,11 +299,13 @@ impl Bootstrap {
             };
         };
 
-        // An agreement is final, so a peer with a different agreement makes the bootstrap fail.
+        // An agreement is final, so a peer with a different one splits the founders for good.
         let mut peer_agreements = self.peers.keys().filter_map(|id| self.peer_agreement(*id));
         if peer_agreements.any(|agreement| agreement != own_agreement) {
             return BootstrapStatus::Split;
         }
+
+        // This node is bound by its agreement (has pledged), and waits for the other founders.
         BootstrapStatus::Pledged { agreed: self.agreed_founder_count(own_agreement) }
     }
 
@@ -630,7 +635,7 @@ mod tests {
     }
 
     /// Starts the bootstrap of a cluster of `founder_count` nodes on the node with the lowest id.
-    fn bootstrap_lowest_node(founder_count: usize) -> Bootstrap {
+    fn node_with_lowest_id(founder_count: usize) -> Bootstrap {
         let identity = Identity::new(RaftId(1));
         let cluster_and_epoch = (ClusterId(7), 8);
         Bootstrap::new(member(1), identity, founder_count, cluster_and_epoch, PEER_TIMEOUT_MS)
@@ -643,7 +648,7 @@ mod tests {
     #[test]
     fn log_time_starts_at_the_median_of_the_first_clocks() {
         let founder_count = 4;
-        let mut node = bootstrap_lowest_node(founder_count);
+        let mut node = node_with_lowest_id(founder_count);
         let now = Now { monotonic_ms: 500, wall: UnixMillis(4_400) };
         node.handle_hello(Hello::from_founder(member(2), UnixMillis(4_000)), now);
         node.handle_hello(Hello::from_founder(member(3), UnixMillis(1_000_000)), now);
@@ -656,15 +661,15 @@ mod tests {
     }
 
     #[test]
-    fn clock_in_an_old_hello_has_advanced() {
+    fn start_time_adds_the_age_of_a_hello_to_the_peers_clock() {
         // At monotonic time 0, the peer's clock showed 4,000.
         let founder_count = 2;
-        let mut node = bootstrap_lowest_node(founder_count);
+        let mut node = node_with_lowest_id(founder_count);
         let hello = Hello::from_founder(member(2), UnixMillis(4_000));
         let last_hello = Some(ReceivedHello { hello, received_ms: 0 });
         node.peers.insert(RaftId(2), Peer { member: member(2), last_hello });
 
-        // 500 ms later, the cluster starts at the lower of the two clocks, which is the peer's.
+        // 500 ms later, the peer's clock must be at 4,500. The cluster starts at the lower clock.
         node.handle_tick(Now { monotonic_ms: 500, wall: UnixMillis(9_000) });
         let BootstrapAgreement { at: start_time, .. } = take_agreement_to_save(&mut node);
         assert_eq!(start_time, UnixMillis(4_500));
@@ -674,13 +679,15 @@ mod tests {
     fn node_that_finds_a_cluster_joins_it() {
         // The node could form a cluster alone, but hears from a member of an existing cluster.
         let founder_count = 1;
-        let mut node = bootstrap_lowest_node(founder_count);
+        let mut node = node_with_lowest_id(founder_count);
         let cluster = ClusterId(5);
-        let is_founder = false;
         let member_hello = Hello {
             cluster: Some(cluster),
-            founds: is_founder,
-            ..Hello::from_founder(member(2), UnixMillis(0))
+            member: member(2),
+            wall: UnixMillis(0),
+            // The member takes no part in founding a new cluster, and has agreed to none.
+            founds: false,
+            pledge: None,
         };
         node.handle_hello(member_hello, now(0));
         node.handle_tick(now(TICK_MS));

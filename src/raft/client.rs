@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn stamp_contains_the_lowest_number_that_may_be_sent_again() {
-        // Each write has a stamp with its sequence number `seq`, and with `low`: the lowest number
-        // that the client may still send again. The cluster can forget all earlier replies.
+        // `begin` stamps a write with two sequence numbers: its own (`seq`), and the lowest one
+        // that the client may still send again (`low`).
         let mut session = open_session();
         let first = session.begin().unwrap();
         let second = session.begin().unwrap();
@@ -189,12 +189,13 @@ mod tests {
         let running: Vec<_> = (0..SESSION_REPLIES_MAX).map(|_| session.begin().unwrap()).collect();
         let error = session.begin().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::RateLimited);
-        assert_eq!(error.outcome(), Some(Outcome::None));
+        let no_effect = Outcome::None;
+        assert_eq!(error.outcome(), Some(no_effect));
 
         // Once the oldest write has ended with an unknown outcome, a new write displaces it.
         let oldest = running[0];
         session.keep_for_retry(oldest);
-        let SessionStamp { low: lowest_retryable_seq, .. } = session.begin().unwrap();
+        let lowest_retryable_seq = session.begin().unwrap().low;
         assert_eq!(lowest_retryable_seq, oldest.seq + 1);
         assert_eq!(session.stamp_for_retry(oldest), None);
     }

@@ -215,6 +215,7 @@ mod tests {
         let agreed_time = |now| clocks.agreed_time(&voters, OWN, limits, now);
 
         // 30 ms later, the peer's clock is estimated at 530. That is close to 430, but not to 300.
+        // The agreed time is the median of the close clocks: of two clocks, the lower one.
         let close = Now { monotonic_ms: 30, wall: UnixMillis(430) };
         let far = Now { monotonic_ms: 30, wall: UnixMillis(300) };
         assert_eq!(agreed_time(close), Some(UnixMillis(430)));

@@ -91,6 +91,12 @@ impl Identity {
         writer.finish()
     }
 
+    /// Counts one more start of the node, which begins a new incarnation.
+    #[cfg(feature = "node")]
+    pub(crate) const fn increment_start_count(&mut self) {
+        self.start += 1;
+    }
+
     /// Decodes an identity from the bytes of [`Identity::encode`].
     ///
     /// # Errors
@@ -101,15 +107,16 @@ impl Identity {
             return Err(reader.expected("an identity of this format version"));
         }
         let id = RaftId::read(&mut reader)?;
-        let incarnation = reader.unsigned("a start number")?;
+        let start_number = reader.unsigned("a start number")?;
         let cluster = reader.optional_with("a cluster", |reader| reader.fixed("a cluster id"))?;
         let bootstrap_agreement =
             reader.optional_with("a bootstrap agreement", BootstrapAgreement::read)?;
         reader.finish("the end of the identity")?;
         Ok(Self {
             id,
-            start: incarnation,
+            start: start_number,
             cluster: cluster.map(ClusterId),
+            // The node has pledged to keep this agreement.
             pledge: bootstrap_agreement,
         })
     }
@@ -131,6 +138,7 @@ impl BootstrapAgreement {
         let epoch = reader.fixed("an epoch")?;
         let start_time = UnixMillis(reader.unsigned("a start time")?);
 
+        // The minimum size of a member lets the reader reject a count that the input cannot hold.
         let count = reader.count(MEMBER_BYTES_MIN, "the number of founders")?;
         if count > RAFT_FOUNDERS_MAX {
             return Err(reader.expected("the number of founders"));
@@ -139,7 +147,7 @@ impl BootstrapAgreement {
         for _ in 0..count {
             founders.push(read_member(reader)?);
         }
-        // Nodes compare agreements, so the founders must be sorted and free of duplicates.
+        // Nodes compare their lists of founders, so a list must be sorted and free of duplicates.
         if !founders.is_sorted_by(|one, next| one.id < next.id) {
             return Err(reader.expected("founders in order"));
         }
@@ -167,8 +175,8 @@ mod tests {
         let fresh = Identity::new(RaftId(7));
         let founders = vec![member(1), member(2), member(u64::MAX)];
         let bootstrapping = fresh.with_bootstrap_agreement(agreement_between(founders));
-        let restart_count = 300;
-        let in_cluster = Identity { start: restart_count, ..fresh.as_member_of(ClusterId(9)) };
+        // `start` counts how often the node has started.
+        let in_cluster = Identity { start: 300, ..fresh.as_member_of(ClusterId(9)) };
 
         for identity in [fresh, in_cluster, bootstrapping] {
             let bytes = identity.encode();

@@ -191,7 +191,8 @@ impl Log {
             self.compacted_index = entry.index;
             self.compacted_term = entry.term;
 
-            // A new leader continues from the latest timestamp, even if its command was removed.
+            // Remember the latest timestamp of the removed commands, because the timestamps of a
+            // new leader must not be earlier.
             if entry.entry_type == EntryType::EntryNormal {
                 let timestamp = LogEntry::peek_stamp(&entry.data).unwrap_or_default();
                 self.compacted_timestamp = self.compacted_timestamp.max(timestamp);
@@ -199,9 +200,9 @@ impl Log {
         }
     }
 
-    /// Returns the first index of the tail that stays in the log when a snapshot covers the log up
-    /// to `snapshot_index`. The tail has at most `max_entries` entries and `max_bytes` bytes.
-    pub(super) fn tail_start(
+    /// Returns the first index that stays in the log when a snapshot covers the log up to
+    /// `snapshot_index`. At most `max_entries` covered entries with `max_bytes` bytes stay.
+    pub(super) fn first_index_to_retain(
         &self,
         snapshot_index: u64,
         max_entries: u64,
@@ -209,18 +210,19 @@ impl Log {
     ) -> u64 {
         let lowest_index = self.first_index().max(snapshot_index.saturating_sub(max_entries) + 1);
 
-        // Grow the tail backwards from the snapshot until it would exceed the size limit.
-        let mut tail_start = snapshot_index + 1;
-        let mut tail_bytes = 0;
+        // Retain the newest entries that the snapshot covers, for followers that lag a little.
+        // Walk backwards from the snapshot until the size limit is reached.
+        let mut first_retained = snapshot_index + 1;
+        let mut retained_bytes = 0;
         for index in (lowest_index..=snapshot_index).rev() {
             let Some(entry) = self.entry(index) else { break };
-            tail_bytes += entry_bytes(entry);
-            if tail_bytes > max_bytes {
+            retained_bytes += entry_bytes(entry);
+            if retained_bytes > max_bytes {
                 break;
             }
-            tail_start = index;
+            first_retained = index;
         }
-        tail_start
+        first_retained
     }
 
     /// Sets the snapshot for followers that need entries from before the start of the log. None

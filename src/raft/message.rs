@@ -129,6 +129,13 @@ pub enum Body {
     },
 }
 
+impl Body {
+    /// Creates the message that rejects the forwarded request from `origin`.
+    pub(super) const fn rejection(origin: RequestOrigin, reason: ForwardRejection) -> Self {
+        Self::Decline { start: origin.start, request: origin.request, why: reason }
+    }
+}
+
 /// Reason why a node did not propose a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardRejection {
@@ -172,7 +179,7 @@ impl SnapshotId {
 
     /// Returns a snapshot for raft-rs that carries this id in place of the data.
     pub(super) fn to_raft_snapshot(self, configuration: ConfState) -> Snapshot {
-        // The real data can be large, so it travels separately, in chunks.
+        // Give raft-rs only this snapshot id as data. The real data travels separately, in chunks.
         let mut encoded_id = Writer::with_capacity(SNAPSHOT_ID_BYTES_MAX);
         self.write(&mut encoded_id);
 

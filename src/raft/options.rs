@@ -41,11 +41,14 @@ impl Default for Options {
             tick_ms: 100,
             heartbeat_ticks: 2,
             election_ticks: 10,
+            // Largest tolerated difference between the clocks of two members.
             clock_bound_ms: 10_000,
             snapshot_threshold: 8_192,
             log_bytes_max: RAFT_LOG_BYTES_MAX,
+            // Largest snapshot that stays cached in memory.
             snapshot_kept_bytes: RAFT_SNAPSHOT_KEPT_BYTES,
             chunk_bytes: RAFT_CHUNK_BYTES,
+            // No preference for this node in elections.
             priority: 0,
         }
     }

@@ -37,12 +37,13 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    fn new(state: &SnapshotState, term: u64, old_identity: &Identity) -> Self {
-        // Replace the old log with an empty one that continues after the snapshot.
+    fn from_snapshot(state: &SnapshotState, current_term: u64, old_identity: &Identity) -> Self {
+        // Build the data for the restart: the snapshot, and an empty log that continues after it.
+        let last_entry_of_snapshot = (state.index, state.term);
         let no_vote = raft::INVALID_ID;
         let batch = Batch {
-            hard_state: Some(HardState { term, vote: no_vote, commit: state.index }),
-            reset: Some((state.index, state.term)),
+            hard_state: Some(HardState { term: current_term, vote: no_vote, commit: state.index }),
+            reset: Some(last_entry_of_snapshot),
             entries: Vec::new(),
         };
         let identity = old_identity.as_member_of(state.cluster);
@@ -60,13 +61,14 @@ impl Recovery {
 pub fn force_new_cluster(
     identity: &Identity,
     own_member: Member,
-    recovered: Recovered,
+    stored: Recovered,
     cluster: ClusterId,
     epoch: u64,
 ) -> Result<Recovery, StartError> {
-    // Keep uncommitted entries too: the lost majority may have committed and acknowledged them.
-    let hard_state = recovered.hard_state;
-    let old = replay_whole_log(recovered)?;
+    let hard_state = stored.hard_state;
+
+    // Replay uncommitted entries too: the lost majority may have committed and acknowledged them.
+    let old = replay_whole_log(stored)?;
 
     // Key versions include the epoch, so a new epoch keeps old versions from being reused.
     let machine = StateMachine::restore(old.machine.snapshot(), epoch).map_err(StartError::new)?;
@@ -77,7 +79,7 @@ pub fn force_new_cluster(
 
     // The member may have known a later term than that of its last log entry. Terms never go back.
     let term = hard_state.term.max(state.term);
-    Ok(Recovery::new(&state, term, identity))
+    Ok(Recovery::from_snapshot(&state, term, identity))
 }
 
 /// Loads a member's newest snapshot and applies all later commands, committed or not.
@@ -117,12 +119,13 @@ pub fn machine_of_only_member(
     identity: &Identity,
     recovered: Recovered,
 ) -> Result<Option<StateMachine>, StartError> {
-    // Give up if the log mentions another member, because that member could have newer data.
+    // One node's storage shows the cluster's state only if there is no other member, which could
+    // have newer data.
     if recovered.entries.iter().any(|entry| may_involve_other_members(entry, identity.id)) {
         return Ok(None);
     }
 
-    // The only voter commits every entry as soon as it is durable, so the whole log counts.
+    // A sole voter is its own majority, so every entry in its log is committed.
     let state = replay_whole_log(recovered)?;
     let is_only_member = state.configuration.voters == [identity.id.0]
         && state.configuration.voters_outgoing.is_empty()
@@ -138,7 +141,8 @@ fn may_involve_other_members(entry: &StoredEntry, own_id: RaftId) -> bool {
         return false;
     }
     match decode_change(&entry) {
-        Some(change) => change.changes.iter().any(|single| RaftId(single.node_id) != own_id),
+        // One entry can add or remove several members.
+        Some(change) => change.changes.iter().any(|member| RaftId(member.node_id) != own_id),
         // An unreadable change could concern any member.
         None => true,
     }
@@ -164,7 +168,7 @@ pub fn restore(
     // A backup contains no log, so the log of the new cluster starts at the first index.
     let state =
         SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, &[own_member], machine);
-    Ok(Recovery::new(&state, state.term, identity))
+    Ok(Recovery::from_snapshot(&state, state.term, identity))
 }
 
 /// Returns a node's own name and address from its data directory. Returns None if its newest
@@ -200,7 +204,8 @@ mod tests {
 
     #[test]
     fn machine_is_readable_only_without_other_members() {
-        // The snapshot lists only this node.
+        // The state machine can be rebuilt from one node's storage only if the node is the sole
+        // member. Start with a snapshot that lists only this node.
         let cluster = ClusterId(7);
         let epoch = 8;
         let own_id = RaftId(1);

@@ -142,8 +142,10 @@ impl Hello {
         Ok(Self {
             member,
             cluster: cluster.map(ClusterId),
+            // The new cluster that the sender has pledged to start.
             pledge: agreement,
             wall,
+            // Whether the sender takes part in founding a cluster.
             founds: is_founder,
         })
     }
@@ -166,6 +168,7 @@ fn read_body(reader: &mut Reader) -> Decoded<Body> {
             Body::ForwardChange { origin: read_origin(reader)?, changes: read_changes(reader)? }
         }
         BODY_DECLINE => Body::Decline {
+            // How often the forwarding node had started when it sent the request.
             start: reader.unsigned("a restart counter")?,
             request: RequestId(reader.unsigned("a request")?),
             why: read_rejection(reader)?,
@@ -243,17 +246,17 @@ pub(crate) fn read_change(reader: &mut Reader) -> Decoded<MemberChange> {
 }
 
 /// Encodes the reason why a node did not propose a forwarded request.
-fn write_rejection(writer: &mut Writer, why: &ForwardRejection) {
-    match why {
+fn write_rejection(writer: &mut Writer, rejection: &ForwardRejection) {
+    match rejection {
         ForwardRejection::NotLeader(None) => writer.byte(REJECTION_NO_LEADER),
         ForwardRejection::NotLeader(Some(leader)) => {
             writer.byte(REJECTION_OTHER_LEADER);
             writer.fixed(leader.0);
         }
         ForwardRejection::Busy => writer.byte(REJECTION_BUSY),
-        ForwardRejection::Refused(why) => {
+        ForwardRejection::Refused(message) => {
             writer.byte(REJECTION_REFUSED);
-            writer.bytes(why.as_bytes());
+            writer.bytes(message.as_bytes());
         }
     }
 }
@@ -298,11 +301,12 @@ mod tests {
 
     /// Returns a message of every kind.
     fn sample_bodies() -> Vec<Body> {
+        // Request 3 of node 1, sent after the node's second start.
         let origin = RequestOrigin { node: RaftId(1), start: 2, request: RequestId(3) };
         let member = Member { id: RaftId(4), name: "n4".into(), address: "host:1".into() };
         let snapshot = SnapshotId::new(10, 2, b"bytes");
         let raft_message = Message { term: 3, from: 1, to: 2, index: 300, ..Message::default() };
-        let decline = |why| Body::Decline { start: 2, request: RequestId(3), why };
+        let reject = |reason| Body::rejection(origin, reason);
         vec![
             Body::Raft(Box::new(raft_message)),
             Body::Forward { origin, command: Bytes::from_static(b"command") },
@@ -316,10 +320,10 @@ mod tests {
                     MemberChange::Demote(RaftId(7)),
                 ],
             },
-            decline(ForwardRejection::NotLeader(None)),
-            decline(ForwardRejection::NotLeader(Some(RaftId(7)))),
-            decline(ForwardRejection::Busy),
-            decline(ForwardRejection::Refused("no".into())),
+            reject(ForwardRejection::NotLeader(None)),
+            reject(ForwardRejection::NotLeader(Some(RaftId(7)))),
+            reject(ForwardRejection::Busy),
+            reject(ForwardRejection::Refused("no".into())),
             Body::Chunk { snapshot, offset: 5, bytes: Bytes::from_static(b"part") },
             Body::ChunkReceived { snapshot, offset: 9 },
             Body::NotMember { index: 12 },
@@ -334,12 +338,13 @@ mod tests {
         let founders = vec![member(1), member(2)];
         let agreement = BootstrapAgreement { cluster, epoch: 4, at: UnixMillis(70), founders };
 
-        // One hello for each stage of a node's bootstrap.
+        // A founder (an initial member) starts undecided, then pledges to keep an agreement on the
+        // new cluster, and finally runs in that cluster.
         let undecided = Hello::from_founder(member(1), UnixMillis(1_000));
-        let agreed_to_cluster = Hello { pledge: Some(agreement), ..undecided.clone() };
+        let pledged = Hello { pledge: Some(agreement), ..undecided.clone() };
         let in_cluster = Hello { cluster: Some(cluster), ..undecided.clone() };
 
-        for hello in [undecided, agreed_to_cluster, in_cluster] {
+        for hello in [undecided, pledged, in_cluster] {
             let bytes = hello.encode();
             assert_eq!(Hello::decode(bytes.clone()), Ok(hello));
             for end in 0..bytes.len() {

@@ -250,8 +250,12 @@ impl RunningRequest {
                 Ok(watch(self, &keyspace, &prefix, after).await)
             }
             ClientRequest::Status => self.status().await,
-            ClientRequest::Change(changes) => self.change_cluster(Request::Change(changes)).await,
-            ClientRequest::Transfer(to) => self.change_cluster(Request::Transfer(to)).await,
+            ClientRequest::Change(member_changes) => {
+                self.change_cluster(Request::Change(member_changes)).await
+            }
+            ClientRequest::Transfer(new_leader) => {
+                self.change_cluster(Request::Transfer(new_leader)).await
+            }
             ClientRequest::Backup => self.backup().await,
             ClientRequest::Replica(replica_kind, request) => {
                 let replicas = self.node.crdt();

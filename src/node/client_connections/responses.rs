@@ -63,7 +63,7 @@ pub(super) async fn send_responses(
     mut queue: mpsc::UnboundedReceiver<QueuedResponse>,
     metrics: &Metrics,
 ) {
-    // The connection was opened by the client, hence its kind.
+    // Count the bytes that this node sends on connections accepted from clients.
     let sent_bytes = metrics.sent(ConnectionKind::FromClient);
     let mut responses = Vec::with_capacity(FLUSH_FRAMES_MAX);
     loop {

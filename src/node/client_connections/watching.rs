@@ -28,7 +28,7 @@ use crate::raft::{Failure, FailureReason};
 const BATCH_MAX: usize = 256;
 /// Interval at which an idle watch sends the latest revision, so that the client can resume from a
 /// recent position.
-const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
+const PROGRESS_UPDATE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Reason why a watch ends.
 enum WatchEnd {
@@ -50,6 +50,7 @@ pub(super) async fn watch(
     let _open_watch = request.node.metrics().watches.hold();
     let end = match Watch::start(request, after).await {
         Ok(mut watch) => {
+            // The stream never completes: it returns only with the reason why it had to end.
             let Err(end) = watch.stream_changes(keyspace, prefix).await;
             end
         }
@@ -67,7 +68,7 @@ pub(super) async fn watch(
 /// Running watch. It scans all changes of the state machine, and sends those of the watched keys.
 struct Watch<'a> {
     request: &'a RunningRequest,
-    published: Receiver<PublishedState>,
+    state_updates: Receiver<PublishedState>,
     epoch: u64,
     /// Last revision that the watch has scanned for changes of the watched keys.
     scanned_revision: u64,
@@ -89,7 +90,7 @@ impl<'a> Watch<'a> {
         request.respond(response).await.map_err(|_| WatchEnd::Stopped)?;
         Ok(Self {
             request,
-            published: request.node.published(),
+            state_updates: request.node.published(),
             epoch,
             scanned_revision: revision,
             sent_revision: revision,
@@ -104,13 +105,14 @@ impl<'a> Watch<'a> {
         prefix: &[u8],
     ) -> Result<Infallible, WatchEnd> {
         loop {
-            // Clone the state, because the node cannot publish a new one during a borrow.
-            let state = self.published.borrow_and_update().clone();
+            // Work on a short-lived copy of the state: a borrow would block the node's updates.
+            let state = self.state_updates.borrow_and_update().clone();
             let has_node_stopped = state.stopped.is_some();
             let changes = next_changes(&state.machine, self.epoch, self.scanned_revision);
             drop(state);
 
-            let changes = changes.ok_or_else(|| WatchEnd::ChangesUnavailable(compacted_error()))?;
+            let changes =
+                changes.ok_or_else(|| WatchEnd::ChangesUnavailable(changes_unavailable_error()))?;
             if changes.is_empty() {
                 if has_node_stopped {
                     return Err(WatchEnd::Stopped);
@@ -119,16 +121,16 @@ impl<'a> Watch<'a> {
                 continue;
             }
             for change in changes {
-                self.advance(filter_events(&change, keyspace, prefix)).await?;
+                self.send_or_skip(filter_events(&change, keyspace, prefix)).await?;
             }
         }
     }
 
     /// Advances past a change. Sends the change if it has events, or as a progress update if the
     /// watch has been idle.
-    async fn advance(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
+    async fn send_or_skip(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
         self.scanned_revision = change.revision;
-        let is_progress_due = self.last_sent_at.elapsed() >= PROGRESS_PERIOD;
+        let is_progress_due = self.last_sent_at.elapsed() >= PROGRESS_UPDATE_PERIOD;
         if change.events.is_empty() && !is_progress_due {
             return Ok(());
         }
@@ -146,13 +148,13 @@ impl<'a> Watch<'a> {
     async fn wait_for_changes(&mut self) -> Result<(), WatchEnd> {
         let client_knows_latest_revision = self.sent_revision == self.scanned_revision;
         if client_knows_latest_revision {
-            return self.published.changed().await.map_err(|_| WatchEnd::Stopped);
+            return self.state_updates.changed().await.map_err(|_| WatchEnd::Stopped);
         }
 
-        // Only unwatched keys have changed. Send the latest revision without events after a while,
-        // so that a reconnecting client can resume from a recent revision.
-        let time_until_progress = time_left(self.last_sent_at + PROGRESS_PERIOD);
-        match timeout(time_until_progress, self.published.changed()).await {
+        // Only unwatched keys have changed. After a while, send a progress update (a revision
+        // without events), so that a reconnecting client can resume from a recent revision.
+        let time_until_update = time_left(self.last_sent_at + PROGRESS_UPDATE_PERIOD);
+        match timeout(time_until_update, self.state_updates.changed()).await {
             Ok(changed) => changed.map_err(|_| WatchEnd::Stopped),
             Err(_timed_out) => {
                 let revision = self.scanned_revision;
@@ -171,19 +173,21 @@ fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64>
         None => return Ok(machine.revision()),
         Some(Version::Numbered { epoch, revision }) => (epoch, revision),
         // Only other kinds of stores have these versions, and a correct client never sends them.
-        Some(Version::Unversioned | Version::Stamped { .. }) => return Err(compacted_error()),
+        Some(Version::Unversioned | Version::Stamped { .. }) => {
+            return Err(changes_unavailable_error());
+        }
     };
 
     // Restoring a backup starts a new epoch, which has no changes of the old one.
     if epoch != machine.epoch() {
-        return Err(compacted_error());
+        return Err(changes_unavailable_error());
     }
     if revision > machine.revision() {
         let future_version = Version::Numbered { epoch, revision };
         return Err(Error::invalid(format!("{future_version} is no version of this store yet")));
     }
     if machine.changes_after(revision).is_none() {
-        return Err(compacted_error());
+        return Err(changes_unavailable_error());
     }
     Ok(revision)
 }
@@ -207,7 +211,7 @@ fn filter_events(change: &RevisionChange, keyspace: &Keyspace, prefix: &[u8]) ->
     RevisionChange { revision: change.revision, events }
 }
 
-fn compacted_error() -> Error {
+fn changes_unavailable_error() -> Error {
     Error::invalid(
         "the changes after this version are no longer kept: list the keys and watch from now",
     )

@@ -113,8 +113,8 @@ impl JoinAttempts {
             _ => now_ms,
         };
 
-        // A name stays taken only while its owner responds. So after a long time, the owner is a
-        // live member that this node must never replace.
+        // A new node may replace a lost member of the same name. But if the leader keeps rejecting
+        // the name, that member is alive and the name is a mistake: never replace the member.
         let is_name_taken = matches!(reason, JoinRejection::NameTaken(_));
         let rejected_for_ms = now_ms - first_ms;
         if is_name_taken && rejected_for_ms >= NAME_CONFLICT_MS {

@@ -116,13 +116,16 @@ impl Driver {
     fn new_bootstrap(&self) -> Bootstrap {
         let own_member = self.own_member();
         let identity = self.identity.clone();
+
+        // A node that must not found (create) a cluster waits for an existing one.
         let may_create_cluster = self.options.may_found;
         if !may_create_cluster {
             return Bootstrap::joining(own_member, identity, PEER_TIMEOUT_MS);
         }
 
-        let expected_nodes = self.options.bootstrap_expect;
+        // The random ids were drawn at startup. They are used only if this node proposes a cluster.
         let new_cluster = (self.random.cluster, self.random.epoch);
+        let expected_nodes = self.options.bootstrap_expect;
         Bootstrap::new(own_member, identity, expected_nodes, new_cluster, PEER_TIMEOUT_MS)
     }
 
@@ -136,6 +139,7 @@ impl Driver {
                 self.links.handle_peer_connected(id, address, listed_address);
             }
             Input::Status(response_sender) => {
+                // The status calls a node that is still bootstrapping "founding".
                 let phase = Phase::Founding(bootstrap.status(self.now()));
                 let status = NodeStatus { name: self.options.name.clone(), phase, crdt: None };
                 let _ = response_sender.send(DetailedStatus::without_raft(status));

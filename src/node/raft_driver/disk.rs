@@ -48,7 +48,7 @@ pub(super) enum DiskEvent {
 /// The channels are unbounded, because the Raft node itself limits its pending writes
 /// ([`crate::limits::RAFT_PERSISTS_MAX`]) and saves one snapshot at a time.
 pub(super) struct DiskTask {
-    pub work: mpsc::UnboundedSender<DiskWork>,
+    pub work_sender: mpsc::UnboundedSender<DiskWork>,
     pub events: mpsc::UnboundedReceiver<DiskEvent>,
     /// The running task. It ends when the work channel is closed and empty.
     pub task: JoinHandle<()>,
@@ -58,18 +58,18 @@ impl DiskTask {
     pub fn spawn<D: SharedDisk + Send + 'static>(
         storage: Storage<D>,
         metrics: Arc<Metrics>,
-        simulator: Option<Arc<dyn NodeObserver>>,
+        observer: Option<Arc<dyn NodeObserver>>,
     ) -> Self {
-        let (work, queue) = mpsc::unbounded_channel();
+        let (work_sender, work_queue) = mpsc::unbounded_channel();
         let (event_sender, events) = mpsc::unbounded_channel();
         let worker = Worker {
             storage: AsyncStorage::new(storage),
             events: event_sender,
             metrics,
-            simulator,
+            observer,
             background: BackgroundJobs::new(),
         };
-        Self { work, events, task: tokio::spawn(worker.run(queue)) }
+        Self { work_sender, events, task: tokio::spawn(worker.run(work_queue)) }
     }
 }
 
@@ -78,7 +78,7 @@ struct Worker<D> {
     storage: AsyncStorage<D>,
     events: mpsc::UnboundedSender<DiskEvent>,
     metrics: Arc<Metrics>,
-    simulator: Option<Arc<dyn NodeObserver>>,
+    observer: Option<Arc<dyn NodeObserver>>,
     background: BackgroundJobs,
 }
 
@@ -145,8 +145,8 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
     }
 
     async fn simulate_disk_latency(&mut self) {
-        if let Some(simulator) = &self.simulator {
-            sleep(simulator.disk_wait()).await;
+        if let Some(observer) = &self.observer {
+            sleep(observer.disk_wait()).await;
         }
     }
 
@@ -193,7 +193,7 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
 
     /// Registers the snapshot or the spare log segment that a background job has written.
     fn handle_job_result(&mut self, result: Result<JobResult, String>) -> Result<(), String> {
-        // The job has written its file without the storage, which must now take the file over.
+        // A background job writes its file directly to the disk. Register it with the storage.
         match result? {
             JobResult::SnapshotSaved(saved) => {
                 self.storage.get().adopt_snapshot(saved.meta);
@@ -243,10 +243,10 @@ fn pop_merged_work(queue: &mut VecDeque<DiskWork>) -> Option<DiskWork> {
 
     let is_write = |work: &mut DiskWork| matches!(work, DiskWork::Write(_));
     while let Some(DiskWork::Write(next)) = queue.pop_front_if(is_write) {
-        // `join` hands the write back if it cannot be merged.
-        let unmerged = merged.join(next);
-        if let Some(write) = unmerged {
-            queue.push_front(DiskWork::Write(write));
+        // Append the next write to the merged one. If that is impossible, queue the write again.
+        let leftover = merged.join(next);
+        if let Some(leftover) = leftover {
+            queue.push_front(DiskWork::Write(leftover));
             break;
         }
     }
@@ -285,17 +285,19 @@ fn save_snapshot<D: Disk>(
     job: &SnapshotJob,
 ) -> Result<SavedSnapshot, StorageError> {
     let meta = job.meta();
-    let length_bytes = job.encoded_len();
+    let length = job.encoded_len();
 
     // Encode the snapshot in one piece if the Raft node wants to cache or send it.
-    let needs_copy_in_memory = job.needs_bytes(length_bytes);
+    let needs_copy_in_memory = job.needs_bytes(length);
     if needs_copy_in_memory {
-        let bytes = job.encode();
-        saver.save(meta, length_bytes, |append| append(&bytes))?;
-        return Ok(SavedSnapshot { meta, length: length_bytes, bytes: Some(bytes) });
+        let encoded = job.encode();
+        saver.save(meta, length, |write_to_file| write_to_file(&encoded))?;
+        return Ok(SavedSnapshot { meta, length, bytes: Some(encoded) });
     }
 
     // Otherwise save memory by writing each part as soon as it is encoded.
-    saver.save(meta, length_bytes, |append| job.parts().try_for_each(|part| append(&part)))?;
-    Ok(SavedSnapshot { meta, length: length_bytes, bytes: None })
+    saver.save(meta, length, |write_to_file| {
+        job.parts().try_for_each(|part| write_to_file(&part))
+    })?;
+    Ok(SavedSnapshot { meta, length, bytes: None })
 }

@@ -21,8 +21,8 @@ impl RunningMember {
         }
         if let Some(ProposedChange { changes, reason }) = actions.proposed_change {
             debug!(target: NODE, node, ?changes, why = reason, "proposes a membership change");
-            // Raft must accept the change now or never, because it may be wrong later. The response
-            // is ignored: a later tick checks the members again.
+            // The change could soon be outdated, so an immediate deadline prevents retries. The
+            // response is ignored: a later tick checks the members again.
             let deadline_ms = now.monotonic_ms;
             let id = self.next_request_id();
             self.node.handle_request(id, Request::Change(changes), deadline_ms, now);
@@ -78,13 +78,16 @@ impl RunningMember {
 
     /// Informs a former member that it was removed from the cluster. It then stops asking to join.
     fn send_removal_notice(&mut self, removed: &Member, now: Now) {
+        // The receiver ignores the notice if it has applied more of the log than this node.
+        let notice = Body::NotMember { index: self.node.applied() };
+        let wall_clock = now.wall;
         let Driver { links, identity, .. } = &mut self.driver;
         let envelope = Envelope {
             from: identity.id,
             to: removed.id,
             cluster: identity.cluster.expect("a member has a cluster"),
-            wall: now.wall,
-            body: Body::NotMember { index: self.node.applied() },
+            wall: wall_clock,
+            body: notice,
         };
         links.send(Some(&removed.address), envelope);
     }

@@ -74,7 +74,7 @@ struct RunningMember {
     disk: DiskTask,
     membership: MembershipController,
     events: RaftEvents,
-    dead_connections: DeadConnectionDetector,
+    silence_detector: DeadConnectionDetector,
     /// Callers that wait for the response to their request.
     waiting_callers: BTreeMap<RequestId, ResponseSender>,
     last_request_id: u64,
@@ -186,10 +186,10 @@ impl RunningMember {
         let connection_timeout_ms = options.connection_timeout().as_millis() as u64;
         let connection_timeout_ticks = connection_timeout_ms.div_ceil(options.raft.tick_ms);
         Ok(Self {
-            disk: DiskTask::spawn(storage, Arc::clone(metrics), options.probe.clone()),
+            disk: DiskTask::spawn(storage, Arc::clone(metrics), options.observer().cloned()),
             membership: MembershipController::new(options, driver.own_member(), join_address),
             events: RaftEvents::new(&node, options.name.clone()),
-            dead_connections: DeadConnectionDetector::new(connection_timeout_ticks),
+            silence_detector: DeadConnectionDetector::new(connection_timeout_ticks),
             waiting_callers: BTreeMap::new(),
             last_request_id: 0,
             installed_snapshots: 0,
@@ -250,7 +250,7 @@ impl RunningMember {
     fn tick(&mut self) {
         let now = self.driver.now();
         self.node.handle_tick(now);
-        self.replace_dead_connections(now);
+        self.disconnect_silent_members(now);
         self.events.on_tick(&self.node, now);
         self.publish_members();
         self.manage_membership(now);
@@ -259,8 +259,8 @@ impl RunningMember {
     /// Closes the connections to members that have stopped responding. Queued messages are lost.
     ///
     /// The next message to such a member opens a new connection.
-    fn replace_dead_connections(&mut self, now: Now) {
-        let silent_members = self.dead_connections.tick();
+    fn disconnect_silent_members(&mut self, now: Now) {
+        let silent_members = self.silence_detector.tick();
         for id in silent_members {
             let listed_address = self.node.members().get(&id).map(|member| member.address.as_str());
             let was_connected = self.driver.links.disconnect(id, listed_address);
@@ -275,21 +275,24 @@ impl RunningMember {
     /// Handles a report of the task that writes to the disk. None means that the task has ended.
     fn handle_disk_event(&mut self, event: Option<DiskEvent>) {
         let now = self.driver.now();
-        let node = &self.driver.options.name;
+        let name = &self.driver.options.name;
         match event {
             None => self.node.handle_storage_error("the disk task has ended"),
-            Some(DiskEvent::Persisted(number)) => self.node.handle_persisted(number, now),
+            Some(DiskEvent::Persisted(write_number)) => {
+                self.node.handle_persisted(write_number, now)
+            }
             Some(DiskEvent::SnapshotSaved(saved)) => {
                 self.driver.metrics.snapshots_taken.add(1);
                 let index = saved.meta.index;
-                debug!(target: SNAPSHOT, node, index, bytes = saved.length, "has saved a snapshot");
+                let bytes = saved.length;
+                debug!(target: SNAPSHOT, node = name, index, bytes, "has saved a snapshot");
                 // The snapshot replaces the log entries up to this index.
                 if let Some(compact_index) = self.node.handle_snapshot_saved(saved, now) {
                     self.send_to_disk(DiskWork::Compact(compact_index));
                 }
             }
             Some(DiskEvent::Failed(why)) => {
-                error!(target: DISK, node, why, "the disk has failed");
+                error!(target: DISK, node = name, why, "the disk has failed");
                 self.node.handle_storage_error(&why);
             }
         }
@@ -332,7 +335,7 @@ impl RunningMember {
     fn handle_message(&mut self, envelope: Envelope, now: Now) {
         if envelope.is_answer() {
             // The answer proves that messages to this member arrive.
-            self.dead_connections.record_answer(envelope.from);
+            self.silence_detector.record_answer(envelope.from);
         }
         self.node.handle_message(envelope, now);
     }
@@ -359,10 +362,13 @@ impl RunningMember {
     async fn shut_down(mut self) {
         // Dropping the waiting requests tells their callers that the node has stopped.
         self.driver.inbox.close();
-        while self.driver.inbox.try_recv().is_ok() {}
+        while let Ok(input) = self.driver.inbox.try_recv() {
+            drop(input);
+        }
 
         // Stop the Raft node, and fail all requests that it has not finished.
-        let why = self.node.stopped().unwrap_or(STOPPED_ON_REQUEST).to_owned();
+        let failure_reason: Option<&str> = self.node.stopped();
+        let why = failure_reason.unwrap_or(STOPPED_ON_REQUEST).to_owned();
         self.stop_raft_node(&why);
         self.process_output();
         self.publish_final_state(why);
@@ -372,7 +378,7 @@ impl RunningMember {
         }
 
         // Close the disk queue and wait for its writes. A panic of the task was already reported.
-        drop(self.disk.work);
+        drop(self.disk.work_sender);
         let _ = self.disk.task.await;
     }
 }

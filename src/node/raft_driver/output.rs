@@ -37,7 +37,7 @@ impl RunningMember {
 
     pub(super) fn send_to_disk(&self, work: DiskWork) {
         // If the disk task has ended, the driver learns it from the closed event queue.
-        let _ = self.disk.work.send(work);
+        let _ = self.disk.work_sender.send(work);
     }
 
     fn transmit(&mut self, envelope: Envelope) {
@@ -45,7 +45,7 @@ impl RunningMember {
             self.report_snapshot_transfer(envelope.to);
         }
         if envelope.expects_answer() {
-            self.dead_connections.record_message(envelope.to);
+            self.silence_detector.record_sent_message(envelope.to);
         }
 
         let receiver = self.node.members().get(&envelope.to);
@@ -74,8 +74,10 @@ impl RunningMember {
                 info!(target: SNAPSHOT, node, index, "has installed a snapshot");
             }
         }
-        if let Some(simulator) = &self.driver.options.probe {
-            simulator.progress(change);
+
+        // Tests and simulators follow the progress of the state machine.
+        if let Some(observer) = self.driver.options.observer() {
+            observer.progress(change);
         }
     }
 

@@ -16,6 +16,7 @@ impl RunningMember {
         DetailedStatus {
             status,
             clock_offsets_ms: self.node.clock_offsets(now),
+            // The other voters refuse to elect a node whose clock is wrong.
             is_clock_refused: self.node.is_clock_wrong(now),
             log_bytes: self.node.log().bytes(),
         }
@@ -34,7 +35,9 @@ impl RunningMember {
             entries: machine.len(),
             wall_ms: now.wall.0,
             log_time_ms: machine.log_time().0,
+            // Role, failure domain and reachability of each member.
             standings: self.membership.member_states(node, gossip.as_ref(), now),
+            // What delays the next membership change, if anything.
             waits_for: self.membership.waiting_reason(node, gossip.as_ref(), now),
         }
     }

@@ -52,6 +52,9 @@ impl Node {
 
         let outcome = self.machine.apply(index, timestamp, &command);
         let log_time = self.machine.log_time();
+
+        // A leader has at most one command in flight that only advances log time. If this is the
+        // one from its own term, it may propose the next.
         let is_time_update = command.action == Action::Advance;
         if is_time_update {
             self.finish_time_update(term);
@@ -70,11 +73,10 @@ impl Node {
             return;
         }
 
-        // For a retried command, report the index and time of its first execution.
-        let Execution { index, log_time } = match applied.outcome.repeats {
-            Some(first_execution) => first_execution,
-            None => Execution { index: applied.index, log_time: applied.log_time },
-        };
+        // If the command repeats an earlier one, report the index and time of the first execution.
+        let earlier_execution: Option<Execution> = applied.outcome.repeats;
+        let this_execution = Execution { index: applied.index, log_time: applied.log_time };
+        let Execution { index, log_time } = earlier_execution.unwrap_or(this_execution);
         let reply = applied.outcome.reply.clone();
         self.respond(request, Ok(Success::Applied { index, log_time, reply }));
     }
@@ -93,7 +95,8 @@ impl Node {
         self.raw_node.mut_store().set_configuration(configuration);
         self.update_members(&change);
 
-        // Remember the client's request: under joint consensus, a later entry completes the change.
+        // Remember the client's request until the change is complete: with this entry for a simple
+        // change, or with the later entry that leaves joint consensus.
         let origin = decode_origin(entry.context.clone());
         if let Some(request) = self.own_request(origin) {
             self.own_change_in_progress = Some(request);

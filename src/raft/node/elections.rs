@@ -110,7 +110,8 @@ impl Node {
     /// Only then is the sender's clock reading in the message known to be recent. Other messages
     /// may have been delayed for any time.
     fn has_fresh_clock_reading(&self, from: RaftId, message: &Message) -> bool {
-        // Only responses to this node's current candidacy or leadership are known to be recent.
+        // Every message carries a reading of the sender's wall clock. The reading is known to be
+        // recent only in a response to this node's current candidacy or leadership.
         let role = self.role();
         let is_current_term = message.term == self.term();
         match message.get_msg_type() {
@@ -199,7 +200,7 @@ impl Node {
 
         // A sole voter wins at once, and raft-rs requires that a new leader's log is durable.
         if self.is_sole_voter() {
-            return self.pending_readies.is_empty();
+            return self.unsynced_batches.is_empty();
         }
 
         // A node with a wrong clock cannot win, and its vote requests would delay other candidates.

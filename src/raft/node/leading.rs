@@ -59,7 +59,9 @@ impl Node {
         // Command timestamps start at the time that a majority of the voters agree on, but never
         // go back behind a timestamp in the log.
         let agreed_time = self.agreed_time(now);
-        let last_timestamp = self.log().newest_stamp().max(self.machine.log_time());
+        let last_logged_timestamp = self.log().newest_stamp();
+        let last_applied_timestamp = self.machine.log_time();
+        let last_timestamp = last_logged_timestamp.max(last_applied_timestamp);
         let start_time = match agreed_time {
             Some(agreed_time) => agreed_time.max(last_timestamp),
             None => last_timestamp,
@@ -74,6 +76,7 @@ impl Node {
             elected_ms: now.monotonic_ms,
             had_agreed_time: agreed_time.is_some(),
             last_proposal_ms: now.monotonic_ms,
+            // The leader has not yet proposed a command that only advances log time.
             is_time_update_pending: false,
             last_transfer_ms: None,
         });

@@ -78,14 +78,14 @@ impl Node {
             }
             self.check_single_change(change)?;
         }
-        if self.member_count_during(changes) > RAFT_MEMBERS_MAX {
+        if self.peak_member_count(changes) > RAFT_MEMBERS_MAX {
             return Err(format!("a cluster has at most {RAFT_MEMBERS_MAX} members"));
         }
         self.check_quorum(self.voters().current, self.voters_after(changes))
     }
 
     /// Returns the number of members that the cluster has while the changes are in progress.
-    fn member_count_during(&self, changes: &[MemberChange]) -> usize {
+    fn peak_member_count(&self, changes: &[MemberChange]) -> usize {
         let voters = self.voters();
         let mut count = self.members.len();
         for change in changes {
@@ -129,6 +129,7 @@ impl Node {
             MemberChange::Promote(_) if is_voter => Err(format!("{id} is a voter already")),
             MemberChange::Promote(_) => self.check_promotion(id),
             MemberChange::Demote(_) if !is_voter => Err(format!("{id} is no voter")),
+            // `Move` gives a member a new address or name.
             MemberChange::Remove(_) | MemberChange::Move(_) if !is_member => {
                 Err(format!("{id} is no member"))
             }
@@ -232,13 +233,15 @@ impl Node {
 
     /// Updates the list of members after a membership change was applied.
     pub(super) fn update_members(&mut self, change: &ConfChangeV2) {
-        // Store the names and addresses of added and updated members.
+        // raft-rs knows only ids, so the context of a change carries the names and addresses of
+        // added and updated members.
         for member in decode_members(&change.context) {
             let is_new = self.members.insert(member.id, member).is_none();
             if is_new {
                 self.members_changed_at = self.applied_index;
             }
-            // Withdraw the last snapshot: a member rejects a snapshot that does not list it.
+            // Stop sending the last snapshot, in which this member is missing or outdated. A member
+            // rejects a snapshot that does not list it.
             self.raw_node.mut_store().set_sendable_snapshot(None);
         }
 

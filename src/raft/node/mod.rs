@@ -52,7 +52,7 @@ use leading::Leadership;
 pub use membership::MemberActivity;
 use raft_rs::raft_config;
 use reads::Reads;
-use ready::PendingReady;
+use ready::UnsyncedBatch;
 use snapshot_receiver::SnapshotReceiver;
 use snapshot_sender::SnapshotSender;
 use snapshots::Snapshots;
@@ -102,7 +102,7 @@ pub struct Node {
     snapshot_receiver: SnapshotReceiver,
 
     /// Batches of work from raft-rs whose disk writes are not durable yet, oldest first.
-    pending_readies: VecDeque<PendingReady>,
+    unsynced_batches: VecDeque<UnsyncedBatch>,
 
     // Queues that the `poll_*` methods drain.
     unsent_messages: VecDeque<Envelope>,
@@ -198,7 +198,7 @@ impl Node {
             snapshots: Snapshots::new(snapshot.index, snapshot_size as u64),
             snapshot_sender: SnapshotSender::default(),
             snapshot_receiver: SnapshotReceiver::default(),
-            pending_readies: VecDeque::new(),
+            unsynced_batches: VecDeque::new(),
             unsent_messages: VecDeque::new(),
             disk_writes: VecDeque::new(),
             responses: VecDeque::new(),
@@ -244,10 +244,11 @@ impl Node {
             Body::ForwardChange { origin, changes } => {
                 self.propose_forwarded(origin, &Proposal::MembershipChange(changes), now);
             }
-            Body::Decline { start: incarnation, request, why: rejection } => {
-                // Ignore rejections of requests that this node sent before it restarted.
-                if incarnation == self.incarnation {
-                    self.process_rejection(request, rejection, now);
+            Body::Decline { start, request, why } => {
+                // A peer has rejected a forwarded request. `start` is this node's incarnation
+                // at the time of the request: ignore requests from before a restart.
+                if start == self.incarnation {
+                    self.process_rejection(request, why, now);
                 }
             }
             Body::Chunk { snapshot, offset, bytes } => {
@@ -415,7 +416,7 @@ impl Node {
         // Drop all queued work, because it could depend on data that never becomes durable.
         self.unsent_messages.clear();
         self.disk_writes.clear();
-        self.pending_readies.clear();
+        self.unsynced_batches.clear();
 
         for (request, outcome) in self.writes.drain() {
             self.respond(request, Err(Failure { reason: FailureReason::Stopped, outcome }));

@@ -146,6 +146,9 @@ impl Node {
         if self.leader_id().is_none() {
             return;
         }
+
+        // A new leader first applies the earlier terms, and removes the keys that expired while
+        // there was no leader. Until then, reads could return outdated entries.
         self.expire_keys_before_first_read(now);
         if self.must_delay_reads() {
             return;

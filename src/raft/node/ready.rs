@@ -23,12 +23,9 @@ use crate::raft::request::{RequestId, Success};
 use crate::raft::{Now, RaftId};
 use crate::storage::{Batch, HardState};
 
-/// Number below those of all disk writes, which raft-rs counts from 1.
-const NO_DISK_WRITE: u64 = 0;
-
 /// Work from one `Ready` of raft-rs that must wait until the disk has caught up.
 #[derive(Debug)]
-pub(super) struct PendingReady {
+pub(super) struct UnsyncedBatch {
     number: u64,
     /// True if the `Ready` caused a disk write. If false, it waits only for earlier disk writes.
     has_disk_write: bool,
@@ -58,7 +55,7 @@ impl Node {
         if self.has_stopped() {
             return;
         }
-        self.finish_readies_up_to(number, now);
+        self.finish_durable_batches(Some(number), now);
         self.process_pending_work(now);
     }
 
@@ -69,7 +66,7 @@ impl Node {
 
     /// Returns true if the maximum number of disk writes is in progress.
     pub(super) fn is_disk_queue_full(&self) -> bool {
-        let disk_writes = self.pending_readies.iter().filter(|ready| ready.has_disk_write);
+        let disk_writes = self.unsynced_batches.iter().filter(|batch| batch.has_disk_write);
         disk_writes.count() >= RAFT_PERSISTS_MAX
     }
 
@@ -83,7 +80,7 @@ impl Node {
 
         // While a new term, vote or membership is not durable, all messages wait for the disk.
         let must_hold_all = pending.blocks_messages
-            || self.pending_readies.iter().any(|earlier| earlier.blocks_messages);
+            || self.unsynced_batches.iter().any(|earlier| earlier.blocks_messages);
         if must_hold_all {
             pending.held_messages.append(&mut immediate_messages);
         }
@@ -101,18 +98,24 @@ impl Node {
         }
         self.apply_entries(committed_entries);
 
-        // A `Ready` that needs no disk write may be finished already.
-        self.finish_readies_up_to(NO_DISK_WRITE, now);
+        // No further write is durable yet, but a batch without a disk write may be finished.
+        let last_durable_write = None;
+        self.finish_durable_batches(last_durable_write, now);
     }
 
     /// Stores the entries, vote and snapshot of a `Ready` in memory, and queues their disk write.
-    fn start_persisting(&mut self, ready: &mut Ready, committed_entries: &[Entry]) -> PendingReady {
+    fn start_persisting(
+        &mut self,
+        ready: &mut Ready,
+        committed_entries: &[Entry],
+    ) -> UnsyncedBatch {
         let number = ready.number();
         let entries = ready.take_entries();
         let has_snapshot = !ready.snapshot().is_empty();
         let snapshot = has_snapshot.then(|| self.snapshot_receiver.take_complete(ready.snapshot()));
         let previous = self.log().hard_state();
-        let hard_state = ready.hs().map_or(previous, to_hard_state);
+        let changed_hard_state = ready.hs();
+        let hard_state = changed_hard_state.map_or(previous, to_hard_state);
 
         // No message may reveal a vote or membership change that a crash could still undo.
         let changes_vote = hard_state.term != previous.term || hard_state.vote != previous.vote;
@@ -127,12 +130,13 @@ impl Node {
         log.append(&entries);
         log.set_hard_state(hard_state);
 
+        // Blocked messages wait for a disk write. A new commit index alone needs none.
         let has_disk_write = blocks_messages || has_snapshot || !entries.is_empty();
         if has_disk_write {
             let write = to_disk_write(number, snapshot.as_ref(), hard_state, entries);
             self.disk_writes.push_back(write);
         }
-        PendingReady {
+        UnsyncedBatch {
             number,
             has_disk_write,
             blocks_messages,
@@ -142,33 +146,35 @@ impl Node {
         }
     }
 
-    fn enqueue_ready(&mut self, ready: PendingReady) {
-        match self.pending_readies.back_mut() {
+    fn enqueue_ready(&mut self, ready: UnsyncedBatch) {
+        match self.unsynced_batches.back_mut() {
             // Merge neighbors that only hold messages, to keep the queue short on a slow disk.
             Some(last) if !last.has_disk_write && !ready.has_disk_write => {
                 last.number = ready.number;
                 last.held_messages.extend(ready.held_messages);
             }
-            _ => self.pending_readies.push_back(ready),
+            _ => self.unsynced_batches.push_back(ready),
         }
     }
 
-    /// Does the work that waited for the disk writes up to `durable_number`: responds to clients,
-    /// installs snapshots and sends messages.
-    fn finish_readies_up_to(&mut self, durable_number: u64, now: Now) {
-        let is_durable =
-            |ready: &mut PendingReady| !ready.has_disk_write || ready.number <= durable_number;
+    /// Does the work that waited for the disk writes up to `last_durable_write`: responds to
+    /// clients, installs snapshots and sends messages.
+    fn finish_durable_batches(&mut self, last_durable_write: Option<u64>, now: Now) {
+        // Batches are numbered in the order in which the disk writes them.
+        let is_durable = |batch: &mut UnsyncedBatch| {
+            !batch.has_disk_write || last_durable_write.is_some_and(|last| batch.number <= last)
+        };
         let mut last_finished_number = None;
         let mut messages = Vec::new();
-        while let Some(ready) = self.pending_readies.pop_front_if(is_durable) {
-            last_finished_number = Some(ready.number);
-            messages.extend(ready.held_messages);
-            if let Some(change) = ready.completed_change {
+        while let Some(batch) = self.unsynced_batches.pop_front_if(is_durable) {
+            last_finished_number = Some(batch.number);
+            messages.extend(batch.held_messages);
+            if let Some(change) = batch.completed_change {
                 self.respond_to_change(change);
             }
-            if let Some(snapshot) = ready.snapshot {
+            if let Some(snapshot) = batch.snapshot {
                 // raft-rs must know that a snapshot is durable before the node installs it.
-                self.raw_node.on_persist_ready(ready.number);
+                self.raw_node.on_persist_ready(batch.number);
                 self.install_snapshot(snapshot);
             }
         }
@@ -184,7 +190,7 @@ impl Node {
     /// Delays the response to a membership change until the newest disk write is durable.
     pub(super) fn respond_to_change_when_durable(&mut self, change: CompletedChange) {
         let newest =
-            self.pending_readies.back_mut().expect("a committed change is written to disk");
+            self.unsynced_batches.back_mut().expect("a committed change is written to disk");
         newest.completed_change = Some(change);
     }
 
@@ -197,7 +203,7 @@ impl Node {
 
     /// Returns true if a snapshot is being written to disk and will then replace the state machine.
     pub(super) fn is_installing_snapshot(&self) -> bool {
-        self.pending_readies.iter().any(|ready| ready.snapshot.is_some())
+        self.unsynced_batches.iter().any(|batch| batch.snapshot.is_some())
     }
 
     /// Replaces the state machine and the members with the content of a durable snapshot.

@@ -111,7 +111,7 @@ impl Node {
     /// Returns the index up to which the log on disk may be compacted, or None if a newer snapshot
     /// was installed in the meantime.
     pub fn handle_snapshot_saved(&mut self, saved: SavedSnapshot, now: Now) -> Option<u64> {
-        let SavedSnapshot { meta, length: size, bytes } = saved;
+        let SavedSnapshot { meta, length, bytes: encoded } = saved;
         let SaveInProgress { configuration } = self.snapshots.save_in_progress.take()?;
 
         // The node may have installed a newer snapshot from the leader in the meantime.
@@ -120,13 +120,13 @@ impl Node {
             return None;
         }
 
-        self.snapshots.set_newest(meta.index, size);
+        self.snapshots.set_newest(meta.index, length);
         self.compact_log(meta.index);
-        self.cache_snapshot_for_followers(meta, configuration, bytes);
+        self.cache_snapshot_for_followers(meta, configuration, encoded);
         self.process_pending_work(now);
 
-        let compactable_index = meta.index;
-        Some(compactable_index)
+        // The log in memory is compacted. The caller compacts the log on disk up to this index.
+        Some(meta.index)
     }
 
     /// Removes most of the entries that a snapshot covers from the log in memory.
@@ -135,8 +135,9 @@ impl Node {
         let max_tail_entries = self.options.snapshot_threshold / 2;
         let max_tail_bytes = self.options.log_bytes_max / 4;
         let log = self.raw_node.mut_store();
-        let tail_start = log.tail_start(snapshot_index, max_tail_entries, max_tail_bytes);
-        log.compact_up_to(tail_start - 1);
+        let first_retained =
+            log.first_index_to_retain(snapshot_index, max_tail_entries, max_tail_bytes);
+        log.compact_up_to(first_retained - 1);
     }
 
     /// Starts a snapshot if enough entries were applied since the last one, or if a follower needs
@@ -171,7 +172,8 @@ impl Node {
         let new_entry_count = self.applied_index - self.snapshots.newest_index;
         let log_bytes = self.log().bytes() as u64;
 
-        // Snapshots of a large state are expensive, so wait until the log is half as large.
+        // Snapshots of a large state are expensive, so wait until the log is half as large. The
+        // limits are staggered by node id, so that the members do not all snapshot at once.
         let is_worth_its_cost = new_entry_count >= self.options.snapshot_threshold
             && log_bytes >= self.stagger_limit(self.snapshots.newest_size / 2);
         let is_log_too_large = new_entry_count > 0

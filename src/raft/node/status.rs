@@ -82,8 +82,9 @@ impl Node {
             voters: to_raft_ids(&configuration.voters),
             outgoing: to_raft_ids(&configuration.voters_outgoing),
             learners,
+            // No majority of the clocks agreed when this node was elected.
             clock_unresolved: self.leads_without_agreed_time(),
-            unsynced: self.pending_readies.len(),
+            unsynced: self.unsynced_batches.len(),
             waiting: self.waiting_request_count(),
             is_removed: self.is_removed,
         }

@@ -20,7 +20,7 @@ use crate::raft::message::{Body, ForwardRejection};
 use crate::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
 
 /// Retry time that is always in the past, so that the next tick sends the write.
-const NEXT_TICK: u64 = 0;
+const ALREADY_DUE_MS: u64 = 0;
 
 /// Writes (commands and membership changes) whose clients wait at this node for a result.
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ impl WaitingWrite {
     /// Schedules the write for the next tick, unless it is a membership change that is under way.
     fn schedule_retry_if_safe(&mut self) {
         if self.next_attempt_ms.is_some() {
-            self.next_attempt_ms = Some(NEXT_TICK);
+            self.next_attempt_ms = Some(ALREADY_DUE_MS);
         }
     }
 }
@@ -144,7 +144,8 @@ impl Node {
             proposal,
             deadline_ms,
             may_be_in_log: false,
-            next_attempt_ms: Some(NEXT_TICK),
+            // If the attempt below finds no leader, the next tick tries again.
+            next_attempt_ms: Some(ALREADY_DUE_MS),
         };
         self.writes.waiting.insert(id, write);
         self.send_write(id, now);
@@ -266,9 +267,7 @@ impl Node {
 
         // Reply only on rejection. On success, the forwarding node sees the entry in its own log.
         if let Err(rejection) = self.append_proposal(origin, proposal, now) {
-            let RequestOrigin { node: forwarding_node, start: incarnation, request } = origin;
-            let reply = Body::Decline { start: incarnation, request, why: rejection };
-            self.transmit(forwarding_node, reply, now);
+            self.transmit(origin.node, Body::rejection(origin, rejection), now);
         }
     }
 }
