@@ -116,8 +116,7 @@ impl Backup {
                 biased;
                 received = receiver.receive() => {
                     let frame = received.map_err(|error| interrupted_error(&error))?;
-                    let closed_early = TransportError::Cut { what: "a backup" };
-                    return frame.ok_or_else(|| interrupted_error(&closed_early));
+                    return frame.ok_or_else(closed_early_error);
                 }
                 flushed = sender.flush(), if sender.buffered() > 0 => {
                     flushed.map_err(|error| interrupted_error(&error))?;
@@ -170,6 +169,11 @@ async fn connect_to_any(options: &ClientOptions, deadline: Instant) -> Result<Co
 
     let addresses = options.addresses.join(", ");
     Err(Error::unavailable(format!("no connection to {addresses} in time: {attempts}")))
+}
+
+/// Returns the error for a connection that the node closed in the middle of a backup.
+fn closed_early_error() -> Error {
+    interrupted_error(&TransportError::Cut { what: "a backup" })
 }
 
 fn interrupted_error(error: &TransportError) -> Error {

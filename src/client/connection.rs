@@ -78,7 +78,7 @@ enum ConnectionVerdict {
     /// Keep sending requests to the node.
     Keep,
     /// Stop sending requests and then switch nodes, because this node fails requests.
-    Drain,
+    DrainAndSwitchNode,
     /// Close the connection immediately, because the node has stopped or sends invalid data.
     Close,
 }
@@ -146,7 +146,7 @@ impl ConnectionTask {
         let greeting = options.greeting();
         let address_count = options.addresses.len();
         if address_count == 0 {
-            self.fail_all("the client has no address of a node");
+            self.fail_all_pending("the client has no address of a node");
             return Ok(None);
         }
 
@@ -167,7 +167,10 @@ impl ConnectionTask {
                 NextAttempt::AfterPause(pause) => {
                     self.handle_messages_during(sleep(pause)).await?;
                 }
-                NextAttempt::GiveUp { errors } => self.fail_all(&errors),
+                NextAttempt::GiveUp { errors } => {
+                    self.fail_all_pending(&errors);
+                    return Ok(None);
+                }
             }
         }
         Ok(None)
@@ -244,7 +247,7 @@ impl ConnectionTask {
 
             match verdict {
                 ConnectionVerdict::Keep => {}
-                ConnectionVerdict::Drain => {
+                ConnectionVerdict::DrainAndSwitchNode => {
                     // Give a new connection some time, for example to outlast an election.
                     is_draining |= connected_at.elapsed() >= CONNECTION_TIME_MIN;
                 }
@@ -355,7 +358,9 @@ impl ConnectionTask {
                 FailureReason::Stopped if request.is_repeatable() => ConnectionVerdict::Close,
                 // A retry could execute the request twice, so let the caller see the failure.
                 FailureReason::Stopped => ConnectionVerdict::Keep,
-                FailureReason::Timeout | FailureReason::NoLeader => ConnectionVerdict::Drain,
+                FailureReason::Timeout | FailureReason::NoLeader => {
+                    ConnectionVerdict::DrainAndSwitchNode
+                }
                 _ => ConnectionVerdict::Keep,
             };
         }
@@ -363,7 +368,7 @@ impl ConnectionTask {
         // A CRDT replica can be unavailable on one node and available on the others.
         let has_other_address = self.options.addresses.len() > 1;
         if has_other_address && is_replica_unavailable(response) {
-            ConnectionVerdict::Drain
+            ConnectionVerdict::DrainAndSwitchNode
         } else {
             ConnectionVerdict::Keep
         }
@@ -385,15 +390,16 @@ impl ConnectionTask {
         // Only the first response of a watch has a time limit.
         self.pending.set_timeout(id, None);
 
-        // Cancel the request to limit memory. A slow watch restarts itself when it has caught up.
+        // Stop further responses, to limit memory. A slow reader loses nothing: it reads the queued
+        // responses and then starts a new watch.
         if is_watch_dropped || is_watch_too_slow {
             self.pending.remove(id);
             self.unsent_cancels.push(id);
         }
     }
 
-    /// Fails all requests that have timed out. Returns [`ConnectionVerdict::Drain`] if the
-    /// connected node has left a request unanswered.
+    /// Fails all requests that have timed out. Decides to switch nodes if the connected node has
+    /// left a request unanswered.
     fn expire_requests(&mut self) -> ConnectionVerdict {
         let now = Instant::now();
         let mut verdict = ConnectionVerdict::Keep;
@@ -401,17 +407,18 @@ impl ConnectionTask {
             && timeout_at <= now
         {
             let was_sent = self.pending.get(id).is_some_and(|pending| pending.was_sent());
-            let reason = if was_sent || self.is_connected {
-                FailureReason::Timeout
-            } else {
+            let found_no_node = !was_sent && !self.is_connected;
+            let reason = if found_no_node {
                 FailureReason::NoNode(self.unreachable_message())
+            } else {
+                FailureReason::Timeout
             };
             self.fail(id, reason);
 
-            // The node is too slow: cancel the request, and switch to another node.
-            if self.is_connected && was_sent {
+            let is_node_too_slow = was_sent && self.is_connected;
+            if is_node_too_slow {
                 self.unsent_cancels.push(id);
-                verdict = ConnectionVerdict::Drain;
+                verdict = ConnectionVerdict::DrainAndSwitchNode;
             }
         }
         verdict
@@ -432,7 +439,7 @@ impl ConnectionTask {
         pending.complete(ClientResponse::Failed(Failure { reason, outcome }));
     }
 
-    fn fail_all(&mut self, message: &str) {
+    fn fail_all_pending(&mut self, message: &str) {
         for id in self.pending.ids() {
             self.fail(id, FailureReason::NoNode(message.to_owned()));
         }
@@ -441,6 +448,7 @@ impl ConnectionTask {
     /// Prepares the pending requests for the next connection. Ends those that the client must not
     /// send again.
     fn handle_disconnect(&mut self) {
+        // The next connection goes to the next node.
         self.address_index += 1;
         self.unsent_requests.clear();
         self.unsent_cancels.clear();
@@ -454,8 +462,8 @@ impl ConnectionTask {
                 // Close the stream. The watch restarts itself after its last received change.
                 self.pending.remove(id);
             } else {
-                // Keep the request for the next connection. No response is in flight, so wait no
-                // longer than the deadline.
+                // Keep the request for the next connection. Sending it extended its timeout to
+                // allow for a late response, which cannot arrive now: take the extension back.
                 let deadline = pending.deadline;
                 self.pending.set_timeout(id, Some(deadline));
             }

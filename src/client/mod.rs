@@ -166,9 +166,9 @@ impl Client {
                 }
                 Ok(applied)
             }
-            // Any other response leaves the outcome unknown. Report the node as unavailable.
-            Ok(response) => {
-                let reason = FailureReason::NoNode(response_to_error(response).to_string());
+            // Treat an unexpected response like a lost connection: the write may have happened.
+            Ok(unexpected) => {
+                let reason = FailureReason::NoNode(response_to_error(unexpected).to_string());
                 Err(Failure { reason, outcome: Outcome::Unknown })
             }
             Err(failure) => Err(failure),
@@ -233,7 +233,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<ClientWatch> {
         let prefix = prefix.into();
-        // Raft stores have only numbered versions.
+        // The watch starts after the version `after`. Raft stores have only numbered versions.
         let is_from_other_store =
             matches!(after, Some(Version::Unversioned | Version::Stamped { .. }));
         if is_from_other_store {
@@ -252,7 +252,7 @@ impl Client {
     /// # Errors
     /// Returns the errors of [`Client::record`].
     pub async fn status(&self, timeout: Duration) -> Result<NodeStatus> {
-        match self.request_without_effect(ClientRequest::Status, timeout).await? {
+        match self.read_only_request(ClientRequest::Status, timeout).await? {
             ClientResponse::Status(status) => Ok(*status),
             response => Err(response_to_error(response)),
         }
@@ -296,11 +296,11 @@ impl Client {
     /// Reads from a node's state machine, and reports the read to the client's [`ClientObserver`].
     async fn read(&self, read: Read, timeout: Duration) -> Result<ClientResponse> {
         let Some(observer) = &self.shared.observer else {
-            return self.request_without_effect(ClientRequest::Read(read), timeout).await;
+            return self.read_only_request(ClientRequest::Read(read), timeout).await;
         };
 
         // The observer needs the log position at which the node serves the read.
-        match self.request_without_effect(ClientRequest::ReadWithPosition(read), timeout).await? {
+        match self.read_only_request(ClientRequest::ReadWithPosition(read), timeout).await? {
             ClientResponse::ReadWithPosition { position, response } => {
                 observer.read(position);
                 Ok(*response)
@@ -310,7 +310,7 @@ impl Client {
     }
 
     /// Sends a read-only request and waits for the response.
-    async fn request_without_effect(
+    async fn read_only_request(
         &self,
         request: ClientRequest,
         timeout: Duration,
@@ -348,8 +348,8 @@ impl Client {
         deadline: Instant,
         response_sender: ResponseSender,
     ) -> CancelGuard {
-        // CRDT requests have their own connection, which stays with one node, so that the client
-        // reads its own writes.
+        // Requests to a CRDT replica have their own connection, which stays with one node, so that
+        // the client reads its own writes.
         let connection = match request {
             ClientRequest::Replica(..) => &self.shared.replica_connection,
             _ => &self.shared.main_connection,

@@ -28,10 +28,10 @@ impl PositionRecorder {
     /// Returns and removes the position of the last operation. Returns None if the client has
     /// executed no operation since the last call.
     pub fn take(&self) -> Option<OperationPosition> {
-        self.lock().take()
+        self.last_position().take()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<OperationPosition>> {
+    fn last_position(&self) -> MutexGuard<'_, Option<OperationPosition>> {
         // The value is valid even after a panic.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -39,22 +39,23 @@ impl PositionRecorder {
 
 impl ClientObserver for PositionRecorder {
     fn applied(&self, command: &Command, applied: &AppliedWrite) {
-        // Skip commands that open a session: only these have no session stamp.
+        // Remember where in the log the client's latest write was executed, for history checkers.
+        // Skip commands that only open a session, and writes that their session has rejected.
         let Some(stamp) = command.session else { return };
         if applied.reply.is_session_rejection() {
             return;
         }
 
-        let AppliedWrite { index, log_time, .. } = *applied;
         // A session belongs to one epoch, so the epoch of the session is that of the write.
-        let label = LogPosition { index, log_time, epoch: stamp.session.epoch };
-        *self.lock() = Some(OperationPosition { label, stamp: Some(stamp) });
+        let epoch = stamp.session.epoch;
+        let position = LogPosition { index: applied.index, log_time: applied.log_time, epoch };
+        *self.last_position() = Some(OperationPosition { label: position, stamp: Some(stamp) });
     }
 
     fn read(&self, position: ReadPosition) {
         let ReadPosition { index, log_time, epoch } = position;
         let label = LogPosition { index, log_time, epoch };
-        *self.lock() = Some(OperationPosition { label, stamp: None });
+        *self.last_position() = Some(OperationPosition { label, stamp: None });
     }
 }
 

@@ -29,7 +29,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Option<VisibleValue>> {
         let request = ClientRequest::Replica(kind, ReplicaRequest::Get(key));
-        match self.request_without_effect(request, timeout).await? {
+        match self.read_only_request(request, timeout).await? {
             ClientResponse::ReplicaEntry(entry) => Ok(entry),
             response => Err(response_to_error(response)),
         }
@@ -46,7 +46,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<bool> {
         let request = ClientRequest::Replica(kind, ReplicaRequest::Has(key));
-        match self.request_without_effect(request, timeout).await? {
+        match self.read_only_request(request, timeout).await? {
             ClientResponse::Has(is_present) => Ok(is_present),
             response => Err(response_to_error(response)),
         }
@@ -64,7 +64,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<KeyPage<VisibleValue>> {
         let request = ClientRequest::Replica(kind, ReplicaRequest::Page(keyspace, query));
-        match self.request_without_effect(request, timeout).await? {
+        match self.read_only_request(request, timeout).await? {
             ClientResponse::ReplicaPage(page) => Ok(page),
             response => Err(response_to_error(response)),
         }
@@ -112,7 +112,7 @@ impl Client {
     ) -> Result<ReplicaWriteResult> {
         match self.request(ClientRequest::Replica(kind, request), timeout).await.result {
             Ok(ClientResponse::ReplicaWritten(written)) => Ok(written),
-            // A node sends this response only if it has written nothing.
+            // A node sends an error only if the write had no effect, which is `Outcome::None`.
             Ok(ClientResponse::Error(error)) => Err(error.with_outcome(Outcome::None)),
             Ok(response) => Err(response_to_error(response).with_outcome(Outcome::Unknown)),
             Err(failure) => Err(failure.to_error()),

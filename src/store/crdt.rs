@@ -51,7 +51,7 @@ impl CrdtStore {
     /// Returns the guarantees and capabilities of a CRDT store, without opening one.
     pub(crate) const fn common_info(durable: bool) -> Info {
         Info {
-            id: String::new(), // Only the handle knows the id.
+            id: String::new(), // `StoreHandle` fills in the id.
             backend: Backend::KvCrdt,
             consistency: Consistency::Eventual,
             durable,
@@ -61,7 +61,7 @@ impl CrdtStore {
             ttl: true,
             transact: false,
             watch: false,
-            synchronous: None,
+            synchronous: None, // Only SQLite has this setting.
         }
     }
 

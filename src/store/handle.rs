@@ -200,7 +200,8 @@ impl StoreHandle {
             self.check_condition_supported(options.condition)?;
             store.put(key, value, options).await
         };
-        attempt.await.map_err(assume_not_written)
+        // The store marks each error after which it may have written. Other errors had no effect.
+        attempt.await.map_err(default_outcome_to_not_written)
     }
 
     /// Deletes a key and returns true if it was present. With `if_version`, deletes only that
@@ -219,7 +220,8 @@ impl StoreHandle {
             self.check_condition_supported(condition)?;
             store.delete(&key, if_version).await
         };
-        attempt.await.map_err(assume_not_written)
+        // The store marks each error after which it may have written. Other errors had no effect.
+        attempt.await.map_err(default_outcome_to_not_written)
     }
 
     /// Returns one page of entries, sorted by key. Skips entries that the caller may not read.
@@ -275,7 +277,8 @@ impl StoreHandle {
             })?;
             store.transact(operations).await
         };
-        attempt.await.map_err(assume_not_written)
+        // The store marks each error after which it may have written. Other errors had no effect.
+        attempt.await.map_err(default_outcome_to_not_written)
     }
 
     /// Returns a stream of changes. Skips keys that the caller may not read.
@@ -313,16 +316,21 @@ impl StoreHandle {
             )));
         }
 
+        // The error carries the id of its write in `details.operation`.
         let Some(write_id) = write_id_in(error) else {
             return Err(Error::invalid(
                 "the error has no details.operation; pass the error of a write to this store",
             ));
         };
 
-        // `set` appends a suffix to the id of its write, because it returns no entry, unlike `put`.
+        // The store treats `set` and `put` alike, but only `put` returns the entry. A suffix on the
+        // id shows that the write was a `set`.
         let was_set = write_id.ends_with(SET_SUFFIX);
         let write_id = write_id.strip_suffix(SET_SUFFIX).unwrap_or(write_id);
-        let resolved = store.resolve(write_id, &self.0.rights).await.map_err(assume_not_written)?;
+
+        // If the outcome is still unknown, the store marks its error accordingly.
+        let retried = store.resolve(write_id, &self.0.rights).await;
+        let resolved = retried.map_err(default_outcome_to_not_written)?;
         if was_set { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
     }
 
@@ -337,10 +345,7 @@ impl StoreHandle {
         self.0.rights.check(permission, Subject::Key(key.as_str()))
     }
 
-    /// Checks the permissions for a write.
-    ///
-    /// A condition needs the permission to read too, because its result reveals whether the key is
-    /// present and which version it has.
+    /// Checks the permissions for a write and its condition.
     fn check_write_permissions(
         &self,
         permission: Permission,
@@ -348,6 +353,8 @@ impl StoreHandle {
         condition: Condition,
     ) -> Result<()> {
         self.check_key_permission(permission, key)?;
+
+        // The result of a condition reveals whether the key exists, so it counts as a read.
         if condition != Condition::None {
             self.check_key_permission(Permission::KeyGet, key)?;
         }
@@ -402,7 +409,7 @@ impl StoreHandle {
 
 /// Records in the error of a write that nothing was written, unless the store has reported that the
 /// write may have happened.
-fn assume_not_written(error: Error) -> Error {
+fn default_outcome_to_not_written(error: Error) -> Error {
     error.or_outcome(Outcome::None)
 }
 

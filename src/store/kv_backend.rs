@@ -95,9 +95,11 @@ impl StoreBackend {
 
         let rows: Vec<_> =
             page.items.iter().map(|entry| entry_to_row(&key_prefix, entry)).collect();
-        let last_key = rows.last().map(|Row { name: key, .. }| key.clone());
-        let next_cursor = if page.has_more { last_key } else { None };
-        Ok(Batch { rows, more_after: next_cursor })
+
+        // If more rows follow, the next page starts after the name (the key) of the last row.
+        let last_name = rows.last().map(|row| row.name.clone());
+        let more_after = if page.has_more { last_name } else { None };
+        Ok(Batch { rows, more_after })
     }
 }
 

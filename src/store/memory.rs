@@ -108,16 +108,17 @@ impl MemoryStore {
     /// If it is called outside a tokio runtime and `cleanup_interval` is set.
     #[must_use]
     pub fn with_clock(options: MemoryOptions, epoch: u64, clock: Arc<dyn Clock>) -> Arc<Self> {
-        let max_size = match options.max_size {
+        let entries_max = match options.max_size {
             0 => MEMORY_ENTRIES_DEFAULT,
-            max_size => max_size,
+            entry_count => entry_count,
         };
         // Each watch gets a weak reference to the store.
         let store = Arc::new_cyclic(|weak_self| Self {
             weak_self: weak_self.clone(),
             keyspace: Keyspace::new("memory").expect("a valid name"),
-            entries_max: usize::try_from(max_size).unwrap_or(usize::MAX),
+            entries_max: usize::try_from(entries_max).unwrap_or(usize::MAX),
             clock,
+            // The epoch is part of every version, so versions of different stores never match.
             machine: RwLock::new(StateMachine::new(epoch)),
             updates: watch::Sender::new(StoreUpdate::default()),
         });
@@ -229,7 +230,7 @@ impl MemoryStore {
 impl Store for MemoryStore {
     fn info(&self) -> Info {
         Info {
-            id: String::new(), // Only the handle knows the id.
+            id: String::new(), // `StoreHandle` fills in the id.
             backend: Backend::Memory,
             consistency: Consistency::Local,
             durable: false,

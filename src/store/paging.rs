@@ -38,7 +38,7 @@ pub(super) async fn list_remotely<P: Future<Output = Result<Page>>>(
         let readable = page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str()));
         items.extend(readable);
 
-        // Fetch one entry beyond the limit, to learn whether another page follows.
+        // Keep fetching until the readable entries exceed the limit, which proves that more follow.
         let has_more = items.len() > limit;
         if has_more || is_last_page {
             items.truncate(limit);

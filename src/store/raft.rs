@@ -53,7 +53,7 @@ impl RaftStore {
     /// Returns the guarantees and capabilities of a Raft store, without opening one.
     pub(crate) const fn common_info() -> Info {
         Info {
-            id: String::new(), // Only the handle knows the id.
+            id: String::new(), // `StoreHandle` fills in the id.
             backend: Backend::KvRaft,
             consistency: Consistency::Linearizable,
             durable: true,
@@ -106,9 +106,10 @@ impl RaftStore {
     ///
     /// Stores share a client session, so the action could come from another store, or from a caller
     /// with more rights.
-    fn authorize_retry(&self, action: &Action, rights: &Rights) -> Result<()> {
+    fn authorize_writes(&self, action: &Action, rights: &Rights) -> Result<()> {
         for write in action.writes() {
             if write.key().keyspace() != self.keyspace.as_str() {
+                // The caller chose this write by its id, which errors carry in `details.operation`.
                 return Err(Error::invalid(
                     "details.operation: the write belongs to another store",
                 ));
@@ -139,7 +140,8 @@ impl RaftStore {
     ) -> Result<Watch> {
         let machine = linearizable_snapshot(node).await?;
         Ok(Watch::new(LocalChangeSource {
-            published: node.published(),
+            // A channel on which the node publishes each new version of its state machine.
+            state_updates: node.published(),
             cursor: WatchCursor::new(&machine, &self.keyspace, query, rights)?,
             // Count the watch in the metrics until it is dropped.
             _open_watches_gauge: node.metrics().watches.hold(),
@@ -219,7 +221,7 @@ impl Store for RaftStore {
 
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
         if let Some(action) = self.session.unresolved_action(write_id) {
-            self.authorize_retry(&action, rights)?;
+            self.authorize_writes(&action, rights)?;
         }
 
         // Retry the write. The cluster executes it at most once.
@@ -256,7 +258,7 @@ async fn linearizable_snapshot(node: &NodeHandle) -> Result<StateMachine> {
 /// Source of changes for a watch, fed by the Raft node in this process.
 struct LocalChangeSource {
     /// Newest state of the node.
-    published: watch::Receiver<PublishedState>,
+    state_updates: watch::Receiver<PublishedState>,
     cursor: WatchCursor,
     /// Guard that counts this watch in the node's metric of open watches.
     _open_watches_gauge: GaugeGuard,
@@ -268,9 +270,9 @@ impl LocalChangeSource {
     /// # Errors
     /// `CANCELED` if the node has stopped and the watch has returned all changes.
     fn next_available(&mut self) -> Result<Option<Change>> {
-        // Release the borrow quickly, because it blocks the node from publishing updates.
+        // Copy the node's latest state machine. A long borrow would block the node's updates.
         let (machine, is_stopped) = {
-            let published = self.published.borrow_and_update();
+            let published = self.state_updates.borrow_and_update();
             (published.machine.clone(), published.stopped.is_some())
         };
         match self.cursor.next(&machine)? {
@@ -287,7 +289,7 @@ impl ChangeSource for LocalChangeSource {
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }
-                self.published.changed().await.map_err(|_node_dropped| closed_error())?;
+                self.state_updates.changed().await.map_err(|_node_dropped| closed_error())?;
             }
         })
     }

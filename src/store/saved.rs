@@ -4,7 +4,7 @@
 //! expire by the clock of the reader.
 
 use super::crdt;
-use super::state_machine::{list_readable, run_on_blocking_thread, to_entry};
+use super::state_machine::{list_on_blocking_thread, list_readable, to_entry};
 use crate::clock::UnixMillis;
 use crate::crdt::Replica;
 use crate::entry::{Entry, Key, ListQuery, Page};
@@ -60,7 +60,7 @@ impl SavedStore {
                         .map_err(rejection_error)
                 };
                 // Scanning a large replica would stall other tasks.
-                let page = run_on_blocking_thread(scan).await??;
+                let page = list_on_blocking_thread(scan).await??;
                 Ok(crdt::to_page(page))
             }
         }

@@ -157,7 +157,7 @@ impl SqlStore {
             return Ok(Some(table));
         }
 
-        // Only one caller at a time tries to open the table. The others wait for the lock.
+        // The mutex of `last_error` also lets only one caller at a time try to open the table.
         let attempts_before = self.completed_attempts.load(Ordering::Acquire);
         let mut last_error = self.last_error.lock().await;
         if let Some(table) = self.table.get() {
@@ -199,7 +199,7 @@ impl SqlStore {
 impl Store for SqlStore {
     fn info(&self) -> Info {
         Info {
-            id: String::new(), // Only the handle knows the id.
+            id: String::new(), // `StoreHandle` fills in the id.
             backend: Backend::Sql,
             consistency: Consistency::Local,
             durable: match self.table.get() {
@@ -212,7 +212,7 @@ impl Store for SqlStore {
             ttl: true,
             transact: false,
             watch: false,
-            // Report SQLite's sync setting if a power failure can lose the last writes.
+            // SQLite's `synchronous` setting, if it is too weak to survive a power failure.
             synchronous: self.database.weaker_synchronous(),
         }
     }

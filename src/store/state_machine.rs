@@ -90,6 +90,7 @@ pub(super) fn to_operation_result(write: &Write, result: WriteResult) -> Operati
             OperationResult::Put(Entry { key, value, version, expires_at: deadline })
         }
         (_, WriteResult::Deleted(was_present)) => OperationResult::Deleted(was_present),
+        // Only a put has a `Put` result, so that pattern merely completes the match.
         (_, WriteResult::Checked | WriteResult::Put { .. }) => OperationResult::Checked,
     }
 }
@@ -124,19 +125,19 @@ pub(super) async fn list_readable(
     let rights = rights.clone();
     let scan =
         move || machine.list_where(keyspace.as_str(), &query, now, |key| rights.may_read(key));
-    let page = if may_be_slow { run_on_blocking_thread(scan).await? } else { scan() };
+    let page = if may_be_slow { list_on_blocking_thread(scan).await? } else { scan() };
     Ok(to_page(&page))
 }
 
 /// Runs a slow listing on a thread for blocking work, or directly if there is no tokio runtime.
-pub(super) async fn run_on_blocking_thread<T: Send + 'static>(
-    scan: impl FnOnce() -> T + Send + 'static,
+pub(super) async fn list_on_blocking_thread<T: Send + 'static>(
+    list: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-        return Ok(scan());
+        return Ok(list());
     };
 
-    runtime.spawn_blocking(scan).await.map_err(|error| {
+    runtime.spawn_blocking(list).await.map_err(|error| {
         if error.is_panic() {
             Error::internal(format!("the listing panicked: {error}"))
         } else {
