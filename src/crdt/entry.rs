@@ -57,28 +57,29 @@ pub struct ValueMetadata {
 pub struct Entry(ThinArc<(), u8>);
 
 impl Entry {
-    /// Creates the entry that a put stores. `counter` is the sequence number of the write.
+    /// Creates the entry that a put stores. `sequence_number` counts the writes of the author.
     #[must_use]
     pub fn put(
         key: &QualifiedKey,
         stamp: Stamp,
-        counter: u64,
+        sequence_number: u64,
         value: &Encoded,
         deadline: Option<UnixMillis>,
     ) -> Self {
         let mut writer =
             Writer::with_capacity(ENTRY_OVERHEAD_BYTES + key.as_bytes().len() + value.len());
-        encode_header(&mut writer, key, stamp, counter, ValueMetadata::new(value, deadline));
+        let metadata = ValueMetadata::new(value, deadline);
+        encode_header(&mut writer, key, stamp, sequence_number, metadata);
         writer.byte(VALUE_FOLLOWS);
         writer.raw(value.as_bytes());
         Self::from_bytes(writer.as_slice())
     }
 
-    /// Creates the tombstone that a delete stores. `counter` is the sequence number of the write.
+    /// Creates the tombstone that a delete stores. `sequence_number` counts the writes of the author.
     #[must_use]
-    pub fn delete(key: &QualifiedKey, stamp: Stamp, counter: u64) -> Self {
+    pub fn delete(key: &QualifiedKey, stamp: Stamp, sequence_number: u64) -> Self {
         let mut writer = Writer::with_capacity(ENTRY_OVERHEAD_BYTES + key.as_bytes().len());
-        encode_header(&mut writer, key, stamp, counter, ValueMetadata::DELETED);
+        encode_header(&mut writer, key, stamp, sequence_number, ValueMetadata::DELETED);
         Self::from_bytes(writer.as_slice())
     }
 
@@ -213,9 +214,10 @@ impl Entry {
         let key = reader.read_key();
         let key_end = reader.position;
         let stamp = reader.read_stamp();
-        let _counter = reader.read_varint();
+        let _sequence_number = reader.read_varint();
         let metadata = reader.read_value_metadata();
 
+        // After the header, a marker byte indicates whether the value follows or is omitted.
         let (header, marker_and_value) = self.bytes().split_at(reader.position);
         Fields { key, stamp, metadata, header_after_key: &header[key_end..], marker_and_value }
     }
@@ -241,7 +243,12 @@ impl Entry {
             return ours.metadata < theirs.metadata;
         }
         // A duplicate of the same write replaces only a copy that was stored without its value.
-        self.is_value_omitted() && self.header() == incoming.header()
+        self.is_value_omitted() && self.is_duplicate_of(incoming)
+    }
+
+    /// Returns true if both entries are identical, except that one of them may lack the value.
+    pub(super) fn is_duplicate_of(&self, other: &Self) -> bool {
+        self.header() == other.header()
     }
 
     /// Returns true if both entries have the same timestamp but different values, which indicates a bug.
@@ -277,7 +284,7 @@ impl Entry {
     }
 
     /// Decodes the next entry of a sorted list. Fails unless its key is greater than the key of `previous`.
-    pub(super) fn decode_after(
+    pub(super) fn decode_and_check_order(
         reader: &mut Reader,
         previous: Option<&Self>,
     ) -> Result<Self, DecodeError> {
@@ -308,15 +315,15 @@ fn encode_header(
     writer: &mut Writer,
     key: &QualifiedKey,
     stamp: Stamp,
-    counter: u64,
+    sequence_number: u64,
     metadata: ValueMetadata,
 ) {
     writer.bytes(key.as_bytes());
     stamp.encode(writer);
-    writer.unsigned(counter);
+    writer.unsigned(sequence_number);
     writer.optional(metadata.deadline.map(|deadline| deadline.0));
     writer.unsigned(u64::from(metadata.length));
-    // A delete has no value, and therefore no hash.
+    // A delete has no value, and therefore no digest of a value.
     if !metadata.is_delete() {
         writer.raw(&metadata.digest.0.to_be_bytes());
     }
@@ -327,7 +334,7 @@ fn validate_entry(reader: &mut Reader) -> Result<(), DecodeError> {
     let key = reader.bytes("a key")?;
     QualifiedKey::checked_text(&key).ok_or(reader.expected("a key"))?;
     let _stamp = Stamp::decode(reader)?;
-    let _counter = WriteId::decode_counter(reader)?;
+    let _sequence_number = WriteId::decode_counter(reader)?;
     let deadline = reader.optional("a deadline")?;
     let value_length = reader.unsigned("a length")?;
 

@@ -34,7 +34,7 @@ use super::trie_comparison::TrieComparison;
 use super::write_id_set::WriteIdSet;
 use crate::hlc::HybridTime;
 use crate::kv::QualifiedKey;
-use crate::limits::CRDT_PATHS_MAX;
+use crate::limits::CRDT_PATHS_MAX as TRIE_NODES_PER_MESSAGE_MAX;
 
 /// Progress of a replica that copies its missing entries from another replica, the *server*.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -104,7 +104,10 @@ impl Exchange {
         let query = match &self.phase {
             Phase::CopyEntries => self.next_chunk_query(self.excluded_writes.clone()),
             Phase::CompareKeys(comparison) => {
-                ExchangeQuery::Nodes(comparison.next_nodes(state.map.trie(), CRDT_PATHS_MAX))
+                // Send hashes of the local Merkle trie. The server returns the nodes that differ.
+                let node_hashes =
+                    comparison.next_nodes(state.map.trie(), TRIE_NODES_PER_MESSAGE_MAX);
+                ExchangeQuery::Nodes(node_hashes)
             }
             Phase::CopyWritesSinceStart => {
                 // The first phase has copied all writes that the server had at the start.
@@ -113,7 +116,7 @@ impl Exchange {
                 self.next_chunk_query(excluded_writes)
             }
         };
-        ExchangeRequest { exchange: self.id, step: self.request_number, question: query }
+        ExchangeRequest::new(self.id, self.request_number, query)
     }
 
     fn next_chunk_query(&self, excluded_writes: WriteIdSet) -> ExchangeQuery {
@@ -128,7 +131,11 @@ impl Exchange {
     }
 
     /// Returns true if the requests exclude a write that the server has and this replica still lacks.
-    pub fn has_left_out_write(&self, own_writes: &WriteIdSet, server_writes: &WriteIdSet) -> bool {
+    pub fn excludes_needed_write(
+        &self,
+        own_writes: &WriteIdSet,
+        server_writes: &WriteIdSet,
+    ) -> bool {
         let excluded_but_missing = self.excluded_writes.difference(own_writes);
         excluded_but_missing.overlaps(server_writes)
     }
@@ -150,12 +157,13 @@ impl Exchange {
         let (server, data) = split_response(response);
         let server_at_start = self.server_at_start.get_or_insert_with(|| server.clone());
 
-        // A server with a new incarnation has lost its data, and cannot send the rest.
-        if server.report.from != server_at_start.report.from {
+        // A server that has lost its data restarts as a new incarnation, and cannot send the rest.
+        let has_new_incarnation = server.report.from != server_at_start.report.from;
+        if has_new_incarnation {
             return NextStep::Restart;
         }
-        // There is no point in requesting more entries if they would be ignored.
-        if state.distrusts_entries_from(&server.report) {
+        // A server that is still joining may hold deleted values, so stop requesting its entries.
+        if state.must_ignore_entries_from(&server.report) {
             return NextStep::Complete;
         }
 
@@ -180,11 +188,14 @@ impl Exchange {
     /// Ends the exchange, and applies its results to the replica's state.
     pub fn complete(self, state: &mut ReplicaState) {
         let server = self.server_at_start();
-        if !state.distrusts_entries_from(&server.report) {
+        // Ignore the entries of a server that is still joining: they may include deleted values.
+        if !state.must_ignore_entries_from(&server.report) {
             for entry in &self.buffered_entries {
                 state.merge_entry(entry);
             }
         }
+
+        // In either case, record that this replica has synchronized with the server.
         state.complete_exchange(
             &server.report,
             &server.dropped_tombstones,
@@ -209,8 +220,12 @@ impl Exchange {
 
     /// Chooses the next step after the last chunk of entries has arrived.
     fn finish_copying(&mut self, state: &ReplicaState) -> NextStep {
-        let is_final_phase = self.phase == Phase::CopyWritesSinceStart;
-        if is_final_phase || state.map.is_empty() {
+        // The copy of the writes since the start is the last phase of an exchange.
+        if self.phase == Phase::CopyWritesSinceStart {
+            return NextStep::Complete;
+        }
+        // A replica without entries cannot hold a value that the server has deleted.
+        if state.map.is_empty() {
             return NextStep::Complete;
         }
 
@@ -227,12 +242,13 @@ impl Exchange {
         &mut self,
         own_trie: &Trie,
         server_nodes: Vec<(TriePath, TrieNode)>,
-        server_now: &ServerState,
+        latest_server_state: &ServerState,
     ) -> NextStep {
         let Phase::CompareKeys(comparison) = &mut self.phase else {
             return NextStep::SendNextRequest;
         };
-        let differing_leaves = comparison.handle_nodes(own_trie, CRDT_PATHS_MAX, server_nodes);
+        let differing_leaves =
+            comparison.handle_nodes(own_trie, TRIE_NODES_PER_MESSAGE_MAX, server_nodes);
         let is_comparison_over = comparison.is_over();
 
         for (path, server_keys) in differing_leaves {
@@ -242,9 +258,10 @@ impl Exchange {
             return NextStep::SendNextRequest;
         }
 
-        // The comparison misses keys that were deleted and then written again, so copy any new writes.
+        // If the server wrote a deleted key again during this exchange, both sides have the key, and
+        // the delete goes unnoticed. Copy the new writes, so that they replace the deleted value.
         let writes_at_start = self.server_at_start().received_writes();
-        let has_new_writes = !server_now.received_writes().is_subset(writes_at_start);
+        let has_new_writes = !latest_server_state.received_writes().is_subset(writes_at_start);
         if has_new_writes {
             self.phase = Phase::CopyWritesSinceStart;
             self.last_received_key = None;
@@ -300,20 +317,22 @@ pub(super) fn respond(
     chunk_bytes: usize,
 ) -> ExchangeResponse {
     let requested_data = match request.question {
-        ExchangeQuery::Entries { known: excluded_writes, after } => {
-            next_chunk(state, &excluded_writes, after.as_ref(), chunk_bytes)
+        ExchangeQuery::Entries { known: known_writes, after: after_key } => {
+            next_chunk(state, &known_writes, after_key.as_ref(), chunk_bytes)
         }
         ExchangeQuery::Nodes(node_hashes) => differing_nodes(state.map.trie(), node_hashes),
     };
     ExchangeResponse {
-        // Identify the request.
+        // The request that is being answered.
         asked_by: requester,
         exchange: request.exchange,
         step: request.step,
-        // Describe the server's state.
+        // Report of the writes that this server has received.
         image: state.report(),
         time: clock_time,
+        // For each author, the highest sequence number of a garbage-collected tombstone.
         collected: state.dropped_tombstones.highest_counters.clone(),
+        // Total number of garbage-collected tombstones.
         dropped: state.dropped_tombstones.count,
         reply: requested_data,
     }
@@ -322,7 +341,7 @@ pub(super) fn respond(
 /// Returns the nodes of the hash trie whose hashes differ from the requester's hashes.
 fn differing_nodes(trie: &Trie, requester_hashes: Vec<(TriePath, u128)>) -> ExchangeData {
     let mut differing = Vec::new();
-    for (path, requester_hash) in requester_hashes.into_iter().take(CRDT_PATHS_MAX) {
+    for (path, requester_hash) in requester_hashes.into_iter().take(TRIE_NODES_PER_MESSAGE_MAX) {
         if let Some(node) = trie.node_if_different(path, requester_hash) {
             differing.push((path, node));
         }
@@ -337,13 +356,14 @@ fn next_chunk(
     after_key: Option<&QualifiedKey>,
     chunk_bytes: usize,
 ) -> ExchangeData {
+    // Each entry counts as at least its overhead, and the last entry may overflow the chunk.
     let chunk_entries_max = chunk_bytes / ENTRY_OVERHEAD_BYTES + 1;
-    let missing_writes = state.received_writes.difference(excluded_writes);
     // Look up one extra entry, to learn whether this chunk is the last.
-    let mut missing_entries =
-        state.map.entries_for_writes(missing_writes, after_key, chunk_entries_max + 1);
+    let lookup_count = chunk_entries_max + 1;
+    let missing_writes = state.received_writes.difference(excluded_writes);
+    let mut missing_entries = state.map.entries_for_writes(missing_writes, after_key, lookup_count);
 
-    // The last entry may overflow the chunk, so that entries of any size can be sent.
+    // Add entries until the chunk is full. Even an oversized entry gets sent.
     let mut entries = Vec::new();
     let mut bytes = 0;
     while bytes < chunk_bytes

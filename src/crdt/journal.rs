@@ -11,7 +11,7 @@ use imbl::Vector;
 
 use super::rule::MemberList;
 use super::saved_state::SavedState;
-use crate::limits::CRDT_RECORDS_MAX;
+use crate::limits::CRDT_RECORDS_MAX as PENDING_RECORDS_MAX;
 
 /// Tracks which changes of a durable replica are on disk, and which are still being saved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -42,14 +42,15 @@ impl Journal {
         self.newest_state().last_record_number + 1
     }
 
-    /// Returns a log record with all changes since the previous record.
+    /// Creates a log record with all changes since the previous record, and tracks it as pending.
     ///
     /// Returns None if nothing has changed, or if too many records are still being saved.
-    pub fn next_record(&mut self, current: SavedState) -> Option<Bytes> {
-        // Limit the number of concurrent disk writes.
-        if self.pending.len() >= CRDT_RECORDS_MAX {
+    pub fn create_record(&mut self, current: SavedState) -> Option<Bytes> {
+        // While the disk is busy, let the changes accumulate for a later record.
+        if self.pending.len() >= PENDING_RECORDS_MAX {
             return None;
         }
+        // If nothing has changed, no record is needed.
         let record = current.encode_changes_since(self.newest_state())?;
 
         // The state stays pending until the record is on disk.

@@ -103,6 +103,7 @@ impl LwwMap {
             return MergeResult::Changed;
         };
 
+        // The key index omits large values, so look up the complete old entry.
         let old = self.full_entry(&displaced).clone();
         if old.conflicts_with(entry) {
             self.conflict_count += 1;
@@ -166,6 +167,7 @@ impl LwwMap {
             // XOR makes the combined hash independent of the order of writes.
             self.permanent_values_hash ^= new.header_hash;
         } else if let Some(deadline) = new.fields.value_deadline() {
+            // The index needs only the key, and must not keep a large value in memory.
             self.live_by_deadline.insert((deadline, EntryByKey(new.entry.without_large_value())));
             // The deadline may have passed already.
             self.expire_values();
@@ -358,7 +360,7 @@ impl LwwMap {
     ) -> Result<(), DecodeError> {
         let mut previous = None;
         for _ in 0..reader.count(ENTRY_BYTES_MIN, "the number of entries")? {
-            let entry = Entry::decode_after(reader, previous.as_ref())?;
+            let entry = Entry::decode_and_check_order(reader, previous.as_ref())?;
             // An entry from a write that the replica never received indicates corrupt data.
             if !received_writes.contains(entry.write_id()) {
                 return Err(reader.expected("an entry from a received write"));
@@ -396,10 +398,10 @@ mod tests {
     use crate::value::{Encoded, Value};
 
     const CLOCK_BOUND_MS: u64 = 5_000;
-    const KEY_COUNT: u64 = 3_000;
 
     #[test]
     fn deleted_replaced_and_expired_values_are_freed() {
+        const KEY_COUNT: u64 = 3_000;
         let large = Encoded::new(&Value::from("x".repeat(4_000))).unwrap();
         let small = Encoded::new(&Value::from(1)).unwrap();
         let mut map = LwwMap::new(CLOCK_BOUND_MS);
@@ -435,8 +437,10 @@ mod tests {
         }
         let long_after_all_deadlines = UnixMillis(200_000);
         map.advance(long_after_all_deadlines);
-        assert_eq!(map.len(), 3_000);
-        assert_eq!(map.tombstones_len(), 2_000);
+
+        // All keys remain in the map, the expired and the deleted third as tombstones.
+        assert_eq!(map.len() as u64, KEY_COUNT);
+        assert_eq!(map.tombstones_len() as u64, KEY_COUNT / 3 * 2);
 
         // Only this test still holds references to the large entries.
         let leaked = large_entries.iter().filter(|entry| entry.reference_count() > 1).count();

@@ -183,6 +183,16 @@ impl Summary {
     }
 }
 
+impl ExchangeRequest {
+    pub(super) const fn new(
+        exchange: ExchangeId,
+        request_number: u64,
+        query: ExchangeQuery,
+    ) -> Self {
+        Self { exchange, step: request_number, question: query }
+    }
+}
+
 impl ExchangeResponse {
     pub(super) const fn server_report(&self) -> &ReplicaReport {
         &self.image

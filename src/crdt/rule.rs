@@ -122,6 +122,8 @@ impl ReplicaState {
             state.map = previous.map;
             state.received_writes = previous.received_writes;
             state.incarnations = previous.incarnations;
+            // Remember which deletes were garbage-collected (the highest sequence number for
+            // each author). The count of dropped tombstones starts again in each incarnation.
             state.dropped_tombstones.highest_counters =
                 previous.dropped_tombstones.highest_counters;
         }
@@ -152,7 +154,8 @@ impl ReplicaState {
 
     /// Switches to a new member list, and discards the reports received under the old list.
     pub fn set_member_list(&mut self, list: Arc<MemberList>) {
-        // Reports are valid only for one member list, so all members must report again.
+        // Members report which writes they have, and whether they have joined. These reports are
+        // valid only for one member list, so discard both kinds.
         self.reported_writes = OrdMap::new();
         self.unjoined_members = UnjoinedMembers::default();
 
@@ -232,23 +235,26 @@ impl ReplicaState {
         if stored.stamp() != duplicate.stamp() {
             return true;
         }
-        // The duplicate is still useful if the first copy arrived without its value.
-        stored.header() == duplicate.header() && !stored.is_value_omitted()
+        // Ignore an exact duplicate, unless the first copy arrived without its value. If a bug gave
+        // two different writes the same stamp, the merge must choose between them.
+        stored.is_duplicate_of(duplicate) && !stored.is_value_omitted()
     }
 
     /// Updates the state after this replica has copied all missing entries from a server.
     ///
-    /// `server_report` and `dropped_on_server` come from the server's first response.
+    /// `server_report` and `server_dropped_tombstones` come from the server's first response.
     /// `deleted_on_server` lists the local entries that the server once received, but no longer stores.
     pub fn complete_exchange(
         &mut self,
         server_report: &ReplicaReport,
-        dropped_on_server: &DroppedTombstones,
+        server_dropped_tombstones: &DroppedTombstones,
         deleted_on_server: &Vector<Entry>,
     ) {
         self.record_incarnations(server_report);
         self.exchanged_with.insert(server_report.from.member);
-        if self.distrusts_entries_from(server_report) {
+
+        // A server that is still joining may hold deleted values, so take nothing more from it.
+        if self.must_ignore_entries_from(server_report) {
             return;
         }
 
@@ -256,7 +262,9 @@ impl ReplicaState {
         for entry in deleted_on_server {
             self.drop_unless_overwritten(entry);
         }
-        for (&author, &counter) in &dropped_on_server.highest_counters {
+
+        // This replica cannot send those tombstones to others either, so record them as dropped.
+        for (&author, &counter) in &server_dropped_tombstones.highest_counters {
             self.dropped_tombstones.record(WriteId { author, counter });
         }
 
@@ -271,7 +279,7 @@ impl ReplicaState {
     /// Returns true if this replica must ignore the entries of the report's sender.
     ///
     /// A sender that has not joined yet may still store values that the cluster has deleted.
-    pub fn distrusts_entries_from(&self, report: &ReplicaReport) -> bool {
+    pub fn must_ignore_entries_from(&self, report: &ReplicaReport) -> bool {
         self.has_joined && !report.has_joined
     }
 
@@ -335,6 +343,8 @@ impl ReplicaState {
     ///
     /// The result is empty until this replica is allowed to garbage-collect tombstones.
     pub fn known_to_all(&self) -> WriteIdSet {
+        // The result is the set of writes whose tombstones could be garbage-collected, so it is
+        // empty until this replica may collect any.
         if !self.may_drop_tombstones() {
             return WriteIdSet::default();
         }
@@ -351,8 +361,8 @@ impl ReplicaState {
     fn member_reports(&self) -> Vec<MemberReport<'_>> {
         let mut reports = Vec::new();
         for member in self.other_members() {
-            // A report is usable only once this replica has all of its writes too. A missing write could
-            // be the old value of a deleted key, and arrive after the tombstone is gone.
+            // Use a member's report for garbage collection only if this replica has every write in
+            // the report. A missing write could bring a deleted value back once the tombstone is gone.
             let reported = self.reported_writes.get(&member);
             let usable = reported.filter(|writes| writes.is_subset(&self.received_writes));
             reports.push(MemberReport { member, writes: usable });
@@ -364,7 +374,10 @@ impl ReplicaState {
     ///
     /// Only the first [`STATUS_TOMBSTONES_MAX`] tombstones are examined, so the result may be incomplete.
     pub fn members_blocking_tombstone_removal(&self) -> Vec<MemberId> {
-        let sampled_tombstones = self.map.tombstones_after(None, STATUS_TOMBSTONES_MAX);
+        let from_beginning = None;
+        let sampled_tombstones = self.map.tombstones_after(from_beginning, STATUS_TOMBSTONES_MAX);
+
+        // A tombstone must stay until every member has reported that it has received the tombstone.
         let mut blocking = Vec::new();
         for report in self.member_reports() {
             let has_exchanged = self.exchanged_with.contains(&report.member);

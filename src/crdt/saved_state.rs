@@ -260,10 +260,14 @@ impl SavedState {
         // The replica must have received its own latest write.
         let last_own_counter = self.state.received_writes.last(self.author());
         if last_own_counter != self.write_counter {
-            return Err("the replica's last write among the received writes");
+            let expected = "the replica's last write among the received writes";
+            return Err(expected);
         }
+
+        // A write changes exactly one key, so no two entries may have the same write id.
         if !self.state.map.has_unique_write_ids() {
-            return Err("one key for each write");
+            let expected = "one key for each write";
+            return Err(expected);
         }
         Ok(())
     }
@@ -332,8 +336,10 @@ fn encode_members(writer: &mut Writer, members: &OrdSet<MemberId>) {
 
 /// Decodes a set of member ids. Fails unless the ids are sorted.
 fn decode_members(reader: &mut Reader) -> Result<OrdSet<MemberId>, DecodeError> {
+    // The reader rejects a count if that many ids cannot fit into the remaining input.
+    let member_count = reader.count(MEMBER_ID_BYTES, "the number of members")?;
     let mut members = OrdSet::new();
-    for _ in 0..reader.count(MEMBER_ID_BYTES, "the number of members")? {
+    for _ in 0..member_count {
         let member = MemberId(reader.fixed("a member")?);
         if members.get_max().is_some_and(|previous| *previous >= member) {
             return Err(reader.expected("members in order"));

@@ -28,11 +28,13 @@ pub const FANOUT: usize = 16;
 /// Number of keys up to which a trie node is sent to another replica as a leaf, instead of as a branch.
 const LEAF_KEYS_MAX: u32 = 8;
 
+const KEY_HASH_BITS: u8 = 64;
+
 /// Number of bits in a hexadecimal digit of a key hash.
 const BITS_PER_DIGIT: u8 = 4;
 
 /// Maximum depth of the hash trie: the number of hexadecimal digits in the hash of a key.
-const DEPTH_MAX: u8 = 64 / BITS_PER_DIGIT;
+const DEPTH_MAX: u8 = KEY_HASH_BITS / BITS_PER_DIGIT;
 
 const ROOT_DEPTH: u8 = 0;
 
@@ -133,9 +135,12 @@ impl Trie {
         key_hashes: RangeInclusive<u64>,
         count_max: usize,
     ) -> Vec<Entry> {
-        let all_hashes = 0..=u64::MAX;
+        // Search from the root, which covers all hashes.
+        let root_hashes = 0..=u64::MAX;
         let mut found = Vec::new();
-        self.root.collect_tombstones(&key_hashes, all_hashes, count_max, &mut found);
+        self.root.collect_tombstones(&key_hashes, root_hashes, count_max, &mut found);
+
+        // The search adds whole leaves, so it may have found too many.
         found.truncate(count_max);
         found
     }
@@ -159,7 +164,9 @@ impl Trie {
 
     /// Descends from the root along `path`, until the path ends or reaches a leaf.
     fn enclosing_node(&self, path: TriePath) -> EnclosingNode<'_> {
-        let level_count = path.depth * BITS_PER_DIGIT / BITS_PER_LEVEL;
+        // The path is a hash prefix in hexadecimal digits. Each level of the trie consumes some bits.
+        let prefix_bits = path.depth * BITS_PER_DIGIT;
+        let level_count = prefix_bits / BITS_PER_LEVEL;
         let mut node = &*self.root;
         for level in 0..level_count {
             match &node.content {
@@ -198,7 +205,7 @@ impl TriePath {
         if self.depth == 0 {
             return true;
         }
-        let suffix_bits = 64 - BITS_PER_DIGIT * self.depth;
+        let suffix_bits = KEY_HASH_BITS - BITS_PER_DIGIT * self.depth;
         (key_hash >> suffix_bits) == (self.prefix >> suffix_bits)
     }
 
@@ -207,9 +214,9 @@ impl TriePath {
         if self.depth == DEPTH_MAX {
             return Vec::new();
         }
-        // Each child appends one hexadecimal digit to the prefix.
+        // The prefix is left-aligned in its integer. Each child appends one hexadecimal digit.
         let depth = self.depth + 1;
-        let suffix_bits = 64 - BITS_PER_DIGIT * depth;
+        let suffix_bits = KEY_HASH_BITS - BITS_PER_DIGIT * depth;
         (0x0..=0xf)
             .map(|digit| Self { depth, prefix: self.prefix | (digit << suffix_bits) })
             .collect()
@@ -223,10 +230,12 @@ impl TriePath {
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let depth = reader.byte("a depth")?;
         let prefix = reader.fixed("digits of a path")?;
-        // The bits after the prefix must be 0, so that each path has only one encoding.
+
+        // The prefix is left-aligned in its integer, so shifting it out leaves the unused bits.
+        // They must be 0, so that each path has only one encoding.
         let prefix_bits = u32::from(BITS_PER_DIGIT) * u32::from(depth);
-        let suffix = prefix.checked_shl(prefix_bits).unwrap_or(0);
-        if depth > DEPTH_MAX || suffix != 0 {
+        let unused_bits = prefix.checked_shl(prefix_bits).unwrap_or(0);
+        if depth > DEPTH_MAX || unused_bits != 0 {
             return Err(reader.expected("a path"));
         }
         Ok(Self { depth, prefix })
@@ -275,12 +284,14 @@ mod tests {
 
     /// Returns the nodes in which a trie differs from an empty trie, that is, all non-empty nodes.
     fn non_empty_nodes(trie: &Trie) -> Vec<(TriePath, TrieNode)> {
+        // A trie returns only nodes that differ from a given hash, so compare with an empty node.
         let empty_node_hash = 0;
+        let node_unless_empty = |path| trie.node_if_different(path, empty_node_hash);
+
         let mut nodes = Vec::new();
         let mut paths_to_visit = vec![TriePath::default()];
         while let Some(path) = paths_to_visit.pop() {
-            // Skip empty nodes.
-            let Some(node) = trie.node_if_different(path, empty_node_hash) else { continue };
+            let Some(node) = node_unless_empty(path) else { continue };
             if matches!(node, TrieNode::Branch(_)) {
                 paths_to_visit.extend(path.children());
             }

@@ -42,7 +42,8 @@ impl TrieComparison {
         count_max: usize,
         differing_nodes: Vec<(TriePath, TrieNode)>,
     ) -> Vec<(TriePath, Vec<QualifiedKey>)> {
-        // Requested nodes that are missing from the response are equal, and need no further comparison.
+        // The request contained the top `count_max` pending paths. Those that the response omits
+        // are equal on both replicas, and need no further comparison.
         let mut requested_paths = self.pop_pending_paths(count_max);
 
         let mut differing_leaves = Vec::new();

@@ -131,38 +131,39 @@ impl Node {
         }
     }
 
-    /// Appends the tombstones with key hashes in `search_range` to `found`, sorted by key hash.
+    /// Appends the tombstones with key hashes in `searched_hashes` to `found`, sorted by key hash.
     ///
-    /// `node_range` is the range of hashes that this node is responsible for. The search stops once `found`
-    /// has at least `count_max` entries.
+    /// `node_hashes` is the range of hashes that this node is responsible for. The search stops once `found`
+    /// has at least `enough_count` entries.
     pub fn collect_tombstones(
         &self,
-        search_range: &RangeInclusive<u64>,
-        node_range: RangeInclusive<u64>,
-        count_max: usize,
+        searched_hashes: &RangeInclusive<u64>,
+        node_hashes: RangeInclusive<u64>,
+        enough_count: usize,
         found: &mut Vec<Entry>,
     ) {
-        let is_outside_search =
-            node_range.end() < search_range.start() || node_range.start() > search_range.end();
-        if is_outside_search || self.stats.tombstone_count == 0 || found.len() >= count_max {
+        let is_outside_search = node_hashes.end() < searched_hashes.start()
+            || node_hashes.start() > searched_hashes.end();
+        if is_outside_search || self.stats.tombstone_count == 0 || found.len() >= enough_count {
             return;
         }
 
         match &self.content {
             Content::Branch(children) => {
                 for (index, child) in children.iter().enumerate() {
-                    let child_range = child_hash_range(&node_range, index);
-                    child.collect_tombstones(search_range, child_range, count_max, found);
+                    let child_range = child_hash_range(&node_hashes, index);
+                    child.collect_tombstones(searched_hashes, child_range, enough_count, found);
                 }
             }
             Content::Bucket(entries) => {
                 let mut tombstones: Vec<_> = entries
                     .iter()
                     .filter(|entry| {
-                        entry.is_tombstone() && search_range.contains(&entry.key_hash())
+                        entry.is_tombstone() && searched_hashes.contains(&entry.key_hash())
                     })
                     .collect();
                 tombstones.sort_by_cached_key(|entry| entry.key_hash());
+                // Add the whole bucket, even if that yields more than enough tombstones.
                 found.extend(tombstones.into_iter().cloned());
             }
         }

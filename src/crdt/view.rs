@@ -44,11 +44,13 @@ impl Replica {
         may_read_key: impl Fn(&str) -> bool,
     ) -> Result<KeyPage<VisibleValue>, ReplicaRejection> {
         let live_entries = self.range(query.start(), now)?;
+        // `fill` expects None in place of an expired entry, but all of these entries are live.
         let entries_by_key = live_entries.map(|entry| (entry.key_str(), Some(entry)));
 
         let to_page_item = |entry: &Entry| {
             let item = VisibleValue::from_entry(entry).expect("a live entry has a value");
             let value_bytes = item.value.len();
+            // The size of the value counts towards the size limit of the page.
             (entry.key(), item, value_bytes)
         };
         Ok(query.fill(entries_by_key, may_read_key, to_page_item))

@@ -108,13 +108,13 @@ impl Envelope {
     pub fn decode(bytes: Bytes) -> DecodeResult<Self> {
         let mut reader = Reader::new(bytes);
         let from = Author::decode(&mut reader)?;
-        let epoch = reader.unsigned("an epoch")?;
+        let member_list_epoch = reader.unsigned("an epoch")?;
         let to = MemberId(reader.fixed("a member")?);
-        let wall = UnixMillis(reader.unsigned("a wall clock")?);
+        let sender_wall_clock = UnixMillis(reader.unsigned("a wall clock")?);
         let body = Body::decode(&mut reader)?;
         // Reject trailing bytes, so that each message has exactly one encoding.
         reader.finish("the end of the message")?;
-        Ok(Self { from, epoch, to, wall, body })
+        Ok(Self { from, epoch: member_list_epoch, to, wall: sender_wall_clock, body })
     }
 }
 
@@ -149,9 +149,11 @@ impl Body {
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
         Ok(match reader.byte("a kind of message")? {
             PUSH_TAG => {
+                // The reader rejects a count if that many writes cannot fit into the remaining input.
                 let count = reader.count(PUSHED_WRITE_BYTES_MIN, "the number of writes")?;
                 Self::Push(decode_list(reader, count, PushedWrite::decode)?)
             }
+            // A digest is the sender's full report of the writes that it has received.
             DIGEST_TAG => Self::Digest(Box::new(ReplicaReport::decode(reader)?)),
             SUMMARY_TAG => Self::Summary(Summary::decode(reader)?),
             WANT_DIGEST_TAG => Self::WantDigest,
@@ -203,10 +205,13 @@ impl ReplicaReport {
         let permanent_values_hash = decode_hash(reader)?;
         Ok(Self {
             from,
+            // The sender's state covers all writes that it has received.
             coverage: received_writes,
             incarnations,
             has_joined: (flags & JOINED_FLAG) != 0,
+            // The sender's data is whole once it has copied the missing entries of every member.
             is_whole: (flags & EXCHANGED_WITH_ALL_FLAG) != 0,
+            // Hash of the lasting values, that is, those that never expire.
             lasting: permanent_values_hash,
         })
     }
@@ -284,14 +289,14 @@ impl ExchangeResponse {
         self.exchange.encode(writer);
         writer.unsigned(self.step);
 
-        // Describe the server's state.
-        let Self {
-            collected: dropped_tombstone_counters, dropped: dropped_tombstone_count, ..
-        } = self;
+        // Describe the server's state and clock.
         self.server_report().encode(writer);
         self.time.encode(writer);
-        encode_counters_by_author(writer, dropped_tombstone_counters);
-        writer.unsigned(*dropped_tombstone_count);
+
+        // For each author, the highest sequence number of a garbage-collected tombstone.
+        encode_counters_by_author(writer, &self.collected);
+        // Total number of garbage-collected tombstones.
+        writer.unsigned(self.dropped);
 
         // Append the requested data.
         self.reply.encode(writer);
@@ -299,15 +304,16 @@ impl ExchangeResponse {
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
         Ok(Self {
-            // The request that is being answered.
+            // The request that is being answered: its sender, its exchange and its number in it.
             asked_by: Author::decode(reader)?,
             exchange: ExchangeId::decode(reader)?,
             step: reader.unsigned("a step")?,
-            // The server's state and clock.
+            // Report of the writes that the server has received.
             image: ReplicaReport::decode(reader)?,
             time: HybridTime::decode(reader)?,
-            // The tombstones that were garbage-collected.
+            // For each author, the highest sequence number of a garbage-collected tombstone.
             collected: decode_counters_by_author(reader)?,
+            // Total number of garbage-collected tombstones.
             dropped: reader.unsigned("the number of dropped entries")?,
             // The requested data.
             reply: ExchangeData::decode(reader)?,
@@ -340,7 +346,7 @@ impl ExchangeData {
             ENTRIES_TAG | LAST_ENTRIES_TAG => {
                 let mut entries = Vec::new();
                 for _ in 0..reader.count(ENTRY_BYTES_MIN, "the number of entries")? {
-                    entries.push(Entry::decode_after(reader, entries.last())?);
+                    entries.push(Entry::decode_and_check_order(reader, entries.last())?);
                 }
                 Ok(Self::Entries { entries, is_last: tag == LAST_ENTRIES_TAG })
             }

@@ -49,7 +49,8 @@ impl WriteIndex {
             block.insert(position, entry);
             self.len += 1;
         } else if is_append {
-            // Avoid a split, so that sequential writes produce full blocks.
+            // The entry belongs after a full block. Put it at the front of the following block, which
+            // is created if needed. Unlike a split, this keeps the blocks of sequential writes full.
             self.prepend_to_next_block(entry);
         } else {
             // Split the full block, and try again.
@@ -159,11 +160,12 @@ mod tests {
         let stride = 331;
         let shuffled = (0..WRITES_PER_AUTHOR).map(|n| 1 + n * stride % WRITES_PER_AUTHOR).collect();
 
-        // Fill the first block, then insert the rest backwards, always directly behind that block.
+        // The index stores entries in blocks of limited size. Fill the first block, then insert the
+        // rest in descending order, so that each number belongs directly after the full block.
         let block_size = BLOCK_ENTRIES_MAX as u64;
-        let behind_full_block =
+        let after_full_block =
             (1..=block_size).chain((block_size + 1..=WRITES_PER_AUTHOR).rev()).collect();
-        [ascending, descending, shuffled, behind_full_block]
+        [ascending, descending, shuffled, after_full_block]
     }
 
     #[test]

@@ -96,8 +96,9 @@ impl Replica {
         let clock_time = saved.as_ref().map(|saved| saved.clock_time).unwrap_or_default();
         let previous_state = saved.map(|saved| saved.state);
 
-        // Write ids contain the incarnation, so a new incarnation can reset the write counter.
-        let author = Author { member: start.member, incarnation: Incarnation(start.number) };
+        // Begin a new incarnation, numbered by the member's restart counter. Write ids contain the
+        // incarnation, so the write counter can start again at 0.
+        let author = Author { member: start.member, incarnation: start.new_incarnation() };
         let members = Arc::new(start.members.clone());
         let clock_bound_ms = start.options.clock_bound_ms;
         let state = ReplicaState::new_incarnation(author, members, clock_bound_ms, previous_state);
@@ -120,13 +121,14 @@ impl Replica {
 
     fn from_saved_state(start: &StartOptions, mut saved: SavedState) -> Self {
         // Start the clock after every timestamp that was used or seen before the restart.
-        let mut clock = HybridClock::new(start.options.clock_bound_ms, start.reserved);
+        let mut clock =
+            HybridClock::new(start.options.clock_bound_ms, start.saved_timestamp_limit());
         clock.resume(saved.clock_time);
         saved.clock_time = clock.latest();
 
         Self {
             options: start.options,
-            restart_counter: start.number,
+            restart_counter: start.restart_counter(),
             journal: start.is_durable.then(|| Journal::new(saved.clone())),
             state: saved.state,
             write_counter: saved.write_counter,
@@ -229,8 +231,16 @@ impl Replica {
         let write_id = entry.write_id();
         self.queue_push(key, [write_id]);
 
-        let record = self.journal.as_ref().map(Journal::next_record_number);
-        Ok(WriteResult { stamp, dot: write_id, deadline, was_shown: had_value, record })
+        Ok(WriteResult {
+            stamp,
+            // "Dot" is the CRDT term for the unique id of a write.
+            dot: write_id,
+            deadline,
+            // True if readers saw a value for the key before this write.
+            was_shown: had_value,
+            // The log record that will make the write durable, or None for an in-memory replica.
+            record: self.journal.as_ref().map(Journal::next_record_number),
+        })
     }
 
     /// Rejects a write to a new key if the replica has too many tombstones.
@@ -377,7 +387,9 @@ impl Replica {
         // Expiry is irreversible, so do not trust a local clock that is far ahead of the peers' clocks.
         let mut trusted_time = now.wall;
         if let Some(peers_median) = self.peer_clocks.median(now) {
-            trusted_time = trusted_time.min(peers_median.after(self.clock.bound_ms()));
+            let clock_skew_max_ms = self.clock.bound_ms();
+            let latest_plausible_time = peers_median.after(clock_skew_max_ms);
+            trusted_time = trusted_time.min(latest_plausible_time);
         }
         self.state.map.advance(trusted_time);
     }

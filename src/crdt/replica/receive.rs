@@ -38,9 +38,11 @@ impl Replica {
                 self.handle_push(from, pushes, now);
                 MessageResult::default()
             }
+            // A digest lists the ids of the sender's writes. A summary is only a hash of that list.
             Body::Digest(report) => self.handle_report(from, &report),
             Body::Summary(summary) => self.handle_summary(from, summary, now),
             Body::WantDigest => reply_with(self.digest(from.member, now)),
+            // A replica asks for the entries that it lacks, and the other replica answers with them.
             Body::Ask(request) => reply_with(self.handle_request(from, request, now)),
             Body::Answer(response) => reply_with(self.handle_response(from, *response, now)),
         }
@@ -59,11 +61,12 @@ impl Replica {
 
     /// Merges a pushed write, and forwards it to other members if it changes the map.
     fn merge_pushed_write(&mut self, push: PushedWrite, now: Now) {
-        let PushedWrite { entry, superseded: overwritten_ids } = push;
+        let PushedWrite { entry, superseded: superseded_ids } = push;
         let write_id = entry.write_id();
         let is_new = !self.state.received_writes.contains(write_id);
 
-        // Leave the write to a running exchange, whose server knows if the key was deleted since.
+        // Skip a write that this replica is already copying from another one (in an exchange).
+        // The push may be stale: the other replica may have deleted the key since.
         let is_part_of_exchange =
             self.exchange.as_ref().is_some_and(|exchange| exchange.includes(write_id));
         if is_new && is_part_of_exchange {
@@ -78,12 +81,12 @@ impl Replica {
         }
         let merged = self.state.merge_entry(&entry);
 
-        // Overwritten writes of the key are no longer needed, so they count as received too.
+        // The write supersedes earlier writes of its key, so those count as received too.
         let mut new_ids = Vec::new();
-        for overwritten_id in overwritten_ids {
-            let was_missing = self.state.received_writes.insert(overwritten_id);
+        for superseded_id in superseded_ids {
+            let was_missing = self.state.received_writes.insert(superseded_id);
             if was_missing {
-                new_ids.push(overwritten_id);
+                new_ids.push(superseded_id);
             }
         }
         if is_new {
@@ -101,11 +104,13 @@ impl Replica {
         if !self.state.accepts_message(sender, MessageKind::Report) || report.from != sender {
             return MessageResult::default();
         }
-        self.detect_newer_own_incarnation(report);
+        // Learn which members have restarted without their data, and which writes the sender has.
+        self.detect_newer_process_with_own_id(report);
         self.state.record_incarnations(report);
         self.state.record_reported_writes(report);
 
-        // Two replicas that have received the same writes must also have the same values.
+        // Two replicas that have received the same writes must also have the same values. Compare
+        // only permanent values (those without a TTL), because expiry depends on the local clock.
         let sender_writes = report.received_writes();
         let has_same_writes = report.has_joined && *sender_writes == self.state.received_writes;
         let has_same_values =
@@ -114,8 +119,8 @@ impl Replica {
             self.divergence_count += 1;
         }
 
-        let is_behind = self.needs_any_of(sender_writes);
-        MessageResult { reply: None, is_behind, told: Some(sender_writes.clone()) }
+        let is_behind_sender = self.needs_any_of(sender_writes);
+        MessageResult::for_report(sender_writes.clone(), is_behind_sender)
     }
 
     /// Returns true if this replica lacks any of the given writes, and has not postponed it.
@@ -152,15 +157,16 @@ impl Replica {
         request: ExchangeRequest,
         now: Now,
     ) -> Option<Envelope> {
-        // Ignore delayed requests from an earlier incarnation of the requester.
+        // A member that loses its data restarts as a new incarnation. Ignore its older requests.
         if self.is_outdated(requester) {
             return None;
         }
 
-        // The requester may have lost its data, which invalidates its earlier reports.
+        // A new incarnation invalidates the requester's earlier reports of the writes that it has.
         self.state.record_incarnation(requester);
 
-        // Respond only once the requester's incarnation is on disk. Until then, the requester retries.
+        // Respond from the state on disk, and only once that state includes the new incarnation.
+        // Until then, the requester retries.
         let state = self.committed_state();
         if state.incarnation_of(requester.member) < requester.incarnation {
             return None;
@@ -195,12 +201,15 @@ impl Replica {
         if response.asked_by != self.state.author() {
             return None;
         }
-        let exchange = self.exchange.take_if(|exchange| exchange.expects(&response))?;
-        self.detect_newer_own_incarnation(report);
 
-        // Advance the clock. A timestamp too far in the future aborts the exchange.
+        // Take the exchange out of the replica. It ends unless `continue_exchange` puts it back.
+        let exchange = self.exchange.take_if(|exchange| exchange.expects(&response))?;
+        self.detect_newer_process_with_own_id(report);
+
+        // Advance the clock to the newest timestamp in the response.
         let clock_update = self.clock.observe(response.latest_time(), now.wall);
         if clock_update.is_err() {
+            // A timestamp is too far in the future. Keep the usable entries, and end the exchange.
             self.future_timestamp_count += 1;
             self.merge_or_postpone_entries(&response, now);
             return None;
@@ -215,12 +224,14 @@ impl Replica {
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // The local clock has caught up with the server's, so none of its writes is in the future any more.
+        // Writes with timestamps too far in the future were postponed. The caller has accepted the
+        // server's clock, so the server's writes need not be postponed any longer.
         let server_writes = response.server_report().received_writes();
         self.postponed_writes.remove_if(|write_id, _| server_writes.contains(write_id));
 
-        // If the exchange left out such a postponed write, restart the exchange to include the write.
-        if exchange.has_left_out_write(&self.state.received_writes, server_writes) {
+        // The exchange does not request writes that were postponed when it began. Restart it if the
+        // server has one of those writes.
+        if exchange.excludes_needed_write(&self.state.received_writes, server_writes) {
             return Some(self.start_exchange(exchange.server, now));
         }
 
@@ -240,7 +251,8 @@ impl Replica {
 
     /// Merges the entries of a response, but postpones those with timestamps too far in the future.
     fn merge_or_postpone_entries(&mut self, response: &ExchangeResponse, now: Now) {
-        // Merging only some entries is safe only if both replicas have joined the cluster.
+        // A joining replica merges only complete exchanges, and a joining server may hold deleted
+        // values. In both cases, skip the entries: a later exchange requests them again.
         let may_merge = self.state.has_joined && response.server_report().has_joined;
         for entry in response.entries() {
             let timestamp = entry.stamp().time;
@@ -271,7 +283,7 @@ impl Replica {
     /// Detects from a peer's report that a newer process runs with this replica's member id.
     ///
     /// From then on, calls fail with [`ReplicaRejection::Superseded`](super::ReplicaRejection::Superseded).
-    fn detect_newer_own_incarnation(&mut self, report: &ReplicaReport) {
+    fn detect_newer_process_with_own_id(&mut self, report: &ReplicaReport) {
         let Some(&reported) = report.incarnations.get(&self.state.own_id) else { return };
         if reported > self.state.author().incarnation {
             self.superseded_by = self.superseded_by.max(Some(reported));

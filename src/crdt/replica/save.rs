@@ -49,7 +49,7 @@ impl Replica {
     pub fn poll_record(&mut self) -> Option<(u64, Bytes)> {
         let record_number = self.journal.as_ref()?.next_record_number();
         let current = self.to_saved_state(record_number);
-        let record = self.journal.as_mut()?.next_record(current)?;
+        let record = self.journal.as_mut()?.create_record(current)?;
         Some((record_number, record))
     }
 

@@ -7,7 +7,7 @@ use crate::crdt::exchange::Exchange;
 use crate::crdt::message::{Body, Envelope, ExchangeId, PushedWrite, Summary};
 use crate::crdt::stamp::{MemberId, WriteId};
 use crate::kv::QualifiedKey;
-use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_SUPERSEDED_MAX};
+use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_SUPERSEDED_MAX as QUEUED_IDS_PER_KEY_MAX};
 
 /// Approximate size in bytes of a [`WriteId`] in a message.
 const WRITE_ID_BYTES: usize = 12;
@@ -18,7 +18,7 @@ impl Replica {
         let committed_state = self.committed_state();
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        let mut queue_updates = Vec::new();
+        let mut ids_to_keep_queued = Vec::new();
         for (key, write_ids) in &self.push_queue {
             if batch_bytes >= self.options.chunk_bytes {
                 break;
@@ -29,18 +29,20 @@ impl Replica {
             if committed_ids.is_empty() {
                 continue;
             }
-            queue_updates.push((key.clone(), uncommitted_ids));
+            ids_to_keep_queued.push((key.clone(), uncommitted_ids));
 
             // The entry is gone if the key was deleted, and all members already have the tombstone.
             let Some(entry) = committed_state.map.entry(key) else { continue };
+
+            // Push the newest entry, with only the ids of the older writes that it supersedes.
             let push = PushedWrite::new(entry, committed_ids);
-            batch_bytes +=
-                key.as_bytes().len() + entry.size() + push.superseded.len() * WRITE_ID_BYTES;
+            let superseded_id_bytes = push.superseded.len() * WRITE_ID_BYTES;
+            batch_bytes += key.as_bytes().len() + entry.size() + superseded_id_bytes;
             batch.push(push);
         }
 
         // Keep the uncommitted writes in the queue for a later batch.
-        for (key, uncommitted_ids) in queue_updates {
+        for (key, uncommitted_ids) in ids_to_keep_queued {
             if uncommitted_ids.is_empty() {
                 self.push_queue.remove(&key);
             } else {
@@ -86,8 +88,11 @@ impl Replica {
         // Report only committed writes, which a crash cannot take back.
         let state = self.committed_state();
         let summary = Summary {
+            // Hash over the ids of the received writes.
             hash: state.summary_hash(),
+            // The data is whole once this replica has copied the missing entries of every member.
             is_whole: state.has_exchanged_with_all(),
+            // Hash of the values that never expire. The receiver uses it to detect divergence.
             lasting: state.map.permanent_values_hash(),
         };
         Some(self.envelope(to, Body::Summary(summary), now))
@@ -104,9 +109,11 @@ impl Replica {
     /// The new exchange replaces any running exchange.
     pub fn start_exchange(&mut self, server: MemberId, now: Now) -> Envelope {
         self.exchanges_started += 1;
+        // The member's restart counter keeps the id unique across restarts.
         let id = ExchangeId { start: self.restart_counter, number: self.exchanges_started };
 
-        // Request neither received writes, nor writes postponed because of their future timestamps.
+        // Exclude the writes that this replica already has, and those that it has postponed because
+        // their timestamps are too far in the future.
         let mut excluded_writes = self.state.received_writes.clone();
         for write_id in self.postponed_writes.ids() {
             excluded_writes.insert(write_id);
@@ -160,7 +167,7 @@ impl Replica {
         queued_ids.extend(write_ids);
 
         // Limit the ids per key by discarding the oldest.
-        let excess = queued_ids.len().saturating_sub(CRDT_SUPERSEDED_MAX);
+        let excess = queued_ids.len().saturating_sub(QUEUED_IDS_PER_KEY_MAX);
         queued_ids.drain(..excess);
     }
 

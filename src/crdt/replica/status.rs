@@ -41,13 +41,18 @@ impl Replica {
             author: state.author(),
             epoch: state.member_list.epoch,
             has_joined: state.has_joined,
+            // True once this replica has copied the missing entries of every other member.
             is_whole: state.has_exchanged_with_all(),
+            // Members that keep this replica from garbage-collecting its tombstones.
             blocking: state.members_blocking_tombstone_removal(),
-            // Each key is a last-writer-wins register.
+            // Number of keys. Each key is a last-writer-wins register.
             registers: state.map.len(),
             tombstones: state.map.tombstones_len(),
+            // Number of garbage-collected tombstones.
             dropped: state.dropped_tombstones.count,
+            // Number of times that two different values had the same timestamp.
             faults: state.map.conflict_count(),
+            // Number of timestamps rejected as too far in the future.
             from_future: self.future_timestamp_count,
             divergences: self.divergence_count,
         }

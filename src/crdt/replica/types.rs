@@ -86,6 +86,28 @@ pub struct MessageResult {
     pub told: Option<WriteIdSet>,
 }
 
+impl StartOptions {
+    pub(super) const fn restart_counter(&self) -> u64 {
+        self.number
+    }
+
+    /// Returns the incarnation of a replica that has lost data before this start.
+    pub(super) const fn new_incarnation(&self) -> Incarnation {
+        Incarnation(self.restart_counter())
+    }
+
+    pub(super) const fn saved_timestamp_limit(&self) -> UnixMillis {
+        self.reserved
+    }
+}
+
+impl MessageResult {
+    /// Creates the result for a message in which the sender lists the writes that it has received.
+    pub(super) const fn for_report(sender_writes: WriteIdSet, is_behind_sender: bool) -> Self {
+        Self { reply: None, is_behind: is_behind_sender, told: Some(sender_writes) }
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {

@@ -49,15 +49,17 @@ impl ReplicaState {
 
     /// Records a member's response that it has not joined the cluster yet.
     fn record_unjoined_member(&mut self, Author { member, incarnation }: Author) {
-        // Members are polled in two rounds, because a member may join right after its first response.
+        // This replica must learn that all members were unjoined at the same moment. One round of
+        // responses cannot show that, because a member may join right after it has responded.
         let previous_incarnation = self.unjoined_members.first_round.insert(member, incarnation);
 
-        // A new or restarted member invalidates the second round.
+        // If the member is new, or has restarted without its data, the second round starts again.
         if previous_incarnation != Some(incarnation) {
             self.unjoined_members.second_round = OrdSet::new();
         }
 
-        // Once all members have responded, each response counts for the second round.
+        // Once the first round is complete, each response confirms that its member is still
+        // unjoined. That includes the response which has just completed the first round.
         let first_round = &self.unjoined_members.first_round;
         let have_all_responded = self.other_members().all(|other| first_round.contains_key(&other));
         if have_all_responded {
