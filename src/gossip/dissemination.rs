@@ -21,12 +21,10 @@ use super::lag::{Lag, LagTracker};
 use super::message::Incoming;
 use super::pusher::Pusher;
 use crate::clock::Now;
-use crate::crdt::{
-    Author, Body, Envelope, MemberId, MemberList, MessageResult, Replica, WriteIdSet,
-};
+use crate::crdt::{Author, Body, Envelope, MemberId, MemberList, Replica, WriteIdSet};
 
 /// Duration of a gossip round in milliseconds. A replica announces its recent writes once a round.
-const ROUND_MS: u64 = 200;
+const GOSSIP_ROUND_MS: u64 = 200;
 
 /// Interval in milliseconds at which a replica sends another member a hash of all received writes.
 ///
@@ -49,7 +47,7 @@ pub(super) struct Disseminator {
     lag_trackers: BTreeMap<MemberId, LagTracker>,
     /// Current position in the round-robin order in which members receive summaries.
     last_summary_receiver: MemberId,
-    round_due_ms: u64,
+    gossip_round_due_ms: u64,
     summary_due_ms: u64,
     tombstone_gc_due_ms: u64,
 }
@@ -64,7 +62,7 @@ impl Disseminator {
             lag_trackers: BTreeMap::new(),
             // The round-robin order starts with the member after this one.
             last_summary_receiver: own_id,
-            round_due_ms: now.monotonic_ms,
+            gossip_round_due_ms: now.monotonic_ms,
             summary_due_ms: now.monotonic_ms,
             tombstone_gc_due_ms: now.monotonic_ms,
         }
@@ -87,23 +85,22 @@ impl Disseminator {
     fn handle_envelope(&mut self, envelope: Envelope, context: &mut CallContext<'_>) {
         let sender = envelope.from;
         let now_ms = context.now.monotonic_ms;
-        let MessageResult { reply, is_behind, told: sender_writes } =
-            self.replica.handle(envelope, context.now);
+        let result = self.replica.handle(envelope, context.now);
 
-        if let Some(reply) = reply {
-            // The replica requests the next chunk of missing data once the previous one has
-            // arrived.
-            let requests_next_chunk = matches!(reply.body, Body::Ask(_));
-            if requests_next_chunk {
+        if let Some(reply) = result.reply {
+            // If the reply asks for more missing entries, the message was a response to a fetch.
+            let was_fetch_response = matches!(reply.body, Body::Ask(_));
+            if was_fetch_response {
                 self.fetcher.record_response(now_ms);
             }
             context.send(reply);
         }
 
-        // Some messages report which writes the sender has.
-        if let Some(sender_writes) = sender_writes {
+        // The sender may have told this replica which writes it has.
+        if let Some(sender_writes) = result.told {
             self.track_lag(sender, &sender_writes, now_ms);
-            if is_behind {
+            let is_behind_sender = result.is_behind;
+            if is_behind_sender {
                 self.fetcher.schedule_fetch(sender.member, sender_writes, now_ms);
             }
         }
@@ -116,13 +113,14 @@ impl Disseminator {
     fn finish_fetch_if_complete(&mut self, context: &mut CallContext<'_>) {
         let Some(fetch) = self.fetcher.take_completed(&self.replica) else { return };
 
-        // Other members may lack the fetched writes too.
+        // Other members may lack the fetched writes too. Send them a digest (the ids of all
+        // received writes), so that they can fetch what they lack.
         let has_new_writes = fetch.write_ids_at_start != *self.replica.received_writes();
         if has_new_writes {
             self.pusher.schedule_digest();
         }
 
-        // A replica that cannot serve reads yet fetches from the next member at once.
+        // A replica that has not joined yet needs more data, so fetch from the next member at once.
         if !self.replica.has_joined() {
             self.fetcher.fetch_missing_writes(&mut self.replica, context);
         }
@@ -131,8 +129,8 @@ impl Disseminator {
     /// Runs all timers that are due.
     pub fn tick(&mut self, context: &mut CallContext<'_>) {
         let now_ms = context.now.monotonic_ms;
-        if now_ms >= self.round_due_ms {
-            self.round_due_ms = now_ms + ROUND_MS;
+        if now_ms >= self.gossip_round_due_ms {
+            self.gossip_round_due_ms = now_ms + GOSSIP_ROUND_MS;
             self.replica.handle_tick(context.now);
             self.pusher.announce_recent_writes(context);
             self.fetcher.fetch_missing_writes(&mut self.replica, context);
@@ -177,7 +175,8 @@ impl Disseminator {
     /// Returns the time at which to call [`Disseminator::tick`] next, on the monotonic clock in
     /// milliseconds.
     pub fn due_ms(&self) -> u64 {
-        let timer_due_ms = self.round_due_ms.min(self.summary_due_ms).min(self.tombstone_gc_due_ms);
+        let timer_due_ms =
+            self.gossip_round_due_ms.min(self.summary_due_ms).min(self.tombstone_gc_due_ms);
         match self.pusher.delayed_push_due_ms() {
             Some(push_due_ms) => timer_due_ms.min(push_due_ms),
             None => timer_due_ms,

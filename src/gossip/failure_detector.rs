@@ -51,7 +51,7 @@ pub struct KnownPeer {
 
 /// Finds out which nodes are running, with the protocol SWIM.
 pub(super) struct FailureDetector {
-    foca: Foca<Peer, PeerCodec, Random, NoCustomBroadcast>,
+    swim_protocol: Foca<Peer, PeerCodec, Random, NoCustomBroadcast>,
     runtime: SwimRuntime,
     random: Random,
     /// Addresses that this node contacts to discover other nodes.
@@ -79,7 +79,7 @@ impl FailureDetector {
         let mut random = Random::new(random_seed);
         let codec = PeerCodec { own_id: me.id };
         Self {
-            foca: Foca::new(me, swim_config(), random.fork(), codec),
+            swim_protocol: Foca::new(me, swim_config(), random.fork(), codec),
             runtime: SwimRuntime::default(),
             random,
             seed_addresses: Vec::new(),
@@ -90,14 +90,14 @@ impl FailureDetector {
 
     /// Returns this node as other nodes know it.
     pub fn me(&self) -> &Peer {
-        self.foca.identity()
+        self.swim_protocol.identity()
     }
 
     /// Sets the addresses at which this node looks for other nodes.
     ///
     /// It contacts them regularly, and more often while it knows no running node.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = Arc<str>>) {
-        let own_address = &self.foca.identity().address;
+        let own_address = &self.swim_protocol.identity().address;
         self.seed_addresses =
             seeds.into_iter().filter(|seed| seed != own_address && !seed.is_empty()).collect();
     }
@@ -105,14 +105,14 @@ impl FailureDetector {
     /// Handles a packet from another node.
     pub fn handle(&mut self, packet: &[u8], now_ms: u64) {
         self.runtime.now_ms = now_ms;
-        if self.foca.handle_data(packet, &mut self.runtime).is_err() {
+        if self.swim_protocol.handle_data(packet, &mut self.runtime).is_err() {
             self.malformed += 1;
         }
         // If the packet gave this node a new identity, the library stops pinging until the next
         // membership update. Apply an empty update, so that the pings resume.
         let no_updates = std::iter::empty();
         let should_broadcast = false;
-        self.foca
+        self.swim_protocol
             .apply_many(no_updates, should_broadcast, &mut self.runtime)
             .expect("an empty update cannot fail");
     }
@@ -126,7 +126,7 @@ impl FailureDetector {
                 self.runtime.forget(peer);
             }
             // An error means that the timer was too late for a ping. The next ping follows anyway.
-            _ = self.foca.handle_timer(timer, &mut self.runtime);
+            _ = self.swim_protocol.handle_timer(timer, &mut self.runtime);
         }
 
         if now_ms >= self.seed_contact_due_ms {
@@ -182,7 +182,7 @@ impl FailureDetector {
         self.random.shuffle(&mut self.seed_addresses);
         for address in self.seed_addresses.iter().take(seed_count) {
             let seed = Peer::from_address(address);
-            self.foca
+            self.swim_protocol
                 .announce(seed, &mut self.runtime)
                 .expect("an announcement fits into a packet");
         }
@@ -368,15 +368,15 @@ mod tests {
         assert!(!crashed_node.is_up);
         assert!(crashed_ms < crashed_node.since_ms && crashed_node.since_ms < cluster.now_ms);
 
-        // Node 5 restarts, and node 2 considers it up again.
-        let start_number = 2;
-        cluster.nodes.insert(5, new_node(5, start_number));
+        // Node 5 starts for the second time, and node 2 considers it up again.
+        let second_start = 2;
+        cluster.nodes.insert(5, new_node(5, second_start));
         cluster.run_for_ms(5_000);
         assert_eq!(cluster.live_nodes_seen_by(2), [1, 3, 4, 5]);
         let observer = &cluster.nodes[&2];
         assert!(observer.down_nodes().is_empty());
         let restarted_node = observer.known_peer(MemberId(5)).expect("node 5 is running");
-        assert_eq!(restarted_node.peer.start, start_number);
+        assert_eq!(restarted_node.peer.start, second_start);
     }
 
     #[test]

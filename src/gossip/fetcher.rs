@@ -115,7 +115,7 @@ impl Fetcher {
         replica: &Replica,
         context: &mut CallContext<'_>,
     ) -> Option<MemberId> {
-        // A replica that has just started may lack any write, so any member is a useful source.
+        // A replica that has just started does not know what it has missed, so any member will do.
         if self.needs_initial_fetch || !replica.has_joined() {
             let source = self.choose_any_live_member(context);
             // If no member is live, try again on the next call.
@@ -123,7 +123,8 @@ impl Fetcher {
             return source;
         }
 
-        // A replica that started without its data must fetch from every other member once.
+        // After a start without its data, a replica must fetch from every other member once.
+        // Once it has done so, no members remain.
         let remaining_members = replica.members_to_ask();
         let candidates = remaining_members.filter(|id| self.is_responsive(*id, context)).collect();
         if let Some(source) = context.random.choose(candidates) {

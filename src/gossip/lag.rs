@@ -5,8 +5,8 @@
 //! it.
 //!
 //! While clients keep writing, two replicas never have the same writes at the same moment. The
-//! tracker therefore takes a *snapshot* of the ids of all writes that either side has. Once both
-//! sides have received these writes, they count as *in sync* up to the time of the snapshot.
+//! tracker therefore sets a *goal*: the ids of all writes that either side has. Once both sides
+//! have received these writes, they count as *in sync* as of the time at which the goal was set.
 
 use crate::crdt::{Author, WriteIdSet};
 
@@ -31,11 +31,11 @@ pub(super) struct LagTracker {
     /// Ids of the writes that the peer has received, according to its reports.
     peer_writes: WriteIdSet,
     last_report_ms: u64,
-    /// Ids of all writes that existed on either side at the time `snapshot_ms`.
-    snapshot_writes: WriteIdSet,
-    snapshot_ms: u64,
+    /// Ids of all writes that existed on either side at the time `goal_set_ms`.
+    goal_writes: WriteIdSet,
+    goal_set_ms: u64,
     /// Time up to which both sides have received all of each other's writes.
-    in_sync_until_ms: u64,
+    last_in_sync_ms: u64,
 }
 
 impl LagTracker {
@@ -46,15 +46,16 @@ impl LagTracker {
         own_writes: &WriteIdSet,
         now_ms: u64,
     ) -> Self {
-        let snapshot_writes = union(&peer_writes, own_writes);
+        // The lag is the time that both sides take to receive all writes that exist now.
+        let goal_writes = union(&peer_writes, own_writes);
         Self {
             peer,
             peer_writes,
             last_report_ms: now_ms,
-            snapshot_writes,
-            snapshot_ms: now_ms,
+            goal_writes,
+            goal_set_ms: now_ms,
             // Nothing is known about the peer's past, so the lag starts at zero.
-            in_sync_until_ms: now_ms,
+            last_in_sync_ms: now_ms,
         }
     }
 
@@ -73,20 +74,22 @@ impl LagTracker {
 
     /// Advances the time up to which the local replica and the peer have each other's writes.
     pub fn update_in_sync_time(&mut self, own_writes: &WriteIdSet, now_ms: u64) {
-        let both_have_snapshot = self.snapshot_writes.is_subset(&self.peer_writes)
-            && self.snapshot_writes.is_subset(own_writes);
+        // While clients keep writing, the two sides are never equal. So also check whether both have
+        // reached the goal: all writes that existed when the goal was set.
+        let have_both_reached_goal =
+            self.goal_writes.is_subset(&self.peer_writes) && self.goal_writes.is_subset(own_writes);
         if self.peer_writes == *own_writes {
-            self.in_sync_until_ms = now_ms;
-        } else if both_have_snapshot {
-            // The two sides differ only in writes that are newer than the snapshot.
-            self.in_sync_until_ms = self.snapshot_ms;
+            self.last_in_sync_ms = now_ms;
+        } else if have_both_reached_goal {
+            // The two sides differ only in writes that are newer than the goal.
+            self.last_in_sync_ms = self.goal_set_ms;
         } else {
             return;
         }
 
-        // Take a new snapshot of all existing writes, as the next goal for both sides.
-        self.snapshot_writes = union(&self.peer_writes, own_writes);
-        self.snapshot_ms = now_ms;
+        // Make all existing writes the next goal.
+        self.goal_writes = union(&self.peer_writes, own_writes);
+        self.goal_set_ms = now_ms;
     }
 
     /// Returns the current replication lag between the local replica and the peer.
@@ -96,7 +99,7 @@ impl LagTracker {
 
         let is_in_sync = missing == 0 && unconfirmed == 0;
         let out_of_sync_ms =
-            if is_in_sync { 0 } else { now_ms.saturating_sub(self.in_sync_until_ms) };
+            if is_in_sync { 0 } else { now_ms.saturating_sub(self.last_in_sync_ms) };
         let report_age_ms = now_ms.saturating_sub(self.last_report_ms);
         Lag { missing, unconfirmed, apart_ms: out_of_sync_ms, told_ms: report_age_ms }
     }
@@ -119,15 +122,15 @@ mod tests {
     /// Number of writes that a replica has received from each of the two authors.
     #[derive(Clone, Copy)]
     struct Writes {
-        by_local: u64,
-        by_peer: u64,
+        written_locally: u64,
+        written_on_peer: u64,
     }
 
     impl Writes {
         fn ids(self) -> WriteIdSet {
             let ids_by =
                 |author, count| (1..=count).map(move |counter| WriteId { author, counter });
-            ids_by(LOCAL, self.by_local).chain(ids_by(PEER, self.by_peer)).collect()
+            ids_by(LOCAL, self.written_locally).chain(ids_by(PEER, self.written_on_peer)).collect()
         }
     }
 
@@ -136,75 +139,105 @@ mod tests {
         LagTracker::new(PEER, writes.ids(), &writes.ids(), now_ms)
     }
 
+    /// A [`Lag`] with the field names that the tests use.
+    #[derive(Debug, PartialEq)]
+    struct Measured {
+        local_lacks: u64,
+        peer_lacks: u64,
+        out_of_sync_ms: u64,
+        report_age_ms: u64,
+    }
+
+    fn measure(tracker: &LagTracker, local: Writes, now_ms: u64) -> Measured {
+        let lag = tracker.lag(&local.ids(), now_ms);
+        Measured {
+            local_lacks: lag.missing,
+            peer_lacks: lag.unconfirmed,
+            out_of_sync_ms: lag.apart_ms,
+            report_age_ms: lag.told_ms,
+        }
+    }
+
     #[test]
     fn lag_counts_missing_writes_of_both_sides_and_time_since_equality() {
-        // `apart_ms` is the time out of sync, and `told_ms` is the age of the peer's last report.
-        // From 1.0 s to 9.0 s, both sides have the same writes.
-        let mut local = Writes { by_local: 3, by_peer: 5 };
+        // At 1.0 s, the peer reports the same writes as the local replica. Nothing changes until 9.0 s.
+        let mut local = Writes { written_locally: 3, written_on_peer: 5 };
         let mut peer = local;
         let mut tracker = tracker_in_sync(local, 1_000);
-        let lag = tracker.lag(&local.ids(), 2_000);
-        assert_eq!(lag, Lag { missing: 0, unconfirmed: 0, apart_ms: 0, told_ms: 1_000 });
+        assert_eq!(
+            measure(&tracker, local, 2_000),
+            Measured { local_lacks: 0, peer_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
+        );
         tracker.update_in_sync_time(&local.ids(), 9_000);
 
         // At 9.1 s, the local replica has made another write.
-        local.by_local += 1;
-        let lag = tracker.lag(&local.ids(), 9_100);
-        assert_eq!(lag, Lag { missing: 0, unconfirmed: 1, apart_ms: 100, told_ms: 8_100 });
+        local.written_locally += 1;
+        assert_eq!(
+            measure(&tracker, local, 9_100),
+            Measured { local_lacks: 0, peer_lacks: 1, out_of_sync_ms: 100, report_age_ms: 8_100 }
+        );
 
         // At 9.5 s, the peer reports two new writes of its own.
-        peer.by_peer += 2;
+        peer.written_on_peer += 2;
         tracker.handle_report(&peer.ids(), &local.ids(), 9_500);
-        let lag = tracker.lag(&local.ids(), 10_000);
-        assert_eq!(lag, Lag { missing: 2, unconfirmed: 1, apart_ms: 1_000, told_ms: 500 });
+        assert_eq!(
+            measure(&tracker, local, 10_000),
+            Measured { local_lacks: 2, peer_lacks: 1, out_of_sync_ms: 1_000, report_age_ms: 500 }
+        );
 
         // At 11.0 s, the peer confirms the local write.
-        peer.by_local += 1;
+        peer.written_locally += 1;
         tracker.handle_report(&peer.ids(), &local.ids(), 11_000);
-        let lag = tracker.lag(&local.ids(), 11_000);
-        assert_eq!(lag, Lag { missing: 2, unconfirmed: 0, apart_ms: 2_000, told_ms: 0 });
+        assert_eq!(
+            measure(&tracker, local, 11_000),
+            Measured { local_lacks: 2, peer_lacks: 0, out_of_sync_ms: 2_000, report_age_ms: 0 }
+        );
 
         // At 12.0 s, the local replica has received the peer's two writes.
-        local.by_peer += 2;
-        let lag = tracker.lag(&local.ids(), 12_000);
-        assert_eq!(lag, Lag { missing: 0, unconfirmed: 0, apart_ms: 0, told_ms: 1_000 });
+        local.written_on_peer += 2;
+        assert_eq!(
+            measure(&tracker, local, 12_000),
+            Measured { local_lacks: 0, peer_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
+        );
     }
 
     #[test]
     fn member_that_keeps_up_with_continuous_writes_has_no_growing_lag() {
         // Both sides make ten writes per second, and each always lacks the other's newest write.
-        let mut tracker = tracker_in_sync(Writes { by_local: 0, by_peer: 0 }, 0);
+        let mut tracker = tracker_in_sync(Writes { written_locally: 0, written_on_peer: 0 }, 0);
         for second in 1..100 {
             let count = 10 * second;
             let now_ms = 1_000 * second;
-            let local = Writes { by_local: count, by_peer: count - 1 };
-            let peer = Writes { by_local: count - 1, by_peer: count };
+            let local = Writes { written_locally: count, written_on_peer: count - 1 };
+            let peer = Writes { written_locally: count - 1, written_on_peer: count };
             tracker.handle_report(&peer.ids(), &local.ids(), now_ms);
-            let out_of_sync_ms = tracker.lag(&local.ids(), now_ms).apart_ms;
+            let out_of_sync_ms = measure(&tracker, local, now_ms).out_of_sync_ms;
             assert!(out_of_sync_ms <= 2_000, "{second}");
         }
 
         // The local replica keeps writing, but the peer receives nothing for 100 s: the lag grows.
-        let local = Writes { by_local: 5_000, by_peer: 990 };
-        let peer = Writes { by_local: 989, by_peer: 990 };
+        let local = Writes { written_locally: 5_000, written_on_peer: 990 };
+        let peer = Writes { written_locally: 989, written_on_peer: 990 };
         for second in 100..200 {
             tracker.handle_report(&peer.ids(), &local.ids(), 1_000 * second);
         }
-        let lag = tracker.lag(&local.ids(), 200_000);
-        assert_eq!(lag.unconfirmed, local.by_local - peer.by_local);
-        assert!(lag.apart_ms >= 100_000);
+        let lag = measure(&tracker, local, 200_000);
+        assert_eq!(lag.peer_lacks, local.written_locally - peer.written_locally);
+        assert!(lag.out_of_sync_ms >= 100_000);
     }
 
     #[test]
     fn outdated_report_causes_no_lag() {
-        let current = Writes { by_local: 2, by_peer: 2 };
-        let outdated = Writes { by_local: 1, by_peer: 1 };
+        let current = Writes { written_locally: 2, written_on_peer: 2 };
+        let outdated = Writes { written_locally: 1, written_on_peer: 1 };
         let mut tracker = tracker_in_sync(current, 0);
 
         let now_ms = 10;
         tracker.handle_report(&outdated.ids(), &current.ids(), now_ms);
 
-        let lag = tracker.lag(&current.ids(), now_ms);
-        assert_eq!(lag, Lag { missing: 0, unconfirmed: 0, apart_ms: 0, told_ms: 0 });
+        assert_eq!(
+            measure(&tracker, current, now_ms),
+            Measured { local_lacks: 0, peer_lacks: 0, out_of_sync_ms: 0, report_age_ms: 0 }
+        );
     }
 }

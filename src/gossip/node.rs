@@ -46,7 +46,7 @@ pub struct Node {
     other_members: BTreeSet<MemberId>,
     random: Random,
     /// Messages to send.
-    transmits: VecDeque<Transmit>,
+    outbox: VecDeque<Transmit>,
     /// Number of invalid messages received.
     malformed_messages: u64,
 }
@@ -57,11 +57,12 @@ impl Node {
     pub fn new(me: Peer, seed: u64) -> Self {
         Self {
             failure_detector: FailureDetector::new(me, seed),
+            // Each replica that starts gets a disseminator, which spreads its writes.
             disseminators: BTreeMap::new(),
             other_members: BTreeSet::new(),
             // Invert the seed, to get other random numbers than the failure detector.
             random: Random::new(!seed),
-            transmits: VecDeque::new(),
+            outbox: VecDeque::new(),
             malformed_messages: 0,
         }
     }
@@ -176,7 +177,7 @@ impl Node {
 
     /// Returns the next message to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        self.transmits.pop_front()
+        self.outbox.pop_front()
     }
 
     /// Returns the durable replica's next batch of changes to write to disk, with its sequence
@@ -199,17 +200,17 @@ impl Node {
     /// the current limit is sufficient, or if the local clock is wrong.
     #[must_use]
     pub fn wanted_reservation(&self, now: Now) -> Option<UnixMillis> {
+        // Writes may use only timestamps below a limit that was reserved on disk. A wrong clock would
+        // set that limit too high, so prefer replicas that can compare the clock with other nodes.
         let can_any_replica_check_clock = self.can_check_clock(now);
-        let mut latest_limit = None;
+        let mut highest_limit = None;
         for Disseminator { replica, .. } in self.disseminators.values() {
-            // The local clock may be wrong, so prefer replicas that can compare it with other
-            // nodes.
-            let can_check_clock = replica.can_check_clock(now);
-            if can_check_clock || !can_any_replica_check_clock {
-                latest_limit = latest_limit.max(replica.wanted_reservation(now));
+            if can_any_replica_check_clock && !replica.can_check_clock(now) {
+                continue;
             }
+            highest_limit = highest_limit.max(replica.wanted_reservation(now));
         }
-        latest_limit
+        highest_limit
     }
 
     /// Returns true if the node knows another member's clock to compare with, or is the only
@@ -314,13 +315,13 @@ impl Node {
         // If the failure detector does not know the receiver, the caller must find the address.
         let receiver = self.failure_detector.known_peer(to);
         let address = receiver.map(|receiver| Arc::clone(&receiver.peer.address));
-        self.transmits.push_back(Transmit { to, address, bytes });
+        self.outbox.push_back(Transmit { to, address, bytes });
     }
 
     fn queue_failure_detector_packets(&mut self) {
         while let Some((receiver, packet)) = self.failure_detector.poll_transmit() {
             let bytes = encode_swim_packet(&packet);
-            self.transmits.push_back(Transmit {
+            self.outbox.push_back(Transmit {
                 to: receiver.id,
                 address: Some(receiver.address),
                 bytes,

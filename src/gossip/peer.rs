@@ -23,6 +23,19 @@ use crate::limits::{GOSSIP_ABOUT_BYTES_MAX, GOSSIP_ADDRESS_BYTES_MAX};
 /// Placeholder for the receiver's id, used when the sender knows only the receiver's address.
 const UNKNOWN_ID: MemberId = MemberId(0);
 
+// Types of SWIM messages.
+const PING_TAG: u8 = 0;
+const ACK_TAG: u8 = 1;
+const PING_REQUEST_TAG: u8 = 2;
+const INDIRECT_PING_TAG: u8 = 3;
+const INDIRECT_ACK_TAG: u8 = 4;
+const FORWARDED_ACK_TAG: u8 = 5;
+const ANNOUNCE_TAG: u8 = 6;
+const FEED_TAG: u8 = 7;
+const GOSSIP_TAG: u8 = 8;
+const BROADCAST_TAG: u8 = 9;
+const TURN_UNDEAD_TAG: u8 = 10;
+
 /// Error for data that does not fit into a packet.
 ///
 /// It is a `DecodeError` because a codec has only one error type.
@@ -75,8 +88,9 @@ impl Peer {
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         let id = MemberId(reader.fixed("a peer's id")?);
-        let restart_counter = reader.unsigned("a start")?;
-        let identity_renewals = reader.unsigned("a renewal")?;
+        let start = reader.unsigned("a restart counter")?;
+        // A node renews its identity each time it is wrongly declared down.
+        let renewal = reader.unsigned("the number of identity renewals")?;
 
         let address = reader.bytes("an address")?;
         let metadata = reader.bytes("the metadata of a node")?;
@@ -84,13 +98,9 @@ impl Peer {
             return Err(reader.expected("a peer within the limits"));
         }
         let address = std::str::from_utf8(&address).map_err(|_| reader.expected("an address"))?;
-        Ok(Self {
-            id,
-            start: restart_counter,
-            renewal: identity_renewals,
-            address: address.into(),
-            about: metadata,
-        })
+
+        // `about` is the metadata that the node publishes about itself.
+        Ok(Self { id, start, renewal, address: address.into(), about: metadata })
     }
 }
 
@@ -180,7 +190,7 @@ impl Codec<Peer> for PeerCodec {
                 2 => State::Down,
                 _ => return Err(reader.expected("a state")),
             };
-            // Only the receiver of a packet may have an unknown id.
+            // The placeholder id stands for a node known only by its address. A member has a real id.
             if peer.id == UNKNOWN_ID {
                 return Err(reader.expected("a peer"));
             }
@@ -192,42 +202,63 @@ impl Codec<Peer> for PeerCodec {
 fn write_message(writer: &mut Writer, message: &Message<Peer>) {
     // A node that does not answer is also pinged through other nodes. Such an indirect ping
     // contains the number of the ping and the node for which it is sent.
-    let mut write_indirect = |kind, number: u8, peer: &Peer| {
-        writer.byte(kind);
-        writer.byte(number);
+    let mut write_indirect = |tag, number: &u8, peer: &Peer| {
+        writer.byte(tag);
+        writer.byte(*number);
         peer.write(writer);
     };
     match message {
-        Message::Ping(number) => writer.raw(&[0, *number]),
-        Message::Ack(number) => writer.raw(&[1, *number]),
-        Message::PingReq { target, probe_number } => write_indirect(2, *probe_number, target),
-        Message::IndirectPing { origin, probe_number } => write_indirect(3, *probe_number, origin),
-        Message::IndirectAck { target, probe_number } => write_indirect(4, *probe_number, target),
-        Message::ForwardedAck { origin, probe_number } => write_indirect(5, *probe_number, origin),
-        Message::Announce => writer.byte(6),
-        Message::Feed => writer.byte(7),
-        Message::Gossip => writer.byte(8),
-        Message::Broadcast => writer.byte(9),
-        Message::TurnUndead => writer.byte(10),
+        Message::Ping(number) => writer.raw(&[PING_TAG, *number]),
+        Message::Ack(number) => writer.raw(&[ACK_TAG, *number]),
+        Message::PingReq { target, probe_number } => {
+            write_indirect(PING_REQUEST_TAG, probe_number, target);
+        }
+        Message::IndirectPing { origin, probe_number } => {
+            write_indirect(INDIRECT_PING_TAG, probe_number, origin);
+        }
+        Message::IndirectAck { target, probe_number } => {
+            write_indirect(INDIRECT_ACK_TAG, probe_number, target);
+        }
+        Message::ForwardedAck { origin, probe_number } => {
+            write_indirect(FORWARDED_ACK_TAG, probe_number, origin);
+        }
+        Message::Announce => writer.byte(ANNOUNCE_TAG),
+        // The response to an announcement, with a list of members.
+        Message::Feed => writer.byte(FEED_TAG),
+        Message::Gossip => writer.byte(GOSSIP_TAG),
+        Message::Broadcast => writer.byte(BROADCAST_TAG),
+        // Informs the receiver that it was declared down, so that it can renew its identity.
+        Message::TurnUndead => writer.byte(TURN_UNDEAD_TAG),
     }
 }
 
 fn read_message(reader: &mut Reader) -> Result<Message<Peer>, DecodeError> {
-    let kind = reader.byte("a kind of message")?;
-    // Types 0 to 5 are pings and their answers, which contain the number of the ping.
-    let number = if kind <= 5 { reader.byte("the number of a probe")? } else { 0 };
-    Ok(match kind {
-        0 => Message::Ping(number),
-        1 => Message::Ack(number),
-        2 => Message::PingReq { target: Peer::read(reader)?, probe_number: number },
-        3 => Message::IndirectPing { origin: Peer::read(reader)?, probe_number: number },
-        4 => Message::IndirectAck { target: Peer::read(reader)?, probe_number: number },
-        5 => Message::ForwardedAck { origin: Peer::read(reader)?, probe_number: number },
-        6 => Message::Announce,
-        7 => Message::Feed,
-        8 => Message::Gossip,
-        9 => Message::Broadcast,
-        10 => Message::TurnUndead,
+    let read_number = |reader: &mut Reader| reader.byte("the number of a probe");
+    Ok(match reader.byte("a kind of message")? {
+        PING_TAG => Message::Ping(read_number(reader)?),
+        ACK_TAG => Message::Ack(read_number(reader)?),
+        // A node that does not answer is also pinged through other nodes.
+        PING_REQUEST_TAG => {
+            Message::PingReq { probe_number: read_number(reader)?, target: Peer::read(reader)? }
+        }
+        INDIRECT_PING_TAG => Message::IndirectPing {
+            probe_number: read_number(reader)?,
+            origin: Peer::read(reader)?,
+        },
+        INDIRECT_ACK_TAG => {
+            Message::IndirectAck { probe_number: read_number(reader)?, target: Peer::read(reader)? }
+        }
+        FORWARDED_ACK_TAG => Message::ForwardedAck {
+            probe_number: read_number(reader)?,
+            origin: Peer::read(reader)?,
+        },
+        ANNOUNCE_TAG => Message::Announce,
+        // The response to an announcement, with a list of members.
+        FEED_TAG => Message::Feed,
+        GOSSIP_TAG => Message::Gossip,
+        BROADCAST_TAG => Message::Broadcast,
+        // Informs the receiver that it was declared down, so that it can renew its identity.
+        TURN_UNDEAD_TAG => Message::TurnUndead,
         _ => return Err(reader.expected("a kind of message")),
     })
 }

@@ -138,7 +138,8 @@ impl Pusher {
             writes.retain(|write| write.entry.write_id().author == this_replica);
         }
 
-        // Members would receive a large value several times, so only announce its id.
+        // Do not push large values, because members would receive them several times. Instead, send
+        // a digest (the ids of all received writes), from which members learn what to fetch.
         let is_small = |write: &PushedWrite| write.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
         let (small_writes, large_writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(is_small);
         if !large_writes.is_empty() {

@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 
 use super::FANOUT;
 use crate::crdt::{PushedWrite, WriteId, WriteIdSet};
-use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_RUMOR_BYTES_MAX};
+use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_RUMOR_BYTES_MAX as CACHE_BYTES_MAX};
 
 /// Number of gossip rounds that a write stays cached after its last announcement, for late
 /// requests.
-const GRACE_ROUNDS: u32 = 5;
+const ROUNDS_FOR_LATE_REQUESTS: u32 = 5;
 
 /// Cache of recently sent writes, oldest first. Its total size is limited.
 #[derive(Debug, Default)]
@@ -31,14 +31,14 @@ struct CachedWrite {
 impl RecentWrites {
     /// Adds writes to the cache, and evicts the oldest writes if the cache is full.
     pub fn add(&mut self, writes: Vec<PushedWrite>, announcement_rounds: u32) {
-        let rounds_left = announcement_rounds + GRACE_ROUNDS;
+        let rounds_left = announcement_rounds + ROUNDS_FOR_LATE_REQUESTS;
         for write in writes {
             self.total_bytes += approximate_size(&write);
             self.writes.push_back(CachedWrite { write, rounds_left });
         }
 
         // Evict the oldest writes until the cache is within its size limit.
-        while self.total_bytes > GOSSIP_RUMOR_BYTES_MAX
+        while self.total_bytes > CACHE_BYTES_MAX
             && let Some(oldest) = self.writes.pop_front()
         {
             self.total_bytes -= approximate_size(&oldest.write);
@@ -56,7 +56,8 @@ impl RecentWrites {
     /// Returns the ids of the cached writes that must still be announced to other members.
     pub fn ids_to_announce(&self) -> WriteIdSet {
         // In its final rounds, a write is cached only to serve late requests.
-        let to_announce = self.writes.iter().filter(|cached| cached.rounds_left > GRACE_ROUNDS);
+        let to_announce =
+            self.writes.iter().filter(|cached| cached.rounds_left > ROUNDS_FOR_LATE_REQUESTS);
         to_announce.flat_map(|cached| own_and_superseded_ids(&cached.write)).collect()
     }
 
