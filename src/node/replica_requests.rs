@@ -118,7 +118,7 @@ pub(crate) async fn page(
     filter: Option<impl Fn(&str) -> bool + Send + 'static>,
 ) -> Result<KeyPage<VisibleValue>> {
     let replica = replicas.replica(kind).await?;
-    let now = replicas.wall();
+    let wall_clock_time = replicas.wall();
 
     // The scan steps over tombstones. With a filter, it may have to step over every key.
     let map = replica.map();
@@ -126,17 +126,18 @@ pub(crate) async fn page(
     let may_take_long = worst_case_skipped_keys > INLINE_SKIPPED_KEYS_MAX;
 
     let passes_filter = move |key: &str| filter.as_ref().is_none_or(|filter| filter(key));
+    // Read one page of the values that have not expired by the wall clock.
     let scan = move || {
         let query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-        replica.page(query, now, passes_filter).map_err(rejection_error)
+        replica.page(query, wall_clock_time, passes_filter).map_err(rejection_error)
     };
     if !may_take_long {
         return scan();
     }
 
     // A long scan would stall the async runtime, so run it on a blocking thread.
-    let joined = spawn_blocking(scan).await;
-    joined.map_err(|error| Error::internal(format!("the listing failed: {error}")))?
+    let task_result = spawn_blocking(scan).await;
+    task_result.map_err(|error| Error::internal(format!("the listing failed: {error}")))?
 }
 
 /// Converts the result of a write to the form that is sent to clients.

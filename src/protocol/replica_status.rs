@@ -103,6 +103,7 @@ impl ReplicaStatus {
         Self {
             status: replica.status(),
             digest: replica.map().trie().root(),
+            // The received writes form runs of consecutive sequence numbers. A gap adds a run.
             coverage_runs: replica.received_writes().ranges().count(),
             lags: lags.collect(),
         }
@@ -113,6 +114,7 @@ impl ReplicaStatus {
         writer.byte(u8::from(is_durable));
         write_replica_state(writer, &self.status);
         writer.raw(&self.digest.to_be_bytes());
+        // Number of gapless runs in the sequence numbers of the received writes.
         writer.count(self.coverage_runs);
 
         writer.count(self.lags.len());
@@ -163,118 +165,108 @@ impl PeerStatus {
 
 impl CrdtStatus {
     pub(super) fn encode_into(&self, writer: &mut Writer) {
-        let Self {
-            spaces: replicas,
-            sights: peers,
-            disputes: durability_conflicts,
-            reserved: timestamp_bound,
-            clock_refusals: clock_skew_rejections,
-            malformed: malformed_messages,
-            lost: dropped_messages,
-        } = self;
-
-        writer.count(replicas.len());
-        for (kind, replica) in replicas {
+        // The durable and the volatile replica.
+        writer.count(self.spaces.len());
+        for (kind, replica) in &self.spaces {
             replica.encode_into(*kind, writer);
         }
-        writer.count(peers.len());
-        for peer in peers {
+
+        // The peers that gossip has sighted.
+        writer.count(self.sights.len());
+        for peer in &self.sights {
             peer.encode_into(writer);
         }
-        writer.count(durability_conflicts.len());
-        for conflict in durability_conflicts {
+
+        // Namespaces that some members have configured as durable, and others as volatile.
+        writer.count(self.disputes.len());
+        for conflict in &self.disputes {
             write_conflict(writer, conflict);
         }
 
-        writer.unsigned(timestamp_bound.0);
-        writer.unsigned(*clock_skew_rejections);
-        writer.unsigned(*malformed_messages);
-        writer.unsigned(*dropped_messages);
+        // The time up to which timestamps are reserved for this node's writes.
+        writer.unsigned(self.reserved.0);
+        // Number of writes rejected because of clock skew.
+        writer.unsigned(self.clock_refusals);
+        // Numbers of undecodable and of dropped gossip messages.
+        writer.unsigned(self.malformed);
+        writer.unsigned(self.lost);
     }
 
     pub(super) fn decode_from(reader: &mut Reader) -> Decoded<Self> {
-        let replicas = read_map(
-            reader,
-            REPLICA_BYTES_MIN,
-            "replicas sorted by kind",
-            ReplicaStatus::decode_from,
-        )?;
-        let peers =
-            read_list(reader, PEER_BYTES_MIN, "the number of nodes", PeerStatus::decode_from)?;
-        let durability_conflicts =
-            read_list(reader, CONFLICT_BYTES_MIN, "the number of namespaces", read_conflict)?;
-
-        let timestamp_bound = UnixMillis(reader.unsigned("a time")?);
-        let clock_skew_rejections = reader.unsigned("a number")?;
-        let malformed_messages = reader.unsigned("a number")?;
-        let dropped_messages = reader.unsigned("a number")?;
         Ok(Self {
-            spaces: replicas,
-            sights: peers,
-            disputes: durability_conflicts,
-            reserved: timestamp_bound,
-            clock_refusals: clock_skew_rejections,
-            malformed: malformed_messages,
-            lost: dropped_messages,
+            // The durable and the volatile replica.
+            spaces: read_map(
+                reader,
+                REPLICA_BYTES_MIN,
+                "replicas sorted by kind",
+                ReplicaStatus::decode_from,
+            )?,
+            // The peers that gossip has sighted.
+            sights: read_list(
+                reader,
+                PEER_BYTES_MIN,
+                "the number of nodes",
+                PeerStatus::decode_from,
+            )?,
+            // Namespaces that some members have configured as durable, and others as volatile.
+            disputes: read_list(
+                reader,
+                CONFLICT_BYTES_MIN,
+                "the number of namespaces",
+                read_conflict,
+            )?,
+            // The time up to which timestamps are reserved for the node's writes.
+            reserved: UnixMillis(reader.unsigned("a time")?),
+            // Number of writes rejected because of clock skew.
+            clock_refusals: reader.unsigned("a number")?,
+            // Numbers of undecodable and of dropped gossip messages.
+            malformed: reader.unsigned("a number")?,
+            lost: reader.unsigned("a number")?,
         })
     }
 }
 
 fn write_replica_state(writer: &mut Writer, status: &Status) {
-    let Status {
-        author,
-        epoch: member_list_epoch,
-        has_joined,
-        is_whole: has_synced_with_all,
-        blocking: members_blocking_gc,
-        registers: key_count,
-        tombstones: tombstone_count,
-        dropped: collected_tombstones,
-        faults: timestamp_collisions,
-        from_future: rejected_future_writes,
-        divergences,
-    } = status;
+    writer.fixed(status.author.member.0);
+    writer.unsigned(status.author.incarnation.0);
+    writer.unsigned(status.epoch);
+    // A replica is whole once it has copied the missing entries of every other member.
+    write_flags(writer, status.has_joined, status.is_whole);
+    // Members that block the garbage collection of tombstones.
+    write_members(writer, status.blocking.iter());
 
-    writer.fixed(author.member.0);
-    writer.unsigned(author.incarnation.0);
-    writer.unsigned(*member_list_epoch);
-    write_flags(writer, *has_joined, *has_synced_with_all);
-    write_members(writer, members_blocking_gc.iter());
+    // Numbers of keys (registers), of tombstones, and of garbage-collected tombstones.
+    writer.count(status.registers);
+    writer.count(status.tombstones);
+    writer.unsigned(status.dropped);
 
-    writer.count(*key_count);
-    writer.count(*tombstone_count);
-    writer.unsigned(*collected_tombstones);
-    writer.unsigned(*timestamp_collisions);
-    writer.unsigned(*rejected_future_writes);
-    writer.unsigned(*divergences);
+    // Error counters: timestamp collisions, timestamps too far in the future, diverged values.
+    writer.unsigned(status.faults);
+    writer.unsigned(status.from_future);
+    writer.unsigned(status.divergences);
 }
 
 fn read_replica_state(reader: &mut Reader) -> Decoded<Status> {
     let member = read_member(reader)?;
     let incarnation = Incarnation(reader.unsigned("an incarnation")?);
-    let member_list_epoch = reader.unsigned("an epoch")?;
-    let (has_joined, has_synced_with_all) = read_flags(reader, "flags of a replica")?;
-    let members_blocking_gc =
-        read_list(reader, size_of::<u64>(), "the number of members", read_member)?;
-
-    let key_count = read_count(reader)?;
-    let tombstone_count = read_count(reader)?;
-    let collected_tombstones = reader.unsigned("a number")?;
-    let timestamp_collisions = reader.unsigned("a number")?;
-    let rejected_future_writes = reader.unsigned("a number")?;
-    let divergences = reader.unsigned("a number")?;
+    let epoch = reader.unsigned("an epoch")?;
+    // A replica is whole once it has copied the missing entries of every other member.
+    let (has_joined, is_whole) = read_flags(reader, "flags of a replica")?;
     Ok(Status {
         author: Author { member, incarnation },
-        epoch: member_list_epoch,
+        epoch,
         has_joined,
-        is_whole: has_synced_with_all,
-        blocking: members_blocking_gc,
-        registers: key_count,
-        tombstones: tombstone_count,
-        dropped: collected_tombstones,
-        faults: timestamp_collisions,
-        from_future: rejected_future_writes,
-        divergences,
+        is_whole,
+        // Members that block the garbage collection of tombstones.
+        blocking: read_list(reader, size_of::<u64>(), "the number of members", read_member)?,
+        // Numbers of keys (registers), of tombstones, and of garbage-collected tombstones.
+        registers: read_count(reader)?,
+        tombstones: read_count(reader)?,
+        dropped: reader.unsigned("a number")?,
+        // Error counters: timestamp collisions, timestamps too far in the future, diverged values.
+        faults: reader.unsigned("a number")?,
+        from_future: reader.unsigned("a number")?,
+        divergences: reader.unsigned("a number")?,
     })
 }
 
@@ -294,30 +286,27 @@ fn read_conflict(reader: &mut Reader) -> Decoded<DurabilityConflict> {
 }
 
 fn write_lag(writer: &mut Writer, member: MemberId, lag: &Lag) {
-    let Lag {
-        missing: writes_missing_locally,
-        unconfirmed: writes_missing_remotely,
-        apart_ms: out_of_sync_ms,
-        told_ms: report_age_ms,
-    } = *lag;
     writer.fixed(member.0);
-    writer.unsigned(writes_missing_locally);
-    writer.unsigned(writes_missing_remotely);
-    writer.unsigned(out_of_sync_ms);
-    writer.unsigned(report_age_ms);
+    // Number of writes that the local replica lacks, and that the member lacks.
+    writer.unsigned(lag.missing);
+    writer.unsigned(lag.unconfirmed);
+    // Time since both sides were last in sync.
+    writer.unsigned(lag.apart_ms);
+    // Time since the member last reported its writes.
+    writer.unsigned(lag.told_ms);
 }
 
 fn read_lag(reader: &mut Reader) -> Decoded<(MemberId, Lag)> {
     let member = read_member(reader)?;
-    let writes_missing_locally = reader.unsigned("a number")?;
-    let writes_missing_remotely = reader.unsigned("a number")?;
-    let out_of_sync_ms = reader.unsigned("a time")?;
-    let report_age_ms = reader.unsigned("a time")?;
     let lag = Lag {
-        missing: writes_missing_locally,
-        unconfirmed: writes_missing_remotely,
-        apart_ms: out_of_sync_ms,
-        told_ms: report_age_ms,
+        // Number of the member's writes that the local replica lacks.
+        missing: reader.unsigned("a number")?,
+        // Number of local writes that the member has not confirmed.
+        unconfirmed: reader.unsigned("a number")?,
+        // Time since both sides were last in sync.
+        apart_ms: reader.unsigned("a time")?,
+        // Time since the member last reported its writes.
+        told_ms: reader.unsigned("a time")?,
     };
     Ok((member, lag))
 }

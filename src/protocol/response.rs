@@ -292,6 +292,7 @@ impl ClientResponse {
                 epoch: reader.fixed("an epoch")?,
                 revision: reader.unsigned("a revision")?,
             },
+            // The events of one revision, for a watch.
             WATCH_CHANGE => {
                 let epoch = reader.fixed("an epoch")?;
                 let revision = reader.unsigned("a revision")?;
@@ -299,6 +300,7 @@ impl ClientResponse {
                 Self::Revision { epoch, change }
             }
             STATUS => Self::Status(Box::new(status::decode_from(reader)?)),
+            // The log index at which the membership has changed.
             MEMBERS_CHANGED => Self::Changed(reader.unsigned("an index")?),
             TRANSFER_STARTED => Self::TransferStarted,
             BACKUP_CHUNK => Self::Chunk(reader.bytes("a chunk")?),
@@ -306,7 +308,9 @@ impl ClientResponse {
                 bytes: reader.unsigned("a length")?,
                 digest: reader.fixed("a digest")?,
             },
+            // The node could not execute the request, or does not know its outcome.
             FAILED => Self::Failed(read_failure(reader)?),
+            // The node has rejected the request.
             ERROR => Self::Error(read_error(reader)?),
             REPLICA_ENTRY => Self::ReplicaEntry(replica::read_optional_value(reader)?),
             REPLICA_PAGE => Self::ReplicaPage(replica::read_page(reader)?),
@@ -415,9 +419,11 @@ fn read_failure(reader: &mut Reader) -> Decoded<Failure> {
         REASON_BUSY => FailureReason::Busy,
         REASON_REFUSED => FailureReason::Refused(reader.text("a message")?),
         REASON_STOPPED => FailureReason::Stopped,
+        // No node is available to serve the request.
         REASON_NO_NODE => FailureReason::NoNode(reader.text("a message")?),
         _ => return Err(reader.expected("a reason")),
     };
+    // `Outcome::None` means that the request certainly had no effect.
     let may_have_executed = read_flag(reader)?;
     let outcome = if may_have_executed { Outcome::Unknown } else { Outcome::None };
     Ok(Failure { reason, outcome })

@@ -36,8 +36,8 @@ use crate::raft::{
 const MEMBER_STATE_BYTES_MIN: usize = 11;
 
 const PHASE_WAITING: u8 = 0;
-const PHASE_AGREED: u8 = 1;
-const PHASE_DISAGREED: u8 = 2;
+const PHASE_PLEDGED: u8 = 1;
+const PHASE_SPLIT: u8 = 2;
 const PHASE_JOIN: u8 = 3;
 const PHASE_MEMBER: u8 = 4;
 
@@ -143,11 +143,13 @@ pub(super) fn encode_into(writer: &mut Writer, status: &NodeStatus) {
             writer.byte(PHASE_WAITING);
             writer.count(*seen);
         }
+        // The node has pledged to create a certain cluster, and `agreed` nodes have done the same.
         Phase::Founding(BootstrapStatus::Pledged { agreed }) => {
-            writer.byte(PHASE_AGREED);
+            writer.byte(PHASE_PLEDGED);
             writer.count(*agreed);
         }
-        Phase::Founding(BootstrapStatus::Split) => writer.byte(PHASE_DISAGREED),
+        // The nodes have pledged to create different clusters.
+        Phase::Founding(BootstrapStatus::Split) => writer.byte(PHASE_SPLIT),
         Phase::Founding(BootstrapStatus::Join { cluster, via }) => {
             writer.byte(PHASE_JOIN);
             writer.fixed(cluster.0);
@@ -166,8 +168,10 @@ pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
     let name = reader.text("a name")?;
     let phase = match reader.byte("a phase")? {
         PHASE_WAITING => Phase::Founding(BootstrapStatus::Waiting { seen: read_count(reader)? }),
-        PHASE_AGREED => Phase::Founding(BootstrapStatus::Pledged { agreed: read_count(reader)? }),
-        PHASE_DISAGREED => Phase::Founding(BootstrapStatus::Split),
+        // The node has pledged to create a certain cluster, and `agreed` nodes have done the same.
+        PHASE_PLEDGED => Phase::Founding(BootstrapStatus::Pledged { agreed: read_count(reader)? }),
+        // The nodes have pledged to create different clusters.
+        PHASE_SPLIT => Phase::Founding(BootstrapStatus::Split),
         PHASE_JOIN => Phase::Founding(BootstrapStatus::Join {
             cluster: ClusterId(reader.fixed("a cluster id")?),
             via: read_member(reader)?,
@@ -176,6 +180,7 @@ pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
         _ => return Err(reader.expected("a phase")),
     };
 
+    // A flag indicates whether the status of the CRDT replicas follows.
     let crdt = reader.optional_with("a flag", CrdtStatus::decode_from)?.map(Box::new);
     Ok(NodeStatus { name, phase, crdt })
 }
@@ -195,24 +200,26 @@ fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
     writer.unsigned(status.wall_ms);
     writer.unsigned(status.log_time_ms);
 
-    let MemberStatus { standings: member_states, waits_for: membership_problem, .. } = status;
-    writer.count(member_states.len());
-    for (id, state) in member_states {
-        write_member_state(writer, *id, state);
+    // The standing of each member: its role, and whether it is reachable.
+    writer.count(status.standings.len());
+    for (id, standing) in &status.standings {
+        write_member_state(writer, *id, standing);
     }
-    write_optional_text(writer, membership_problem.as_deref());
+    // The problem that a membership change waits for, if any.
+    write_optional_text(writer, status.waits_for.as_deref());
 }
 
 fn write_member_state(writer: &mut Writer, id: RaftId, state: &MemberState) {
-    let MemberState { part: role, failure_domain, away_ms: unreachable_ms } = state;
     writer.fixed(id.0);
-    writer.byte(match role {
+    // The part that the member plays in the cluster.
+    writer.byte(match state.part {
         MemberRole::Voter => MEMBER_VOTER,
         MemberRole::Standby => MEMBER_STANDBY,
         MemberRole::Learner => MEMBER_LEARNER,
     });
-    write_optional_text(writer, failure_domain.as_deref());
-    writer.optional(*unreachable_ms);
+    write_optional_text(writer, state.failure_domain.as_deref());
+    // Time for which the member has been unreachable, or None if it is reachable.
+    writer.optional(state.away_ms);
 }
 
 fn write_raft_status(writer: &mut Writer, raft: &Status) {
@@ -238,10 +245,12 @@ fn write_raft_status(writer: &mut Writer, raft: &Status) {
         }
     }
 
+    // True if no majority of clocks agreed when this leader was elected.
     writer.byte(u8::from(raft.clock_unresolved));
-    let Status { unsynced: unsynced_changes, waiting: pending_requests, .. } = *raft;
-    writer.count(unsynced_changes);
-    writer.count(pending_requests);
+    // Number of changes that wait for the disk.
+    writer.count(raft.unsynced);
+    // Number of client requests that wait for a response.
+    writer.count(raft.waiting);
     writer.byte(u8::from(raft.is_removed));
 }
 
@@ -258,27 +267,25 @@ fn read_member_status(reader: &mut Reader) -> Decoded<MemberStatus> {
         Ok((member.id, member))
     })?;
 
-    // The content and the clocks of the state machine.
-    let digest = reader.text("a digest")?;
-    let revision = reader.unsigned("a revision")?;
-    let entries = read_count(reader)?;
-    let wall_ms = reader.unsigned("a wall clock")?;
-    let log_time_ms = reader.unsigned("a log time")?;
-
-    let member_states =
-        read_map(reader, MEMBER_STATE_BYTES_MIN, "member states sorted by id", read_member_state)?;
-    let membership_problem = read_optional_text(reader, "a problem")?;
     Ok(MemberStatus {
         cluster,
         raft,
         members,
-        digest,
-        revision,
-        entries,
-        wall_ms,
-        log_time_ms,
-        standings: member_states,
-        waits_for: membership_problem,
+        // The content and the clocks of the state machine.
+        digest: reader.text("a digest")?,
+        revision: reader.unsigned("a revision")?,
+        entries: read_count(reader)?,
+        wall_ms: reader.unsigned("a wall clock")?,
+        log_time_ms: reader.unsigned("a log time")?,
+        // The standing of each member: its role, and whether it is reachable.
+        standings: read_map(
+            reader,
+            MEMBER_STATE_BYTES_MIN,
+            "member states sorted by id",
+            read_member_state,
+        )?,
+        // The problem that a membership change waits for, if any.
+        waits_for: read_optional_text(reader, "a problem")?,
     })
 }
 
@@ -316,15 +323,17 @@ fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
 /// Reads the id of a member, with its role and reachability.
 fn read_member_state(reader: &mut Reader) -> Decoded<(RaftId, MemberState)> {
     let id = RaftId::read(reader)?;
-    let role = match reader.byte("a role")? {
+    // The part that the member plays in the cluster.
+    let part = match reader.byte("a role")? {
         MEMBER_VOTER => MemberRole::Voter,
         MEMBER_STANDBY => MemberRole::Standby,
         MEMBER_LEARNER => MemberRole::Learner,
         _ => return Err(reader.expected("a role")),
     };
     let failure_domain = read_optional_text(reader, "a failure domain")?;
-    let unreachable_ms = reader.optional("a duration")?;
-    Ok((id, MemberState { part: role, failure_domain, away_ms: unreachable_ms }))
+    // Time for which the member has been unreachable, or None if it is reachable.
+    let away_ms = reader.optional("a duration")?;
+    Ok((id, MemberState { part, failure_domain, away_ms }))
 }
 
 /// Reads a text, or None if the text is empty. `what` describes it in the error.

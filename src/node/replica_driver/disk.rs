@@ -90,17 +90,19 @@ impl DiskTask {
         metadata: ReplicaMetadata,
         options: &NodeOptions,
     ) -> Self {
-        let (commands, queue) = mpsc::unbounded_channel();
-        let (event_sender, events) = mpsc::unbounded_channel();
+        let (command_sender, command_receiver) = mpsc::unbounded_channel();
+        let (event_sender, event_receiver) = mpsc::unbounded_channel();
         let worker = DiskWorker {
             storage: AsyncStorage::new(storage),
             options: options.storage,
             metadata,
             events: event_sender,
-            observer: options.probe.clone(),
+            // Only simulated nodes have a probe.
+            simulation: options.probe.clone(),
             snapshot_job: None,
         };
-        Self { commands, events, worker: tokio::spawn(worker.run(queue)) }
+        let worker = tokio::spawn(worker.run(command_receiver));
+        Self { commands: command_sender, events: event_receiver, worker }
     }
 
     pub fn send(&self, command: DiskCommand) {
@@ -130,7 +132,8 @@ struct DiskWorker<D> {
     /// Metadata that is durable.
     metadata: ReplicaMetadata,
     events: mpsc::UnboundedSender<DiskEvent>,
-    observer: Option<Arc<dyn NodeObserver>>,
+    /// Hooks of the simulation that runs this node, or None in production.
+    simulation: Option<Arc<dyn NodeObserver>>,
     /// Background job that is saving a snapshot, if any.
     snapshot_job: Option<SnapshotJob>,
 }
@@ -173,7 +176,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
             }
 
             // A simulation adds the latency of a real disk.
-            if let Some(simulation) = &self.observer {
+            if let Some(simulation) = &self.simulation {
                 sleep(simulation.disk_wait()).await;
             }
 
@@ -237,7 +240,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         let snapshot = self.reset_log_to_snapshot(source).await?;
         self.report(DiskEvent::SnapshotSaved { bytes: snapshot.bytes });
 
-        // The snapshot has also made all pending writes durable.
+        // The snapshot contains the changes of all log records so far, so they count as saved too.
         self.report(DiskEvent::RecordsSaved { last_index: snapshot.meta.index });
         Ok(())
     }
@@ -248,9 +251,9 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         source: Box<SnapshotSource>,
     ) -> Result<SavedSnapshot, String> {
         let save_and_reset = move |storage: &mut Storage<D>| {
-            // Save the newest state, including changes that are not in the log yet.
-            let newest_state = source.replica.snapshot_for_record();
-            let (last_record, bytes) = newest_state.expect("the replica is durable");
+            // Snapshot the newest state. It stands in for all records, including the unsaved ones.
+            let snapshot = source.replica.snapshot_for_record();
+            let (last_record, bytes) = snapshot.expect("only a durable replica has a log");
             let meta = source.snapshot_meta(last_record);
             storage.save_snapshot(meta, &bytes)?;
 

@@ -65,7 +65,7 @@ struct Decision {
     /// True if the decision must survive a restart.
     ///
     /// False if the decision is provisional, or if this node has not configured the namespace.
-    must_be_saved: bool,
+    must_survive_restart: bool,
 }
 
 /// The durability (durable or volatile) that each member has configured for one CRDT namespace.
@@ -100,7 +100,8 @@ impl MemberSettings<'_> {
             }
         }
 
-        // A node publishes only a limited number of settings. Its further namespaces get no vote.
+        // This node publishes only its first namespaces, in key order. It cannot vote on the rest, so
+        // it leaves them undecided and discards the other members' votes on them.
         let published_count = own_settings.len();
         for unpublished in self.own_settings.keys().skip(published_count) {
             votes.remove(&hash_name(unpublished.as_str()));
@@ -112,23 +113,29 @@ impl MemberSettings<'_> {
     ///
     /// Returns None if there is no clear majority for a namespace that only other members use.
     fn decide_namespace(&self, name_hash: NameHash, votes: Votes) -> Option<Decision> {
+        // The members vote on whether the namespace is durable or volatile. A majority counts only
+        // if the members that have not voted yet could not overturn it.
         let winner = majority(&votes, self.unheard_members);
 
         // A node that has not configured the namespace only follows the majority.
         let is_configured_here = votes.contains_key(&self.own_id);
         if !is_configured_here {
-            return winner.map(|durability| Decision { votes, durability, must_be_saved: false });
+            return winner.map(|durability| Decision {
+                votes,
+                durability,
+                must_survive_restart: false,
+            });
         }
 
         // Without a majority, keep the earlier decision, because the namespace may have data.
         if let Some(durability) = winner.or_else(|| self.earlier_decision(name_hash)) {
-            return Some(Decision { votes, durability, must_be_saved: true });
+            return Some(Decision { votes, durability, must_survive_restart: true });
         }
 
         // The namespace is new on this node. The decision is provisional until all votes are in.
         let durability = self.initial_durability(&votes);
         let are_all_votes_in = self.unheard_members == 0;
-        Some(Decision { votes, durability, must_be_saved: are_all_votes_in })
+        Some(Decision { votes, durability, must_survive_restart: are_all_votes_in })
     }
 
     /// Returns the durability that this node has saved for a namespace, or None for a new
@@ -180,7 +187,8 @@ fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
 impl DurabilityDecisions {
     /// Returns the durability decisions that must survive a restart, encoded for the disk.
     pub fn decisions_to_save(&self) -> BTreeSet<PackedSetting> {
-        let decisions = self.by_namespace.iter().filter(|(_, decision)| decision.must_be_saved);
+        let decisions =
+            self.by_namespace.iter().filter(|(_, decision)| decision.must_survive_restart);
         decisions.map(|(name_hash, decision)| pack(*name_hash, decision.durability)).collect()
     }
 
@@ -202,23 +210,24 @@ impl DurabilityDecisions {
         &self,
         own_settings: &BTreeMap<Keyspace, ReplicaKind>,
     ) -> Vec<DurabilityConflict> {
+        // Each member assigns a namespace (keyspace) to its durable or its volatile replica.
         let mut conflicts = Vec::new();
-        for (namespace, own_durability) in own_settings {
-            let Some(decision) = self.by_namespace.get(&hash_name(namespace.as_str())) else {
+        for (keyspace, own_durability) in own_settings {
+            let Some(decision) = self.by_namespace.get(&hash_name(keyspace.as_str())) else {
                 continue;
             };
             let opposing_votes = decision.votes.iter().filter(|(_, vote)| *vote != own_durability);
             let disagreeing_members: BTreeSet<_> =
                 opposing_votes.map(|(member, _)| *member).collect();
 
-            // An overruled node refuses requests on the namespace.
-            let is_overruled = decision.durability != *own_durability;
-            if is_overruled || !disagreeing_members.is_empty() {
+            // If the cluster has decided otherwise, this node refuses requests on the namespace.
+            let is_refused = decision.durability != *own_durability;
+            if is_refused || !disagreeing_members.is_empty() {
                 conflicts.push(DurabilityConflict {
-                    keyspace: namespace.clone(),
+                    keyspace: keyspace.clone(),
                     durable: *own_durability == ReplicaKind::Durable,
                     others: disagreeing_members,
-                    is_refused: is_overruled,
+                    is_refused,
                 });
             }
         }
@@ -232,10 +241,12 @@ fn wrong_durability(cluster_durability: ReplicaKind, namespace: &str) -> Error {
     let is_durable_here = !is_durable_in_cluster;
     // Configuration files select the durability with the key `durable`, the CLI with a name prefix.
     let cli_prefix = if is_durable_in_cluster { "crdt-durable" } else { "crdt" };
-    Error::invalid(format!(
+    let problem = format!(
         "the namespace {namespace} has durable: {is_durable_in_cluster} in this cluster, and \
-         durable: {is_durable_here} here; write the same in all configurations, and \
-         {cli_prefix}:{namespace} on the command line"
-    ))
-    .with_detail("reason", "durable")
+         durable: {is_durable_here} here"
+    );
+    let fix = format!(
+        "write the same in all configurations, and {cli_prefix}:{namespace} on the command line"
+    );
+    Error::invalid(format!("{problem}; {fix}")).with_detail("reason", "durable")
 }

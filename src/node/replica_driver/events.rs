@@ -40,8 +40,10 @@ pub(super) struct EventLogger {
 struct ObservedReplica {
     has_joined: bool,
     divergences: u64,
-    version_collisions: u64,
-    writes_from_future: u64,
+    /// Number of times that two different writes had the same version.
+    faults: u64,
+    /// Number of timestamps rejected as too far in the future.
+    from_future: u64,
 }
 
 impl EventLogger {
@@ -81,33 +83,28 @@ impl EventLogger {
     /// Logs when a replica becomes ready to serve requests, and when one of its error counters
     /// grows.
     fn log_replica_changes(&mut self, kind: ReplicaKind, status: &Status) {
-        let Status {
-            has_joined,
-            registers: key_count,
-            divergences,
-            faults: version_collisions,
-            from_future: writes_from_future,
-            ..
-        } = *status;
+        let Status { has_joined, registers, divergences, faults, from_future, .. } = *status;
         let previous = self.replicas.entry(kind).or_default();
         let node = &self.name;
-        let kind = kind.as_str();
+        // The log calls the kind of replica (durable or volatile) its space, and its keys registers.
+        let space = kind.as_str();
 
         if has_joined && !previous.has_joined {
             let incarnation = status.author.incarnation.0;
-            info!(target: CRDT, node, space = kind, incarnation, registers = key_count, "the replica has joined and serves requests");
+            info!(target: CRDT, node, space, incarnation, registers, "the replica has joined and serves requests");
         }
+
+        // Log each error counter that has grown.
         if divergences > previous.divergences {
-            error!(target: CRDT, node, space = kind, divergences, "another replica has seen the same writes but has different content");
+            error!(target: CRDT, node, space, divergences, "another replica has seen the same writes but has different content");
         }
-        if version_collisions > previous.version_collisions {
-            error!(target: CRDT, node, space = kind, faults = version_collisions, "two different writes have the same version");
+        if faults > previous.faults {
+            error!(target: CRDT, node, space, faults, "two different writes have the same version");
         }
-        if writes_from_future > previous.writes_from_future {
-            warn!(target: CRDT, node, space = kind, from_future = writes_from_future, "ignored a write from the future: clocks differ too much");
+        if from_future > previous.from_future {
+            warn!(target: CRDT, node, space, from_future, "ignored a write from the future: clocks differ too much");
         }
-        *previous =
-            ObservedReplica { has_joined, divergences, version_collisions, writes_from_future };
+        *previous = ObservedReplica { has_joined, divergences, faults, from_future };
     }
 
     /// Logs which other nodes have started or stopped to respond to gossip.
@@ -136,13 +133,11 @@ impl EventLogger {
             if self.logged_conflicts.contains(conflict) {
                 continue;
             }
-            let namespace = conflict.keyspace.as_str();
-            let is_durable_here = conflict.durable;
-            let disagreeing_members = conflict.others.len();
-            let rejects_requests = conflict.is_refused;
+            // Log this node's `durable` setting, how many members have configured the opposite, and
+            // whether this node therefore refuses requests on the namespace.
             warn!(
-                target: CRDT, node, namespace,
-                durable = is_durable_here, others = disagreeing_members, refused = rejects_requests,
+                target: CRDT, node, namespace = conflict.keyspace.as_str(),
+                durable = conflict.durable, others = conflict.others.len(), refused = conflict.is_refused,
                 "nodes have different values of durable for a namespace"
             );
         }

@@ -103,6 +103,7 @@ impl CrdtHandle {
         action: WriteAction,
         time_limit: Duration,
     ) -> Result<WriteResult> {
+        // Each error states whether the write had no effect (`None`) or may have had one (`Unknown`).
         let not_executed = |error: Error| error.with_outcome(Outcome::None);
         let maybe_executed = |error: Error| error.with_outcome(Outcome::Unknown);
         self.check_disk().map_err(not_executed)?;
@@ -111,20 +112,26 @@ impl CrdtHandle {
         // Send the write to the replica driver. The queue closes when the node stops.
         let (result_sender, result_receiver) = oneshot::channel();
         let request = Request::Write(Write { replica_kind: kind, key, action, result_sender });
-        let Ok(sent) = timeout(time_limit, self.requests.send(request)).await else {
-            return Err(not_executed(Error::timeout(
-                "the node is busy: its queue for writes is full",
-            )));
-        };
-        sent.map_err(|_| not_executed(stopped_error(&self.published.borrow())))?;
+        match timeout(time_limit, self.requests.send(request)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_queue_closed)) => {
+                return Err(not_executed(stopped_error(&self.published.borrow())));
+            }
+            Err(_timed_out) => {
+                let error = Error::timeout("the node is busy: its queue for writes is full");
+                return Err(not_executed(error));
+            }
+        }
 
         // Wait for the result. Without a result, the write may or may not have been executed.
         let Ok(received) = timeout(time_left(deadline), result_receiver).await else {
             return Err(maybe_executed(Error::timeout("the write was not durable in time")));
         };
-        let result =
-            received.map_err(|_| maybe_executed(stopped_error(&self.published.borrow())))?;
-        result.map_err(|rejection| not_executed(rejection_error(rejection)))
+        match received {
+            Ok(Ok(written)) => Ok(written),
+            Ok(Err(rejection)) => Err(not_executed(rejection_error(rejection))),
+            Err(_driver_stopped) => Err(maybe_executed(stopped_error(&self.published.borrow()))),
+        }
     }
 
     /// Returns a copy of the durable or the volatile replica, with all acknowledged writes.
@@ -155,7 +162,7 @@ impl CrdtHandle {
 
     /// Waits until a replica can be read. Also returns if the node has stopped or has no replicas.
     pub(crate) async fn until_readable(&self, kind: ReplicaKind) {
-        // A node without a disk for replicas has none, so it would wait forever.
+        // A node without a disk runs no replicas, so the wait would never end.
         if !self.has_disk {
             return;
         }

@@ -109,7 +109,9 @@ pub(super) struct Channels {
 }
 
 /// Opened disk of the CRDT replicas, with the running background task that writes to it.
-pub(super) struct ReplicaDisk(Persister);
+pub(super) struct ReplicaDisk {
+    persister: Persister,
+}
 
 /// Creates the channels to the replica driver. Returns the handle for callers, and the driver's
 /// ends.
@@ -144,7 +146,7 @@ pub(super) fn start(
     channels: Channels,
     disk: Option<ReplicaDisk>,
 ) -> JoinHandle<()> {
-    let persister = disk.map(|ReplicaDisk(persister)| persister);
+    let persister = disk.map(|disk| disk.persister);
     tokio::spawn(ReplicaDriver::new(context, channels, persister).run())
 }
 
@@ -162,12 +164,14 @@ pub(super) async fn open_disk<D: SharedDisk + Send + 'static>(
     let storage_options = options.storage;
     let clock_bound_ms = options.crdt.clock_bound_ms;
     let open = move || replica_metadata::open(disk, storage_options, own_id, clock_bound_ms);
-    let joined = spawn_blocking(open).await;
-    let OpenedDisk { storage, metadata, log } =
-        joined.map_err(|error| Error::internal(error.to_string()))??;
+    let opened = match spawn_blocking(open).await {
+        Ok(result) => result?,
+        Err(task_failure) => return Err(Error::internal(task_failure.to_string())),
+    };
+    let OpenedDisk { storage, metadata, log } = opened;
 
     // The persister decides what to save, and the disk task does the writing.
     let disk_task = DiskTask::spawn(storage, metadata.clone(), options);
     let persister = Persister::new(disk_task, metadata, log, options.crdt_snapshot_bytes_min);
-    Ok(ReplicaDisk(persister))
+    Ok(ReplicaDisk { persister })
 }

@@ -43,7 +43,7 @@ pub(super) struct Persister {
     /// Offset that converts the replica's record numbers to log indexes.
     log_base_index: u64,
     /// Number of the last record that was sent to the disk task.
-    last_sent_record: u64,
+    last_record_sent_to_disk: u64,
     /// Number of the last record that is durable.
     last_durable_record: u64,
     /// Size of the last snapshot.
@@ -54,7 +54,7 @@ pub(super) struct Persister {
     /// progress.
     log_bytes_being_compacted: Option<u64>,
     /// Minimum size of the records before a snapshot replaces them.
-    min_log_bytes: u64,
+    snapshot_threshold_bytes_min: u64,
 }
 
 impl Persister {
@@ -62,7 +62,7 @@ impl Persister {
         disk_task: DiskTask,
         metadata: ReplicaMetadata,
         recovered: RecoveredLog,
-        min_log_bytes: u64,
+        snapshot_threshold_bytes_min: u64,
     ) -> Self {
         Self {
             disk_task,
@@ -70,17 +70,17 @@ impl Persister {
             newest_metadata: metadata.clone(),
             durable_metadata: metadata,
 
-            // `start_replica` sets the position in the log.
+            // The log consists of numbered records. `start_replica` sets the position in it.
             incarnation: 0,
             log_base_index: 0,
-            last_sent_record: 0,
+            last_record_sent_to_disk: 0,
             last_durable_record: 0,
 
-            // A snapshot replaces the records when they have become large.
+            // These sizes determine when a new snapshot replaces the log.
             snapshot_bytes: recovered.snapshot_bytes,
             log_bytes: recovered.record_bytes,
             log_bytes_being_compacted: None,
-            min_log_bytes,
+            snapshot_threshold_bytes_min,
             recovered: Some(recovered),
             starting_replica: None,
         }
@@ -100,6 +100,7 @@ impl Persister {
             // The directory is new, or a disk failure may have left the log incomplete.
             saved_state => {
                 self.start_new_log(options, saved_state, last_index);
+                // The replica is usable only when `handle_log_started` reports the new log on disk.
                 None
             }
         }
@@ -112,10 +113,11 @@ impl Persister {
         saved_state: SavedState,
         last_index: u64,
     ) -> Replica {
-        // The last entry of the log holds the replica's last record.
+        // Each log entry holds one record of changes. Record numbers restart with each new log, but
+        // log indexes never do, so the two differ by a constant. Derive it from the last entry.
         let last_record = saved_state.last_record_number();
         self.log_base_index = last_index - last_record;
-        self.last_sent_record = last_record;
+        self.last_record_sent_to_disk = last_record;
         self.last_durable_record = last_record;
         self.incarnation = saved_state.author().incarnation.0;
         Replica::resume(options, saved_state)
@@ -131,8 +133,10 @@ impl Persister {
         // The snapshot takes the first index after the old log, and the new records follow it.
         self.log_base_index = old_last_index + 1;
 
-        // An incarnation is identified by the node's start number.
-        self.incarnation = options.number;
+        // The replica may have lost data, so it becomes a new incarnation. The node's restart
+        // counter serves as the number of that incarnation.
+        let restart_counter = options.number;
+        self.incarnation = restart_counter;
         let previous_incarnation = match &saved_state {
             Some(saved_state) => saved_state.author().incarnation,
             None => NO_PREVIOUS_INCARNATION,
@@ -157,9 +161,10 @@ impl Persister {
             self.save_metadata();
         }
 
-        // Give the replica the current timestamp limit, which may have risen while it was waiting.
-        let replica = self.starting_replica.take();
-        let mut replica = replica.expect("a replica waits for its new log");
+        let mut replica = self.starting_replica.take().expect("a replica waits for its new log");
+
+        // Writes may use only timestamps that are reserved on disk. More may have been reserved while
+        // the replica was waiting.
         replica.reserve(self.durable_metadata.reserved_until);
         replica
     }
@@ -183,10 +188,11 @@ impl Persister {
             return;
         }
 
-        // A list's epoch is its Raft log index, and the first entry bootstraps the cluster.
+        // A list's epoch is the index of its Raft log entry. The first entry creates the cluster.
         let is_bootstrap_list = member_list.epoch <= FIRST_INDEX;
         let is_joining_existing_cluster = !self.has_ever_been_member() && !is_bootstrap_list;
         if is_joining_existing_cluster {
+            // A newcomer follows the other members in deciding which namespaces are durable.
             self.newest_metadata.is_newcomer = true;
         }
         self.newest_metadata.member_list = member_list.clone();
@@ -212,6 +218,8 @@ impl Persister {
         decisions: BTreeSet<PackedSetting>,
         has_heard_all_members: bool,
     ) {
+        // A node that is new to the cluster follows the other members in deciding which namespaces
+        // are durable. It stops being a newcomer once it has heard the settings of all members.
         let is_newcomer = self.is_newcomer() && !has_heard_all_members;
         let metadata = &mut self.newest_metadata;
         if decisions == metadata.durability_decisions && is_newcomer == metadata.is_newcomer {
@@ -248,18 +256,19 @@ impl Persister {
 
     /// Returns true if the disk task has room for another record.
     pub const fn accepts_record(&self) -> bool {
-        self.last_sent_record - self.last_durable_record < RECORDS_IN_FLIGHT_MAX
+        self.last_record_sent_to_disk - self.last_durable_record < RECORDS_IN_FLIGHT_MAX
     }
 
     /// Appends a record of changes to the log, or saves a snapshot instead if the record is very
     /// large.
     pub fn save_record(&mut self, record_number: u64, bytes: Bytes, replica: &Replica) {
-        self.last_sent_record = record_number;
+        self.last_record_sent_to_disk = record_number;
 
         // A very large record would trigger a snapshot anyway, so save only the snapshot.
         let record_bytes = bytes.len() as u64;
         let is_very_large = record_bytes >= self.snapshot_threshold().min(CRDT_RECORD_BYTES_MAX);
         if is_very_large {
+            // Remember how much of the log the snapshot replaces, to subtract it once it is saved.
             self.log_bytes_being_compacted = Some(self.log_bytes);
             self.disk_task.send(DiskCommand::ReplaceLog(self.snapshot_source(replica)));
             return;
@@ -298,7 +307,7 @@ impl Persister {
     /// The threshold grows with the data, so that the node does not write large snapshots all the
     /// time.
     fn snapshot_threshold(&self) -> u64 {
-        self.min_log_bytes.max(self.snapshot_bytes / 2)
+        self.snapshot_threshold_bytes_min.max(self.snapshot_bytes / 2)
     }
 
     fn snapshot_source(&self, replica: &Replica) -> Box<SnapshotSource> {

@@ -92,6 +92,7 @@ impl ReplicaMetadata {
         let mut writer = Writer::with_capacity(64);
         writer.byte(FORMAT_VERSION);
         writer.fixed(self.member.0);
+        // Timestamps up to this time are reserved for the node's writes.
         writer.unsigned(self.reserved_until.0);
         writer.byte(u8::from(self.has_disk_failed));
         writer.unsigned(self.member_list.epoch);
@@ -100,9 +101,11 @@ impl ReplicaMetadata {
             writer.fixed(member.0);
         }
         writer.byte(u8::from(self.is_newcomer));
+
+        // Each decision is one number: the hash of a namespace's name, and a bit for "durable".
         writer.count(self.durability_decisions.len());
-        for decision in &self.durability_decisions {
-            writer.fixed(*decision);
+        for packed_decision in &self.durability_decisions {
+            writer.fixed(*packed_decision);
         }
         writer.finish()
     }
@@ -158,9 +161,11 @@ pub(super) fn open<D: Disk>(
     let opened = Storage::open(disk, options);
     let (storage, recovered) = opened.map_err(|error| storage_error(&error))?;
 
-    // A node has one directory for Raft, which contains its id, and one for its CRDT replicas. With
-    // a new Raft directory, it has a new id, but the replicas still belong to the old one.
+    // A new directory has no metadata yet.
     let metadata = decode_metadata(&recovered)?.unwrap_or_else(|| ReplicaMetadata::new(member));
+
+    // The node's id comes from its Raft directory. If that directory was replaced, the node has a new
+    // id, and these replicas belong to the old id.
     if metadata.member != member {
         return Err(Error::invalid(format!(
             "the directory has the replicas of member {:016x}, but this node is {:016x}: its Raft directory \
@@ -269,10 +274,12 @@ mod tests {
         let members = BTreeSet::from([MemberId(1), MemberId(7)]);
         ReplicaMetadata {
             member: MemberId(7),
+            // Timestamps up to this time are reserved for the node's writes.
             reserved_until: UnixMillis(300),
             has_disk_failed: true,
             member_list: MemberList { epoch: 9, members },
             is_newcomer: true,
+            // Each decision packs the hash of a namespace's name and its durability into one number.
             durability_decisions: BTreeSet::from([
                 pack(hash_name("cache"), ReplicaKind::Volatile),
                 pack(hash_name("orders"), ReplicaKind::Durable),

@@ -58,17 +58,18 @@ pub(super) struct ReplicaDriver {
     /// Time at which gossip started, on the monotonic clock.
     started_ms: u64,
     /// Earliest time of the next status report, on the monotonic clock.
-    next_report_ms: u64,
+    next_status_report_ms: u64,
     /// Time of the last write by a client of this node, on the monotonic clock.
     last_write_ms: Option<u64>,
     /// Time at which the driver stops, on the monotonic clock. None until shutdown begins.
-    shutdown_ms: Option<u64>,
+    shutdown_deadline_ms: Option<u64>,
 }
 
 impl ReplicaDriver {
     pub fn new(context: Context, channels: Channels, persister: Option<Persister>) -> Self {
         let options = &context.options;
         let metadata = context.metadata.clone();
+        // The start number counts this node's restarts, so that peers can recognize a new process.
         let me = Peer::new(context.own_id, context.start_number, &options.address(), metadata);
         Self {
             gossip: Node::new(me, context.seed),
@@ -78,9 +79,9 @@ impl ReplicaDriver {
             durability: Arc::default(),
             logger: EventLogger::new(options.name.clone()),
             started_ms: options.monotonic.now().0,
-            next_report_ms: 0,
+            next_status_report_ms: 0,
             last_write_ms: None,
-            shutdown_ms: None,
+            shutdown_deadline_ms: None,
             context,
             channels,
         }
@@ -118,8 +119,8 @@ impl ReplicaDriver {
             self.process_output();
 
             // Wait for the next event, at most until the next timer or the shutdown is due.
-            let is_shutting_down = self.shutdown_ms.is_some();
-            let due_ms = self.gossip.due_ms().min(self.shutdown_ms.unwrap_or(u64::MAX));
+            let is_shutting_down = self.shutdown_deadline_ms.is_some();
+            let due_ms = self.gossip.due_ms().min(self.shutdown_deadline_ms.unwrap_or(u64::MAX));
             let pause = Duration::from_millis(due_ms.saturating_sub(self.now().monotonic_ms));
             let accepts_requests = self.accepts_requests();
 
@@ -155,7 +156,8 @@ impl ReplicaDriver {
             }
             self.handle_queued_messages(now);
             self.tick_if_due(now);
-            if self.shutdown_ms.is_some_and(|shutdown_ms| shutdown_ms <= now.monotonic_ms) {
+            if self.shutdown_deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now.monotonic_ms)
+            {
                 return self.finish_writes().await;
             }
         }
@@ -163,7 +165,7 @@ impl ReplicaDriver {
 
     /// Returns true if the driver can take another client request from its queue.
     fn accepts_requests(&self) -> bool {
-        let is_shutting_down = self.shutdown_ms.is_some();
+        let is_shutting_down = self.shutdown_deadline_ms.is_some();
         // While writes are blocked, new writes would only pile up behind them.
         !is_shutting_down && !self.writes.has_blocked_writes()
     }
@@ -208,8 +210,8 @@ impl ReplicaDriver {
 
         // While clients write, the node ticks up to 100 times per second. With thousands of known
         // nodes, a report after each tick would take too long.
-        if now.monotonic_ms >= self.next_report_ms {
-            self.next_report_ms = now.monotonic_ms + REPORT_INTERVAL_MS;
+        if now.monotonic_ms >= self.next_status_report_ms {
+            self.next_status_report_ms = now.monotonic_ms + REPORT_INTERVAL_MS;
             self.report_status(now);
         }
     }
@@ -230,7 +232,8 @@ impl ReplicaDriver {
         let now = self.now();
         let persister = self.persister.as_mut().expect("only a persister has a disk task");
         match event {
-            // A new timestamp limit or member list takes effect only once it is on disk.
+            // The metadata contains the member list, and reserves timestamps for future writes.
+            // Both take effect only once they are on disk.
             DiskEvent::MetadataSaved(metadata) => {
                 self.gossip.reserve(metadata.reserved_until);
                 persister.durable_metadata = metadata;
@@ -264,7 +267,7 @@ impl ReplicaDriver {
 
         // Keep gossiping for a moment, so that recent in-memory writes reach other nodes.
         let has_live_peers = self.gossip.peers().any(|peer| peer.is_up);
-        self.shutdown_ms = match self.last_write_ms {
+        self.shutdown_deadline_ms = match self.last_write_ms {
             Some(last_write_ms) if has_live_peers => Some(last_write_ms + SHUTDOWN_LINGER_MS),
             _ => Some(IMMEDIATELY),
         };
@@ -278,8 +281,8 @@ impl ReplicaDriver {
     async fn finish_writes(&mut self) -> Result<(), String> {
         self.process_output();
         while self.writes.has_unfinished_writes() {
-            // Blocked writes need a higher timestamp limit. If none is being saved, for example
-            // because the clock is wrong, they would wait forever.
+            // A write is blocked until a limit above its timestamp is on disk. If no higher limit is
+            // being saved, for example because the clock is wrong, the write would wait forever.
             if self.writes.has_blocked_writes() && !self.is_saving_timestamp_limit() {
                 self.writes.reject_blocked_writes();
                 continue;
@@ -295,14 +298,15 @@ impl ReplicaDriver {
 
     /// Saves the first unused timestamp as the time at which the clock resumes after a restart.
     async fn save_final_timestamp_limit(&mut self) -> Result<(), String> {
-        // A restarted clock resumes at the saved limit, which is in the future. Lower the limit, so
-        // that the clock does not run ahead after a quick restart.
+        // To never repeat a timestamp, the node keeps a limit on disk that lies in the future, and
+        // resumes there after a restart. Lower the limit, so that the clock will not run ahead.
         if let Some(persister) = &mut self.persister
             && let Some(first_unused_time) = self.gossip.first_unused_time()
         {
             persister.lower_timestamp_limit(first_unused_time);
         }
 
+        // Wait until the new limit is on disk.
         while self.is_saving_timestamp_limit() {
             let event = next_disk_event(&mut self.persister).await;
             self.handle_disk_event(event)?;

@@ -70,7 +70,8 @@ impl PendingWrites {
 
         let result = self.apply_to_replica(&write, gossip, now);
         match result {
-            // The clock has reached the timestamp limit on disk. Retry when the limit is raised.
+            // Timestamps are reserved on disk in advance, so that none repeats after a restart. The
+            // reserved ones are used up, so retry the write once more are reserved.
             Err(ReplicaRejection::Clock(ClockRejection::Unreserved)) => {
                 self.blocked_on_timestamp_limit.push_back(write);
                 return;
@@ -98,6 +99,7 @@ impl PendingWrites {
         gossip: &mut Node,
         now: Now,
     ) -> Result<WriteResult, ReplicaRejection> {
+        // The gossip node owns the replicas. It applies a write and spreads it to other members.
         let Write { replica_kind, key, action, .. } = write;
         if gossip.replica(*replica_kind).is_none() {
             return Err(ReplicaRejection::NotJoined);

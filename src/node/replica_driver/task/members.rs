@@ -52,18 +52,19 @@ impl ReplicaDriver {
     /// Starts the volatile and the durable replica.
     fn start_replicas(&mut self, members: &MemberList, now: Now) {
         let Some(persister) = &mut self.persister else { return };
-        let timestamp_limit = persister.durable_metadata.reserved_until;
         let volatile_options = StartOptions {
             member: self.context.own_id,
+            // The node's restart counter.
             number: self.context.start_number,
             members: members.clone(),
-            reserved: timestamp_limit,
+            // Timestamps up to this time may have been used before the restart.
+            reserved: persister.durable_metadata.reserved_until,
             is_durable: false,
             options: self.context.options.crdt,
         };
         let durable_options = StartOptions { is_durable: true, ..volatile_options.clone() };
 
-        // The volatile replica always starts empty, and gets its data from other members.
+        // The volatile replica cannot resume: it begins empty, and gets its data from other members.
         let saved_state = None;
         let volatile = Replica::begin(volatile_options, saved_state, NO_PREVIOUS_INCARNATION);
         self.gossip.start(ReplicaKind::Volatile, volatile, now);

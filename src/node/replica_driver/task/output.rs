@@ -54,9 +54,10 @@ impl ReplicaDriver {
             return;
         }
 
+        // Ask the replicas up to which time they want to reserve timestamps.
         let Some(new_limit) = self.gossip.wanted_reservation(now) else {
-            // Either the limit is high enough or the clock is wrong, so blocked writes can now
-            // succeed or fail.
+            // No higher limit is coming, so blocked writes must not keep waiting. They succeed if the
+            // current limit suffices, and fail if the clock is wrong.
             self.writes.retry_blocked_writes(&mut self.gossip, now);
             return;
         };
@@ -67,11 +68,12 @@ impl ReplicaDriver {
     fn save_records(&mut self) {
         let Some(persister) = &mut self.persister else { return };
 
-        // Each log record holds the replica's changes since the previous record.
+        // The gossip node owns the durable replica, and returns the replica's changes as log records.
         while persister.accepts_record()
             && let Some((record_number, bytes)) = self.gossip.poll_record()
             && let Some(replica) = self.gossip.replica(ReplicaKind::Durable)
         {
+            // In place of a very large record, the persister saves a snapshot of the replica.
             persister.save_record(record_number, bytes, replica);
         }
 
@@ -100,9 +102,9 @@ impl ReplicaDriver {
             }
         }
 
-        // In a simulation, an observer checks each state of the replicas.
-        if let Some(observer) = &self.context.options.probe {
-            observer.replicas(self.context.own_id, self.member_list.as_ref(), &replicas);
+        // In a simulation, pass the replicas to the probe, which checks their invariants.
+        if let Some(probe) = &self.context.options.probe {
+            probe.replicas(self.context.own_id, self.member_list.as_ref(), &replicas);
         }
 
         // Readers also need to know which namespaces are durable.

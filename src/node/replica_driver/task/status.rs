@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::ReplicaDriver;
 use crate::clock::{Now, UnixMillis};
 use crate::crdt::MemberId;
-use crate::gossip::{KnownPeer, Peer};
+use crate::gossip::KnownPeer;
 use crate::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
 use crate::node::namespace_settings::PackedSetting;
 use crate::node::replica_driver::REPLICA_KINDS;
@@ -19,17 +19,19 @@ impl ReplicaDriver {
     pub(super) fn publish_peers(&self, now: Now) {
         let mut nodes = BTreeMap::new();
         for KnownPeer { peer, is_up, since_ms } in self.gossip.peers() {
-            let Peer { id, address, about: encoded_metadata, .. } = peer;
             let status = GossipPeer {
-                address: Arc::clone(address),
+                address: Arc::clone(&peer.address),
                 is_up: *is_up,
+                // Time at which the peer came up or went down.
                 since_ms: *since_ms,
-                metadata: PublishedMetadata::decode(encoded_metadata.clone()).ok(),
+                // The metadata that the peer publishes about itself.
+                metadata: PublishedMetadata::decode(peer.about.clone()).ok(),
             };
-            nodes.insert(RaftId(id.0), status);
+            nodes.insert(RaftId(peer.id.0), status);
         }
 
         self.context.gossip.send_modify(|view| {
+            // The view as a whole keeps the time at which it was first published.
             let first_report_ms = view.as_ref().map_or(now.monotonic_ms, |view| view.since_ms);
             *view = Some(GossipView { since_ms: first_report_ms, nodes });
         });
@@ -40,8 +42,8 @@ impl ReplicaDriver {
         let Some(member_list) = &self.member_list else { return };
         let Some(persister) = &mut self.persister else { return };
 
-        // Collect the namespace settings that the other members have published through gossip.
-        // Members that are down still count.
+        // The members vote on whether each namespace is durable or volatile. Collect the settings
+        // that the other members have published through gossip. Members that are down still count.
         let own_id = self.context.own_id;
         let gossip_view = self.context.gossip.borrow();
         let mut other_settings = BTreeMap::new();
@@ -60,6 +62,7 @@ impl ReplicaDriver {
             other_settings,
             unheard_members,
             earlier_decisions: persister.durability_decisions(),
+            // A node that was recently added to the cluster follows the other members.
             is_newcomer: persister.is_newcomer(),
         };
         let decisions = settings.decide();
@@ -84,18 +87,22 @@ impl ReplicaDriver {
 
         let peers =
             self.gossip.peers().map(|peer| PeerStatus::from_peer(peer, now.monotonic_ms)).collect();
-        let durability_conflicts = self.durability.conflicts(&self.context.options.namespaces);
-        let timestamp_limit = match &self.persister {
+        let reserved_until = match &self.persister {
             Some(persister) => persister.durable_metadata.reserved_until,
             None => UnixMillis(0),
         };
         CrdtStatus {
+            // The durable and the volatile replica.
             spaces: replicas,
+            // The peers that gossip has sighted.
             sights: peers,
-            disputes: durability_conflicts,
-            reserved: timestamp_limit,
+            // Namespaces that some members have configured as durable, and others as volatile.
+            disputes: self.durability.conflicts(&self.context.options.namespaces),
+            // Timestamps up to this time are reserved on disk for this node's writes.
+            reserved: reserved_until,
             clock_refusals: self.writes.clock_rejections,
             malformed: self.gossip.malformed(),
+            // Number of gossip messages dropped because the queue was full.
             lost: self.channels.gossip_messages.dropped(),
         }
     }
