@@ -155,6 +155,15 @@ impl Coverage {
     }
 }
 
+impl Cell {
+    /// Deprecated alias of [`Cell::why_impossible`].
+    #[must_use]
+    #[deprecated(note = "renamed to `why_impossible`")]
+    pub fn excluded(self) -> Option<&'static str> {
+        self.why_impossible()
+    }
+}
+
 impl Subject {
     /// Deprecated alias of [`Subject::id`].
     #[must_use]

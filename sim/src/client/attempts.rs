@@ -4,13 +4,15 @@ use plimsoll::check::history::{self, CallResult, ReturnValue};
 use plimsoll::entry::{Key, Version};
 use plimsoll::error::ErrorKind;
 use plimsoll::history::recorder::answers;
-use plimsoll::kv::{Action, Command};
+use plimsoll::kv::{Action, Command, SessionStamp};
 use plimsoll::raft::{Request, RequestId};
 
 use super::operation::{GeneratedOperation, OperationGenerator};
 use super::recording::Purpose;
 use super::table::{Ending, Method, Variant, count_operation};
-use super::{Clients, OpenOperation, PendingRequest, RequestContent};
+use super::{
+    Clients, OpenOperation, PendingRequest, RETRY_TOKEN_OFFSET, RequestOrigin, wake_client_at,
+};
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::rng::Rng;
@@ -25,6 +27,8 @@ const RETRY_WAIT_MIN_US: u64 = 50_000;
 const RETRY_WAIT_MAX_US: u64 = 1_500_000;
 /// Longest wait before a retry once all faults are repaired, in microseconds.
 const RETRY_WAIT_MAX_AFTER_HEALING_US: u64 = 300_000;
+/// Offset that gives watches other random numbers than operations and retries.
+const WATCH_RNG_OFFSET: u32 = 1 << 29;
 /// Probability, per million, that a client sends an operation to its connected node.
 const CONNECTED_NODE_PER_MILLION: u32 = 700_000;
 /// Probability, per million, that a list request continues after the client's previous page.
@@ -42,14 +46,14 @@ const ATTEMPTS_MAX: u32 = 200;
 
 impl Clients {
     /// Starts several operations of a client at once (a *burst*), and schedules the next burst.
-    pub(super) fn run_burst(&mut self, client: u8, context: &mut Context<'_>) {
+    pub(super) fn start_operation_burst(&mut self, client: u8, context: &mut Context<'_>) {
         self.time_out_overdue_requests(context);
         self.maintain_watch(client, context);
 
         // After all faults are healed, the run is ending. Only wait for the pending requests.
-        if self.is_healed {
+        if self.are_faults_repaired {
             if !self.pending_requests.is_empty() {
-                context.wake_at(context.now_us + POLL_INTERVAL_AFTER_HEALING_US, u32::from(client));
+                wake_client_at(client, context.now_us + POLL_INTERVAL_AFTER_HEALING_US, context);
             }
             return;
         }
@@ -59,7 +63,7 @@ impl Clients {
         let mut rng = client_rng(client, operation_count, context);
         let period_us = context.plan.burst_period_ms * 1_000;
         let wait_us = rng.between(period_us / 2, period_us * 3 / 2);
-        context.wake_at(context.now_us + wait_us, u32::from(client));
+        wake_client_at(client, context.now_us + wait_us, context);
 
         let burst_size = rng.between(1, context.plan.burst_max);
         for _ in 0..burst_size {
@@ -69,23 +73,30 @@ impl Clients {
 
     /// Starts a random operation of a client.
     fn start_operation(&mut self, client_index: u8, context: &mut Context<'_>) {
-        let client = &mut self.clients[usize::from(client_index)];
-        client.operation_count += 1;
-        let connected_node = client.connected_node;
-        let subject = Subject::Operation { client: client_index, n: client.operation_count };
-        if is_skipped_by_replay(subject, context) {
+        let operation_id = self.next_operation_id(client_index);
+
+        // The replay of a failed run may omit operations, to make the failure easier to study.
+        if is_omitted_from_replay(operation_id, context) {
             return;
         }
 
-        let mut rng = context.rng_for(subject);
+        let mut rng = context.rng_for(operation_id);
         let generated = self.generate_operation(client_index, context.plan, &mut rng);
 
         // Send most operations to the connected node, and the rest to a random node.
+        let connected_node = self.clients[usize::from(client_index)].connected_node;
         let uses_connected_node = rng.chance(CONNECTED_NODE_PER_MILLION);
         let node =
             if uses_connected_node { connected_node } else { random_node(&mut rng, context) };
         let operation = self.record_start(client_index, node, generated);
         self.send_operation(operation, node, context);
+    }
+
+    /// Counts a new operation of a client, and returns the id that determines its random choices.
+    pub(super) fn next_operation_id(&mut self, client_index: u8) -> Subject {
+        let client = &mut self.clients[usize::from(client_index)];
+        client.operation_count += 1;
+        Subject::Operation { client: client_index, n: client.operation_count }
     }
 
     /// Generates a random operation for a client.
@@ -97,12 +108,16 @@ impl Clients {
     ) -> GeneratedOperation {
         let client = &self.clients[usize::from(client_index)];
         let continues_listing = rng.chance(CONTINUED_LISTINGS_PER_MILLION);
+
+        // Interleave the numbers of all clients, so that no two operations get the same number.
+        let operation_number =
+            i64::from(client.operation_count) * CLIENTS_MAX + i64::from(client_index);
         let generator = OperationGenerator {
             plan,
             keys: &self.keys,
             known_versions: &client.known_versions,
             list_cursor: if continues_listing { client.list_cursor.as_str() } else { "" },
-            operation_id: i64::from(client.operation_count) * CLIENTS_MAX + i64::from(client_index),
+            operation_number,
         };
         generator.generate(rng)
     }
@@ -123,10 +138,10 @@ impl Clients {
             variant: generated.variant,
             keyspace: generated.keyspace,
             action: generated.action,
-            stamp: None,
+            session_stamp: None,
             send_count: 0,
             has_unknown_outcome: false,
-            was_applied_before: false,
+            was_applied_before_retry: false,
         }
     }
 
@@ -137,45 +152,71 @@ impl Clients {
         node: u8,
         context: &mut Context<'_>,
     ) {
-        if let Some(write_action) = operation.action.clone() {
-            self.send_write(operation, write_action, node, context);
-        } else {
-            self.send_request(RequestContent::Operation(operation), node, Request::Read, context);
+        if !operation.is_write() {
+            // A read request names no key. The node only confirms that its state is current.
+            return self.send_request(
+                RequestOrigin::Operation(operation),
+                node,
+                Request::Read,
+                context,
+            );
+        }
+
+        // A write gets its stamp (session id and sequence number) when it is first sent.
+        match operation.session_stamp {
+            None => self.send_new_write(operation, node, context),
+            Some(previous_stamp) => self.resend_write(operation, previous_stamp, node, context),
         }
     }
 
-    /// Sends a write to a node, or queues the write if its client has no session yet.
-    fn send_write(
+    /// Sends a write for the first time, or queues the write if its client has no session yet.
+    fn send_new_write(&mut self, write: OpenOperation, node: u8, context: &mut Context<'_>) {
+        let session = &mut self.clients[usize::from(write.client)].session;
+        if session.needs_opening() {
+            return self.queue_until_session_opens(write, node, context);
+        }
+
+        // The cluster deduplicates writes by their stamp (session id and sequence number).
+        let Ok(stamp) = session.begin() else {
+            // The session has too many unfinished writes.
+            return self.finish_failed(&write, ErrorKind::RateLimited, context);
+        };
+        self.recording.record_stamp(write.call_index, stamp);
+        self.send_stamped_write(write, stamp, node, context);
+    }
+
+    /// Sends a write again, if the cluster can still deduplicate it.
+    fn resend_write(
         &mut self,
-        mut write: OpenOperation,
-        action: Action,
+        write: OpenOperation,
+        previous_stamp: SessionStamp,
         node: u8,
         context: &mut Context<'_>,
     ) {
-        // The cluster deduplicates writes by their stamp (session id and sequence number).
         let session = &mut self.clients[usize::from(write.client)].session;
-        let stamp = if let Some(previous_stamp) = write.stamp {
-            let Some(stamp) = session.stamp_for_retry(previous_stamp) else {
-                // The session has ended or has given up the write, so a retry is not safe.
-                return self.finish_unknown(&write, context);
-            };
-            stamp
-        } else if session.needs_opening() {
-            return self.queue_until_session_opens(write, node, context);
-        } else {
-            let Ok(stamp) = session.begin() else {
-                // The session has too many unfinished writes.
-                return self.finish_failed(&write, ErrorKind::RateLimited, context);
-            };
-            self.recording.record_stamp(write.call_index, stamp);
-            stamp
+        let Some(stamp) = session.stamp_for_retry(previous_stamp) else {
+            // The session has ended or has given up the write, so a retry could execute it twice.
+            return self.finish_unknown(&write, context);
         };
+        self.send_stamped_write(write, stamp, node, context);
+    }
 
-        write.stamp = Some(stamp);
+    fn send_stamped_write(
+        &mut self,
+        mut write: OpenOperation,
+        stamp: SessionStamp,
+        node: u8,
+        context: &mut Context<'_>,
+    ) {
+        write.session_stamp = Some(stamp);
         write.send_count += 1;
-        write.was_applied_before = self.recording.log_position(write.call_index).is_some();
+
+        // The coverage statistics count the retries of writes that are already in the log.
+        write.was_applied_before_retry = self.recording.log_position(write.call_index).is_some();
+
+        let action = write.action.clone().expect("a write has an action");
         let request = Request::Write(Command { session: Some(stamp), action });
-        self.send_request(RequestContent::Operation(write), node, request, context);
+        self.send_request(RequestOrigin::Operation(write), node, request, context);
     }
 
     /// Queues a write until its client has a session. The first queued write requests the session.
@@ -191,33 +232,34 @@ impl Clients {
         if !client.is_opening_session {
             client.is_opening_session = true;
             let request = Request::Write(Command::new(Action::OpenSession));
-            self.send_request(RequestContent::OpenSession(client_index), node, request, context);
+            self.send_request(RequestOrigin::OpenSession(client_index), node, request, context);
         }
     }
 
     /// Sends a request to a node, and tracks the request until its response arrives.
     fn send_request(
         &mut self,
-        content: RequestContent,
+        origin: RequestOrigin,
         node: u8,
         request: Request,
         context: &mut Context<'_>,
     ) {
-        let timeout_ms = request_timeout_ms(&content, context.plan.patience_ms);
+        // Send the request to the node.
+        let timeout_ms = request_timeout_ms(&origin, context.plan);
         let request_id = context.ask(node, request, timeout_ms);
 
         // Record the purpose of the request for failure reports.
-        let purpose = match &content {
-            RequestContent::Operation(operation) => {
+        let purpose = match &origin {
+            RequestOrigin::Operation(operation) => {
                 Purpose::Call { call_index: operation.call_index }
             }
-            RequestContent::OpenSession(client) => Purpose::OpenSession { client: *client },
+            RequestOrigin::OpenSession(client) => Purpose::OpenSession { client: *client },
         };
         self.recording.record_request(request_id, purpose);
 
         // A paused or crashed node does not respond, so the client needs its own deadline.
         let give_up_us = context.now_us + (timeout_ms + GRACE_PERIOD_MS) * 1_000;
-        self.pending_requests.insert(request_id, PendingRequest { content, node, give_up_us });
+        self.pending_requests.insert(request_id, PendingRequest { origin, node, give_up_us });
     }
 
     /// Fails all overdue requests with a timeout error.
@@ -237,15 +279,15 @@ impl Clients {
         context: &mut Context<'_>,
     ) {
         let Some(request) = self.pending_requests.remove(&request_id) else { return };
-        match request.content {
-            RequestContent::OpenSession(client) => {
+        match request.origin {
+            RequestOrigin::OpenSession(client) => {
                 self.handle_session_failure(client, kind, context)
             }
             // The cluster may have applied the write, or may still apply it.
-            RequestContent::Operation(write) if write.is_write() => {
+            RequestOrigin::Operation(write) if write.is_write() => {
                 self.handle_unknown_outcome(write, context)
             }
-            RequestContent::Operation(read) => self.finish_failed(&read, kind, context),
+            RequestOrigin::Operation(read) => self.finish_failed(&read, kind, context),
         }
     }
 
@@ -257,13 +299,13 @@ impl Clients {
     ) {
         // Keep the stamp (session id and sequence number), so that the cluster can deduplicate
         // the retry.
-        let stamp = write.stamp.expect("a write that was sent has a stamp");
+        let stamp = write.session_stamp.expect("a write that was sent has a stamp");
         self.clients[usize::from(write.client)].session.keep_for_retry(stamp);
 
         // Record the unknown outcome only once.
         if !write.has_unknown_outcome {
             write.has_unknown_outcome = true;
-            self.recording.end_call(write.call_index, CallResult::Unknown, None);
+            self.recording.end_call(write.call_index, CallResult::Unknown);
             count_operation(context.coverage, write.method, write.variant, Ending::Unknown);
         }
 
@@ -276,16 +318,24 @@ impl Clients {
     /// Schedules another attempt of an operation, after a random wait.
     pub(super) fn schedule_retry(&mut self, operation: OpenOperation, context: &mut Context<'_>) {
         // Once all faults are repaired, the clients hurry to finish their operations.
-        let mut rng =
-            client_rng(operation.client, RETRY_RNG_OFFSET + operation.call_index, context);
-        let wait_max_us =
-            if self.is_healed { RETRY_WAIT_MAX_AFTER_HEALING_US } else { RETRY_WAIT_MAX_US };
+        let wait_max_us = if self.are_faults_repaired {
+            RETRY_WAIT_MAX_AFTER_HEALING_US
+        } else {
+            RETRY_WAIT_MAX_US
+        };
+        let mut rng = retry_rng(operation.client, operation.call_index, context);
         let wait_us = rng.between(RETRY_WAIT_MIN_US, wait_max_us);
 
         // Start a timer with a new token, and store the operation under that token.
-        self.last_retry_token += 1;
-        context.wake_at(context.now_us + wait_us, self.last_retry_token);
-        self.retries.insert(self.last_retry_token, operation);
+        self.retry_count += 1;
+        let timer_token = self.last_retry_token();
+        context.wake_at(context.now_us + wait_us, timer_token);
+        self.retries.insert(timer_token, operation);
+    }
+
+    /// Returns the token that identifies the most recently started retry timer.
+    const fn last_retry_token(&self) -> u32 {
+        RETRY_TOKEN_OFFSET + self.retry_count
     }
 
     /// Resends an operation whose retry timer has fired.
@@ -295,17 +345,18 @@ impl Clients {
         timer_token: u32,
         context: &mut Context<'_>,
     ) {
-        let mut rng = client_rng(operation.client, RETRY_RNG_OFFSET + timer_token, context);
-        let node = if self.is_healed {
-            // The run is ending and the retry must succeed, so avoid removed nodes.
-            let members = context.nodes.wanted();
-            rng.pick(&members)
+        let mut rng = retry_rng(operation.client, timer_token, context);
+        let node = if self.are_faults_repaired {
+            // The run is ending and the retry must succeed, so pick a node that the operator
+            // wants to keep in the cluster.
+            let remaining_members = context.nodes.wanted();
+            rng.pick(&remaining_members)
         } else {
             random_node(&mut rng, context)
         };
 
         // Count the retries that test the deduplication of writes.
-        let was_sent_before = operation.stamp.is_some();
+        let was_sent_before = operation.send_count > 0;
         if was_sent_before {
             context.coverage.count_situation(Situation::SentAgain);
         }
@@ -319,8 +370,8 @@ impl Clients {
         result: CallResult,
         context: &mut Context<'_>,
     ) {
-        // Update the coverage statistics. A retry that reveals an unknown outcome counts as
-        // `Resolve`.
+        // Update the coverage statistics. If the outcome was unknown until now, also count that
+        // the client has resolved it.
         if operation.has_unknown_outcome {
             count_operation(context.coverage, Method::Resolve, Variant::Plain, Ending::Done);
         }
@@ -329,7 +380,7 @@ impl Clients {
         self.known_outcome_count += 1;
 
         self.remember_result(operation, &result);
-        self.recording.end_call(operation.call_index, result, None);
+        self.recording.end_call(operation.call_index, result);
         self.finish_in_session(operation);
     }
 
@@ -345,7 +396,7 @@ impl Clients {
 
     /// Ends a write whose outcome stays unknown.
     pub(super) fn finish_unknown(&mut self, write: &OpenOperation, context: &mut Context<'_>) {
-        self.recording.end_call(write.call_index, CallResult::Unknown, None);
+        self.recording.end_call(write.call_index, CallResult::Unknown);
         if !write.has_unknown_outcome {
             count_operation(context.coverage, write.method, write.variant, Ending::Unknown);
         }
@@ -355,7 +406,7 @@ impl Clients {
     /// Marks a write as finished in its client's session, so that the cluster may discard its
     /// result.
     fn finish_in_session(&mut self, operation: &OpenOperation) {
-        if let Some(stamp) = operation.stamp {
+        if let Some(stamp) = operation.session_stamp {
             self.clients[usize::from(operation.client)].session.finish(stamp);
         }
     }
@@ -368,7 +419,7 @@ impl Clients {
         // The client uses the versions that it has seen as conditions of later writes.
         let client = &mut self.clients[usize::from(operation.client)];
         let mut remember_version = |key: &Key, version: Version| {
-            if let Some(index) = self.keys.find_flat_index(operation.keyspace, key) {
+            if let Some(index) = self.keys.find_key_index(operation.keyspace, key) {
                 client.known_versions[index].add(version);
             }
         };
@@ -404,7 +455,7 @@ impl Clients {
     /// Connects a client to a random node.
     pub(super) fn reconnect(&mut self, client: u8, context: &mut Context<'_>) {
         // The retry token only serves as a counter that varies the random choice.
-        let mut rng = client_rng(client, self.last_retry_token, context);
+        let mut rng = client_rng(client, self.last_retry_token(), context);
         self.clients[usize::from(client)].connected_node = random_node(&mut rng, context);
     }
 }
@@ -415,26 +466,40 @@ pub(super) fn random_node(rng: &mut Rng, context: &Context<'_>) -> u8 {
 }
 
 /// Returns a random generator that depends only on the run's seed, `client` and `stream`.
-pub(super) fn client_rng(client: u8, stream: u32, context: &Context<'_>) -> Rng {
+fn client_rng(client: u8, stream: u32, context: &Context<'_>) -> Rng {
     context.rng_for(Subject::Operation { client, n: stream })
 }
 
+/// Returns the random generator for a client's retry. `retry_id` varies the numbers.
+fn retry_rng(client: u8, retry_id: u32, context: &Context<'_>) -> Rng {
+    // The offset keeps these random numbers apart from those of operations and watches.
+    client_rng(client, RETRY_RNG_OFFSET + retry_id, context)
+}
+
+/// Returns the random generator for a client's watch. `operation_count` varies the numbers.
+pub(super) fn watch_rng(client: u8, operation_count: u32, context: &Context<'_>) -> Rng {
+    // The offset keeps these random numbers apart from those of operations and retries.
+    client_rng(client, WATCH_RNG_OFFSET + operation_count, context)
+}
+
 /// Returns true if the run replays a schedule file that omits this operation.
-fn is_skipped_by_replay(operation: Subject, context: &mut Context<'_>) -> bool {
+fn is_omitted_from_replay(operation: Subject, context: &mut Context<'_>) -> bool {
     // A schedule file lists omitted operations among its faults. Random runs omit no operations.
     let draw_no_fault = |_: &mut Rng| None;
     context.choices.choose_fault(operation, draw_no_fault).is_some()
 }
 
 /// Returns the timeout of a request in milliseconds.
-fn request_timeout_ms(content: &RequestContent, timeout_max_ms: u64) -> u64 {
-    match content {
-        RequestContent::Operation(operation) => {
+fn request_timeout_ms(origin: &RequestOrigin, plan: &Plan) -> u64 {
+    // The patience of the clients is their longest timeout.
+    let timeout_max_ms = plan.patience_ms;
+    match origin {
+        RequestOrigin::Operation(operation) => {
             // Use one to four quarters of the maximum, so that some requests time out during a
             // fault.
             let quarters = 1 + u64::from(operation.call_index) % 4;
             (timeout_max_ms * quarters / 4).max(TIMEOUT_MIN_MS)
         }
-        RequestContent::OpenSession(_) => timeout_max_ms,
+        RequestOrigin::OpenSession(_) => timeout_max_ms,
     }
 }

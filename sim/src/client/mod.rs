@@ -44,7 +44,7 @@ use crate::coverage::Situation;
 use crate::invariants::{LINEARIZABLE, Violation};
 use crate::scenario::Plan;
 use crate::world::{Context, Summary, Workload};
-use attempts::{POLL_INTERVAL_AFTER_HEALING_US, client_rng, random_node};
+use attempts::{POLL_INTERVAL_AFTER_HEALING_US, random_node, watch_rng};
 use operation::{Keys, KnownVersions};
 use recording::{HistoryVerdict, Purpose, Recording};
 use table::{Method, Variant};
@@ -52,13 +52,11 @@ use watch::Watch;
 
 /// Timer tokens from this value on trigger retries. A smaller token is the index of a client, and
 /// triggers that client's next operations.
-const FIRST_RETRY_TOKEN: u32 = 1_000;
-/// Offset that gives watches other random numbers than operations and retries.
-const WATCH_RNG_OFFSET: u32 = 1 << 29;
+const RETRY_TOKEN_OFFSET: u32 = 1_000;
 /// Timeout for connecting a watch to a node, in milliseconds.
 const WATCH_TIMEOUT_MS: u64 = 500;
-/// Probability, per million, that a client moves its watch to a random node, to test resuming.
-const WATCH_MOVES_PER_MILLION: u32 = 20_000;
+/// Probability, per million, that a client disconnects its watch, to test resuming.
+const WATCH_DISCONNECTS_PER_MILLION: u32 = 20_000;
 /// Simulated time at which the first client starts, in microseconds.
 const FIRST_CLIENT_START_US: u64 = 1_500_000;
 /// Delay between the starts of two consecutive clients, in microseconds.
@@ -74,8 +72,8 @@ pub struct Clients {
     pending_requests: BTreeMap<RequestId, PendingRequest>,
     /// Operations that wait for a retry, keyed by the id (token) of their retry timer.
     retries: BTreeMap<u32, OpenOperation>,
-    /// Id (token) of the most recently scheduled retry timer.
-    last_retry_token: u32,
+    /// Number of retries that were scheduled so far.
+    retry_count: u32,
     watches: Vec<Watch>,
     next_watch_id: u64,
     /// Indexes of the clients that run in their own simulated process and use the network.
@@ -85,7 +83,7 @@ pub struct Clients {
     /// Number of operations with a known outcome.
     known_outcome_count: u64,
     /// True once all faults are repaired. Clients then start no new operations.
-    is_healed: bool,
+    are_faults_repaired: bool,
 }
 
 /// Simulated client with its connection and its session.
@@ -99,7 +97,7 @@ struct Client {
     /// Number of operations that the client has started.
     operation_count: u32,
     connected_node: u8,
-    /// Versions that the client has seen of each key, indexed by [`Keys::flat_index`].
+    /// Versions that the client has seen of each key, indexed by [`Keys::key_index`].
     known_versions: Vec<KnownVersions>,
     /// Cursor after the last listed page, or empty if that page completed the listing.
     list_cursor: String,
@@ -133,13 +131,13 @@ struct OpenOperation {
     /// Session id and sequence number, by which the cluster deduplicates retries of a write.
     ///
     /// None for a read, and for a write that was not sent yet.
-    stamp: Option<SessionStamp>,
+    session_stamp: Option<SessionStamp>,
     /// Number of times that the write was sent.
     send_count: u32,
     /// True if the operation may have been applied although the client received no result.
     has_unknown_outcome: bool,
     /// True if the client has repeated the operation after the cluster had already executed it.
-    was_applied_before: bool,
+    was_applied_before_retry: bool,
 }
 
 impl OpenOperation {
@@ -151,15 +149,15 @@ impl OpenOperation {
 /// Request that has no response yet.
 #[derive(Debug)]
 struct PendingRequest {
-    content: RequestContent,
+    origin: RequestOrigin,
     node: u8,
     /// Time at which the client stops waiting for the response, in microseconds.
     give_up_us: u64,
 }
 
-/// Content of a request.
+/// Work for which a client has sent a request, and which continues when the response arrives.
 #[derive(Debug)]
-enum RequestContent {
+enum RequestOrigin {
     /// The request performs an operation.
     Operation(OpenOperation),
     /// The request opens a session for this client.
@@ -179,11 +177,12 @@ impl Clients {
             recording: Recording::default(),
             pending_requests: BTreeMap::new(),
             retries: BTreeMap::new(),
-            last_retry_token: FIRST_RETRY_TOKEN,
+            retry_count: 0,
+            // No client runs in its own simulated process (is "remote") yet.
             remote_clients: BTreeSet::new(),
             remote_pending_count: 0,
             known_outcome_count: 0,
-            is_healed: false,
+            are_faults_repaired: false,
         }
     }
 
@@ -191,16 +190,16 @@ impl Clients {
     fn maintain_watch(&mut self, client: u8, context: &mut Context<'_>) {
         let Some(watch) = self.watches.get_mut(usize::from(client)) else { return };
         let operation_count = self.clients[usize::from(client)].operation_count;
-        let mut rng = client_rng(client, WATCH_RNG_OFFSET + operation_count, context);
+        let mut rng = watch_rng(client, operation_count, context);
 
         // Sometimes disconnect on purpose, to test that the watch resumes correctly.
-        let should_move = rng.chance(WATCH_MOVES_PER_MILLION);
-        if should_move {
+        let should_disconnect = rng.chance(WATCH_DISCONNECTS_PER_MILLION);
+        if should_disconnect {
             watch.disconnect();
         }
 
         // After all faults are healed, the run is ending, so start no new requests.
-        if watch.is_disconnected() && !self.is_healed {
+        if watch.is_disconnected() && !self.are_faults_repaired {
             let node = random_node(&mut rng, context);
             let request = watch.connect(node, WATCH_TIMEOUT_MS, context);
             self.recording.record_request(request, Purpose::Watch { client });
@@ -215,9 +214,9 @@ impl Clients {
     /// Returns the operations that wait for a response, for a retry, or for a session.
     fn unfinished_operations(&self) -> impl Iterator<Item = &OpenOperation> {
         let in_flight =
-            self.pending_requests.values().filter_map(|request| match &request.content {
-                RequestContent::Operation(operation) => Some(operation),
-                RequestContent::OpenSession(_) => None,
+            self.pending_requests.values().filter_map(|request| match &request.origin {
+                RequestOrigin::Operation(operation) => Some(operation),
+                RequestOrigin::OpenSession(_) => None,
             });
         let awaiting_retry = self.retries.values();
         let awaiting_session = self.clients.iter().flat_map(|client| &client.waiting_writes);
@@ -252,7 +251,7 @@ impl Workload for Clients {
                 continue;
             }
             let start_us = FIRST_CLIENT_START_US + u64::from(index) * CLIENT_START_INTERVAL_US;
-            context.wake_at(start_us, u32::from(index));
+            wake_client_at(index, start_us, context);
         }
     }
 
@@ -260,15 +259,16 @@ impl Workload for Clients {
         self.recording.now = context.time();
 
         // A small timer token is the index of a client. A larger one identifies a scheduled retry.
-        if token < FIRST_RETRY_TOKEN {
+        if token < RETRY_TOKEN_OFFSET {
             let client = u8::try_from(token).expect("a client index fits in u8");
-            self.run_burst(client, context);
+            self.start_operation_burst(client, context);
         } else if let Some(operation) = self.retries.remove(&token) {
             self.retry(operation, token, context);
         }
     }
 
     fn respond(&mut self, node: u8, response: Response, context: &mut Context<'_>) {
+        // The simulator calls this when a node responds to one of the clients.
         self.recording.now = context.time();
 
         // Pass the response to a watch, if a watch sent the request.
@@ -281,36 +281,39 @@ impl Workload for Clients {
 
         // Ignore a late response to a request that has already timed out.
         let Some(request) = self.pending_requests.remove(&response.request) else { return };
-        match (request.content, &response.result) {
-            (RequestContent::Operation(operation), Ok(success)) => {
+        match (request.origin, &response.result) {
+            (RequestOrigin::Operation(operation), Ok(success)) => {
                 self.handle_success(operation, node, success, context);
             }
-            (RequestContent::Operation(operation), Err(failure)) => {
+            (RequestOrigin::Operation(operation), Err(failure)) => {
                 self.handle_failure(operation, failure, context);
             }
-            (RequestContent::OpenSession(client), Ok(success)) => {
+            (RequestOrigin::OpenSession(client), Ok(success)) => {
                 self.handle_opened_session(client, node, success, context);
             }
-            (RequestContent::OpenSession(client), Err(failure)) => {
+            (RequestOrigin::OpenSession(client), Err(failure)) => {
                 self.handle_session_failure(client, failure.to_error().kind(), context);
             }
         }
     }
 
-    fn refuse(&mut self, _node: u8, request: RequestId, context: &mut Context<'_>) {
+    fn refuse(&mut self, _node: u8, request_id: RequestId, context: &mut Context<'_>) {
+        // The simulator calls this when a node is down and therefore refuses a request.
         self.recording.now = context.time();
-        if let Some(watch) = self.watches.iter_mut().find(|watch| watch.is_waiting_for(request)) {
-            return watch.handle_refusal(context.coverage);
+        if let Some(watch) = self.watches.iter_mut().find(|watch| watch.is_waiting_for(request_id))
+        {
+            watch.handle_refusal(context.coverage);
+            return;
         }
 
-        // The node is down, so the request had no effect. Pick a new node and fail the request.
-        let Some(request) = self.pending_requests.remove(&request) else { return };
-        match request.content {
-            RequestContent::OpenSession(client) => {
+        // The request had no effect. Pick a new node and fail the request.
+        let Some(request) = self.pending_requests.remove(&request_id) else { return };
+        match request.origin {
+            RequestOrigin::OpenSession(client) => {
                 self.reconnect(client, context);
                 self.handle_session_failure(client, ErrorKind::Unavailable, context);
             }
-            RequestContent::Operation(operation) => {
+            RequestOrigin::Operation(operation) => {
                 self.reconnect(operation.client, context);
                 let failure = Failure::without_effect(raft::FailureReason::Stopped);
                 self.handle_failure(operation, &failure, context);
@@ -322,19 +325,21 @@ impl Workload for Clients {
         &mut self,
         node: u8,
         state_change: &StateChange,
-        is_new: bool,
+        is_first_node_to_apply: bool,
         context: &mut Context<'_>,
     ) {
+        // The simulator calls this when a node has applied a command or installed a snapshot.
         self.recording.now = context.time();
         let StateChange::Applied(applied) = state_change else {
-            // The node has installed a snapshot, which skips changes that its watches must deliver.
+            // A snapshot skips changes that the node's watches must deliver.
             self.disconnect_watches(node);
             return;
         };
 
-        // Every node applies the command. Record it only for the first node.
         let epoch = context.machine(node).map_or(0, StateMachine::epoch);
-        if is_new {
+
+        // Every node applies the command, but the history records it only once.
+        if is_first_node_to_apply {
             self.record_command(applied, epoch, context);
             if is_write_that_expires_entries(applied) {
                 context.coverage.count_situation(Situation::ExpiredInWrite);
@@ -359,13 +364,14 @@ impl Workload for Clients {
     }
 
     fn heal(&mut self, context: &mut Context<'_>) {
-        self.is_healed = true;
+        // The simulator calls this after it has repaired all faults, near the end of the run.
+        self.are_faults_repaired = true;
 
         // Wake each local client, so that it times out its remaining requests.
         let client_count = u8::try_from(self.clients.len()).expect("a client index fits in u8");
         for index in 0..client_count {
             if !self.remote_clients.contains(&index) {
-                context.wake_at(context.now_us + POLL_INTERVAL_AFTER_HEALING_US, u32::from(index));
+                wake_client_at(index, context.now_us + POLL_INTERVAL_AFTER_HEALING_US, context);
             }
         }
     }
@@ -381,17 +387,17 @@ impl Workload for Clients {
 
     fn recover(
         &mut self,
-        new_commands: &[AppliedCommand],
-        start_position: LogPosition,
+        commands_applied_by_recovery: &[AppliedCommand],
+        new_cluster_start: LogPosition,
         context: &mut Context<'_>,
     ) {
-        // The recovery has applied the rest of the surviving node's log. Record these commands as
-        // part of the old cluster.
+        // The simulator calls this after it has recovered the cluster from one surviving node.
+        // The recovery begins a new epoch, but the rest of that node's log belongs to the old one.
         let old_epoch = self.recording.epoch();
-        for command in new_commands {
+        for command in commands_applied_by_recovery {
             self.record_command(command, old_epoch, context);
         }
-        self.recording.record_recovery(start_position);
+        self.recording.record_recovery(new_cluster_start);
     }
 
     fn describe(&self, request: RequestId) -> Option<String> {
@@ -418,6 +424,12 @@ impl Workload for Clients {
         };
         Ok(Summary { operations: self.recording.call_count() as u64, definite: verified_count })
     }
+}
+
+/// Sets a timer for a client's next operations.
+fn wake_client_at(client_index: u8, at_us: u64, context: &mut Context<'_>) {
+    let timer_token = u32::from(client_index);
+    context.wake_at(at_us, timer_token);
 }
 
 /// Creates the watches of a run. They cycle through both keyspaces and three key prefixes.

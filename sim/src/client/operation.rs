@@ -44,11 +44,13 @@ impl Keys {
         let keyspaces =
             ["left", "right"].map(|name| Keyspace::new(name).expect("the keyspace name is valid"));
 
-        // Some keys are prefixes of others, for listings and watches with a prefix.
+        // The keys are a0, ab0, b0, a1, ab1, b1, and so on. They share prefixes, to test listings
+        // and watches with a prefix.
         let mut keys = Vec::new();
         for n in 0..count {
             let prefix = ["a", "ab", "b"][(n % 3) as usize];
-            keys.push(Key::new(&format!("{prefix}{}", n / 3)).expect("the key is valid"));
+            let suffix = n / 3;
+            keys.push(Key::new(&format!("{prefix}{suffix}")).expect("the key is valid"));
         }
         let mut qualified = Vec::new();
         for keyspace in &keyspaces {
@@ -64,11 +66,11 @@ impl Keys {
 
     /// Returns a key with its keyspace.
     pub fn qualified(&self, key_id: KeyId) -> &QualifiedKey {
-        &self.qualified[self.flat_index(key_id)]
+        &self.qualified[self.key_index(key_id)]
     }
 
     /// Returns a number below [`Keys::len`] that identifies a key across both keyspaces.
-    pub fn flat_index(&self, key_id: KeyId) -> usize {
+    pub fn key_index(&self, key_id: KeyId) -> usize {
         key_id.keyspace * self.keys.len() + key_id.key
     }
 
@@ -77,10 +79,10 @@ impl Keys {
         self.qualified.len()
     }
 
-    /// Looks up a key by name and returns its [`Keys::flat_index`], or None if the key is unknown.
-    pub fn find_flat_index(&self, keyspace: usize, key: &Key) -> Option<usize> {
+    /// Looks up a key by name and returns its [`Keys::key_index`], or None if the key is unknown.
+    pub fn find_key_index(&self, keyspace: usize, key: &Key) -> Option<usize> {
         let key = self.keys.iter().position(|other| other == key)?;
-        Some(self.flat_index(KeyId { keyspace, key }))
+        Some(self.key_index(KeyId { keyspace, key }))
     }
 }
 
@@ -109,6 +111,32 @@ impl KnownVersions {
     }
 }
 
+/// Kind of condition under which a write takes effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ConditionKind {
+    Unconditional,
+    IfAbsent,
+    /// The key must still have the version that the client saw last.
+    IfLatestVersion,
+    /// The key must have a version that it no longer has.
+    IfOutdatedVersion,
+    /// The key must have a version with another epoch, as if from another cluster.
+    IfVersionOfOtherCluster,
+}
+
+impl ConditionKind {
+    /// Returns the variant under which the coverage statistics count a write with this condition.
+    const fn coverage_variant(self) -> Variant {
+        match self {
+            Self::Unconditional => Variant::Plain,
+            Self::IfAbsent => Variant::IfAbsent,
+            Self::IfLatestVersion => Variant::LastVersion,
+            Self::IfOutdatedVersion => Variant::OldVersion,
+            Self::IfVersionOfOtherCluster => Variant::ForeignVersion,
+        }
+    }
+}
+
 /// Random client operation, ready to be recorded and sent.
 #[derive(Debug)]
 pub(crate) struct GeneratedOperation {
@@ -126,12 +154,12 @@ pub(crate) struct GeneratedOperation {
 pub(crate) struct OperationGenerator<'a> {
     pub plan: &'a Plan,
     pub keys: &'a Keys,
-    /// Versions that the client has seen of each key, indexed by [`Keys::flat_index`].
+    /// Versions that the client has seen of each key, indexed by [`Keys::key_index`].
     pub known_versions: &'a [KnownVersions],
     /// Cursor after which a list request continues; empty to start with the first key.
     pub list_cursor: &'a str,
     /// Number that is unique to this operation. The written values are derived from it.
-    pub operation_id: i64,
+    pub operation_number: i64,
 }
 
 impl OperationGenerator<'_> {
@@ -152,8 +180,11 @@ impl OperationGenerator<'_> {
         let condition_kind = self.draw_condition_kind(rng);
         if percent_chance(rng, DELETE_PERCENT) {
             // A delete cannot require that the key is absent.
-            let condition_kind =
-                if condition_kind == Variant::IfAbsent { Variant::Plain } else { condition_kind };
+            let condition_kind = if condition_kind == ConditionKind::IfAbsent {
+                ConditionKind::Unconditional
+            } else {
+                condition_kind
+            };
             return self.delete(key_id, condition_kind);
         }
         self.put(key_id, condition_kind, rng)
@@ -186,9 +217,14 @@ impl OperationGenerator<'_> {
         GeneratedOperation { method: Method::List, variant, keyspace, request, action: None }
     }
 
-    fn put(&self, key_id: KeyId, condition_kind: Variant, rng: &mut Rng) -> GeneratedOperation {
+    fn put(
+        &self,
+        key_id: KeyId,
+        condition_kind: ConditionKind,
+        rng: &mut Rng,
+    ) -> GeneratedOperation {
         let ttl = self.draw_ttl(rng);
-        let value = draw_value(self.first_value_id(), rng);
+        let value = draw_value(self.unique_number(), rng);
         let condition = self.condition(key_id, condition_kind);
 
         // Build the action that the cluster executes, and the equivalent request for the checker.
@@ -204,134 +240,139 @@ impl OperationGenerator<'_> {
         // The coverage statistics count an unconditional write as `set`, and a conditional one as
         // `put`.
         let (method, variant) = match condition_kind {
-            Variant::Plain if ttl.is_some() => (Method::Set, Variant::Ttl),
-            Variant::Plain => (Method::Set, Variant::Plain),
-            _ => (Method::Put, condition_kind),
+            ConditionKind::Unconditional if ttl.is_some() => (Method::Set, Variant::Ttl),
+            ConditionKind::Unconditional => (Method::Set, Variant::Plain),
+            _ => (Method::Put, condition_kind.coverage_variant()),
         };
         GeneratedOperation { method, variant, keyspace: key_id.keyspace, request, action }
     }
 
-    fn delete(&self, key_id: KeyId, condition_kind: Variant) -> GeneratedOperation {
+    fn delete(&self, key_id: KeyId, condition_kind: ConditionKind) -> GeneratedOperation {
         let if_version = required_version(self.condition(key_id, condition_kind));
+
+        // Build the action that the cluster executes, and the equivalent request for the checker.
         let write = Write::Delete { key: self.keys.qualified(key_id).clone(), if_version };
+        let action = Some(write_action(write));
+        let request = Request::delete(self.keys.key(key_id).clone(), if_version);
+
+        let variant = condition_kind.coverage_variant();
         GeneratedOperation {
             method: Method::Delete,
-            variant: condition_kind,
+            variant,
             keyspace: key_id.keyspace,
-            request: Request::delete(self.keys.key(key_id).clone(), if_version),
-            action: Some(write_action(write)),
+            request,
+            action,
         }
     }
 
-    /// Generates a transaction of two or three operations on different keys.
+    /// Generates a transaction of two or three steps on different keys.
     fn transact(&self, first_key: KeyId, rng: &mut Rng) -> GeneratedOperation {
         let first_condition_kind = self.draw_condition_kind(rng);
-        let operation_count = self.plan.keys.min(rng.between(2, 3));
+        let step_count = self.plan.keys.min(rng.between(2, 3));
         let key_count = usize::try_from(self.plan.keys).expect("the key count fits in usize");
 
-        // The checker reads `operations`, and the cluster executes the equivalent `writes`.
-        let mut operations = Vec::new();
+        // The checker reads `steps`, and the cluster executes the equivalent `writes`.
+        let mut steps = Vec::new();
         let mut writes = Vec::new();
-        for index in 0..operation_count {
-            let may_have_condition = rng.chance(FURTHER_CONDITIONS_PER_MILLION);
-            let drawn_kind =
-                if may_have_condition { self.draw_condition_kind(rng) } else { Variant::Plain };
-            let condition_kind = if index == 0 { first_condition_kind } else { drawn_kind };
+        for index in 0..step_count {
+            // The first step already has its condition. Draw anyway: without this draw, known seeds
+            // would no longer reproduce their runs.
+            let later_condition_kind = self.draw_rare_condition_kind(rng);
+            let condition_kind =
+                if index == 0 { first_condition_kind } else { later_condition_kind };
 
             // Use consecutive keys, so that no key occurs twice.
             let offset = usize::try_from(index).expect("a transaction is short");
             let key_id = KeyId { key: (first_key.key + offset) % key_count, ..first_key };
-            let value_id = self.first_value_id() + index.cast_signed();
-            let (operation, write) = self.transaction_step(key_id, condition_kind, value_id, rng);
-            operations.push(operation);
-            writes.push(write);
+
+            // Each step writes a unique value, so that a read shows which write it returns.
+            let unique_number = self.unique_number() + index.cast_signed();
+            let step = self.draw_transaction_step(key_id, condition_kind, unique_number, rng);
+            writes.push(to_write(&step, self.keys.qualified(key_id).clone()));
+            steps.push(step);
         }
 
         GeneratedOperation {
             method: Method::Transact,
-            variant: first_condition_kind,
+            variant: first_condition_kind.coverage_variant(),
             keyspace: first_key.keyspace,
-            request: Request::transact(operations),
-            action: Some(Action::Transact { writes, make_room: false }),
+            request: Request::transact(steps),
+            action: Some(transaction_action(writes)),
         }
     }
 
-    /// Generates one step of a transaction: a check, a delete or a put.
-    ///
-    /// Returns the step twice: as an `Operation` for the checker, and as a `Write` for the cluster.
-    fn transaction_step(
+    /// Draws one step of a transaction: a check, a delete or a put.
+    fn draw_transaction_step(
         &self,
         key_id: KeyId,
-        condition_kind: Variant,
-        value_id: i64,
+        condition_kind: ConditionKind,
+        unique_number: i64,
         rng: &mut Rng,
-    ) -> (Operation, Write) {
+    ) -> Operation {
         let key = self.keys.key(key_id).clone();
-        let qualified = self.keys.qualified(key_id).clone();
         let condition = self.condition(key_id, condition_kind);
 
         match (rng.below(4), condition) {
             // One in four is a check, provided that there is a condition to check.
-            (0, Condition::Absent | Condition::Version(_)) => {
-                (Operation::Check { key, condition }, Write::Check { key: qualified, condition })
-            }
+            (0, Condition::Absent | Condition::Version(_)) => Operation::Check { key, condition },
             // One in four is a delete, unless the key must be absent.
             (1, Condition::None | Condition::Version(_)) => {
-                let if_version = required_version(condition);
-                (
-                    Operation::Delete { key, if_version },
-                    Write::Delete { key: qualified, if_version },
-                )
+                Operation::Delete { key, if_version: required_version(condition) }
             }
             // Everything else is a put.
             _ => {
                 let ttl = self.draw_ttl(rng);
-                let value = draw_value(value_id, rng);
-                let encoded = Encoded::new(&value).expect("the value is small enough");
-                let options = PutOptions { ttl, condition };
-                (
-                    Operation::Put { key, value, options },
-                    Write::Put { key: qualified, value: encoded, ttl, condition },
-                )
+                let value = draw_value(unique_number, rng);
+                Operation::Put { key, value, options: PutOptions { ttl, condition } }
             }
         }
     }
 
-    /// Draws the kind of condition for a write. [`Variant::Plain`] means no condition.
-    fn draw_condition_kind(&self, rng: &mut Rng) -> Variant {
+    fn draw_condition_kind(&self, rng: &mut Rng) -> ConditionKind {
         if !percent_chance(rng, self.plan.condition_percent) {
-            return Variant::Plain;
+            return ConditionKind::Unconditional;
         }
-        // `LastVersion` is listed twice to double its probability.
+        // `IfLatestVersion` is listed twice to double its probability.
         rng.pick(&[
-            Variant::IfAbsent,
-            Variant::LastVersion,
-            Variant::LastVersion,
-            Variant::OldVersion,
-            Variant::ForeignVersion,
+            ConditionKind::IfAbsent,
+            ConditionKind::IfLatestVersion,
+            ConditionKind::IfLatestVersion,
+            ConditionKind::IfOutdatedVersion,
+            ConditionKind::IfVersionOfOtherCluster,
         ])
+    }
+
+    /// Draws the kind of condition for a later step of a transaction. Most have no condition.
+    fn draw_rare_condition_kind(&self, rng: &mut Rng) -> ConditionKind {
+        if !rng.chance(FURTHER_CONDITIONS_PER_MILLION) {
+            return ConditionKind::Unconditional;
+        }
+        self.draw_condition_kind(rng)
     }
 
     /// Builds a write condition of the given kind, from the key's versions that the client has
     /// seen.
-    fn condition(&self, key_id: KeyId, condition_kind: Variant) -> Condition {
+    fn condition(&self, key_id: KeyId, condition_kind: ConditionKind) -> Condition {
         // Stands in for a version that the client has not seen yet.
         const DUMMY_VERSION: Version = Version::Numbered { epoch: 1, revision: 1 };
 
-        let known = self.known_versions[self.keys.flat_index(key_id)];
+        let known = self.known_versions[self.keys.key_index(key_id)];
         match condition_kind {
-            Variant::IfAbsent => Condition::Absent,
-            Variant::LastVersion => Condition::Version(known.latest.unwrap_or(DUMMY_VERSION)),
-            Variant::OldVersion => Condition::Version(known.previous.unwrap_or(DUMMY_VERSION)),
-            Variant::ForeignVersion => match known.latest {
+            ConditionKind::Unconditional => Condition::None,
+            ConditionKind::IfAbsent => Condition::Absent,
+            ConditionKind::IfLatestVersion => {
+                Condition::Version(known.latest.unwrap_or(DUMMY_VERSION))
+            }
+            ConditionKind::IfOutdatedVersion => {
+                Condition::Version(known.previous.unwrap_or(DUMMY_VERSION))
+            }
+            ConditionKind::IfVersionOfOtherCluster => match known.latest {
                 // Flip a bit of the epoch, so that the version seems to come from another cluster.
                 Some(Version::Numbered { epoch, revision }) => {
                     Condition::Version(Version::Numbered { epoch: epoch ^ 1, revision })
                 }
                 _ => Condition::Version(DUMMY_VERSION),
             },
-            // These variants are not conditions.
-            Variant::Plain | Variant::Ttl | Variant::After => Condition::None,
         }
     }
 
@@ -343,19 +384,21 @@ impl OperationGenerator<'_> {
         Ttl::from_ms(ttl_ms).expect("the time to live is in range")
     }
 
-    /// Returns the first of the [`WRITES_MAX`] value ids that are reserved for this operation.
-    const fn first_value_id(&self) -> i64 {
-        self.operation_id * WRITES_MAX
+    /// Returns a number that no other operation uses in its values.
+    ///
+    /// A transaction also uses the next numbers, at most [`WRITES_MAX`] in total.
+    const fn unique_number(&self) -> i64 {
+        self.operation_number * WRITES_MAX
     }
 }
 
-/// Returns a value that consists of `value_id`, and sometimes of padding with a random length.
-fn draw_value(value_id: i64, rng: &mut Rng) -> Value {
+/// Returns a value that consists of `unique_number`, and sometimes of padding with a random length.
+fn draw_value(unique_number: i64, rng: &mut Rng) -> Value {
     if rng.chance(SHORT_VALUES_PER_MILLION) {
-        return Value::from(value_id);
+        return Value::from(unique_number);
     }
     let padding_len = usize::try_from(rng.below(PADDING_MAX)).expect("the padding is short");
-    Value::from(format!("{value_id} {}", "x".repeat(padding_len)))
+    Value::from(format!("{unique_number} {}", "x".repeat(padding_len)))
 }
 
 /// Returns true with a probability of `percent` in 100.
@@ -366,6 +409,24 @@ fn percent_chance(rng: &mut Rng, percent: u64) -> bool {
 /// Returns the action for a single write that evicts no other entries.
 const fn write_action(write: Write) -> Action {
     Action::Write { write, make_room: false }
+}
+
+/// Returns the action for a transaction that evicts no other entries.
+const fn transaction_action(writes: Vec<Write>) -> Action {
+    // The transaction must not evict other entries to make room for its own.
+    Action::Transact { writes, make_room: false }
+}
+
+/// Converts a step of a transaction to the write that the cluster executes.
+fn to_write(step: &Operation, key: QualifiedKey) -> Write {
+    match step {
+        Operation::Check { condition, .. } => Write::Check { key, condition: *condition },
+        Operation::Delete { if_version, .. } => Write::Delete { key, if_version: *if_version },
+        Operation::Put { value, options, .. } => {
+            let value = Encoded::new(value).expect("the value is small enough");
+            Write::Put { key, value, ttl: options.ttl, condition: options.condition }
+        }
+    }
 }
 
 /// Returns the version that a condition requires, or None.

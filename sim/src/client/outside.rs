@@ -17,7 +17,7 @@ use plimsoll::raft::RequestId;
 use super::recording::{Purpose, UNKNOWN_NODE};
 use super::watch::Watch;
 use super::{Clients, OpenOperation};
-use crate::choices::{Choices, Subject};
+use crate::choices::Choices;
 use crate::invariants::{Promise, Violation};
 use crate::scenario::Plan;
 use crate::trace::SimTime;
@@ -31,7 +31,7 @@ pub(crate) struct RemoteOperation {
     pub request: Request,
     /// Command of a write; None for a read.
     pub action: Option<Action>,
-    open: OpenOperation,
+    progress: OpenOperation,
 }
 
 /// Subscription to changes of keys, for a client in its own simulated process.
@@ -63,7 +63,7 @@ impl RemoteWatch {
 impl RemoteOperation {
     /// Returns the index of the operation in the list of recorded calls.
     pub const fn call_index(&self) -> u32 {
-        self.open.call_index
+        self.progress.call_index
     }
 }
 
@@ -99,19 +99,23 @@ impl Clients {
         choices: &mut Choices,
         request_id: RequestId,
     ) -> RemoteOperation {
-        let client = &mut self.clients[usize::from(client_index)];
-        client.operation_count += 1;
-        let subject = Subject::Operation { client: client_index, n: client.operation_count };
-        let generated = self.generate_operation(client_index, plan, &mut choices.rng_for(subject));
+        let operation_id = self.next_operation_id(client_index);
+        let mut rng = choices.rng_for(operation_id);
+        let generated = self.generate_operation(client_index, plan, &mut rng);
+
+        // The checker reads the request. For a write, the cluster executes the equivalent action.
         let request = generated.request.clone();
         let action = generated.action.clone();
         let keyspace = self.keys.keyspaces[generated.keyspace].clone();
 
         // The node is unknown here, because the remote client chooses the node itself.
-        let open = self.record_start(client_index, UNKNOWN_NODE, generated);
-        self.recording.record_request(request_id, Purpose::Call { call_index: open.call_index });
+        let progress = self.record_start(client_index, UNKNOWN_NODE, generated);
+        self.recording
+            .record_request(request_id, Purpose::Call { call_index: progress.call_index });
         self.remote_pending_count += 1;
-        RemoteOperation { number: request_id.0, keyspace, request, action, open }
+
+        // Traces and reports number each operation by its request id.
+        RemoteOperation { number: request_id.0, keyspace, request, action, progress }
     }
 
     /// Records the stamp (session id and sequence number) of a remote client's write.
@@ -123,10 +127,10 @@ impl Clients {
         stamp: SessionStamp,
     ) {
         // A retry may report a stamp again. Record only the stamp of the first attempt.
-        if operation.open.stamp.is_none() {
+        if operation.progress.session_stamp.is_none() {
+            operation.progress.session_stamp = Some(stamp);
             self.recording.record_stamp(operation.call_index(), stamp);
         }
-        operation.open.stamp = Some(stamp);
     }
 
     /// Records that the outcome of a write is unknown for now.
@@ -134,7 +138,7 @@ impl Clients {
     /// [`Clients::finish_remote_operation`] replaces this record once the client has learned the
     /// outcome.
     pub(crate) fn record_unknown_outcome(&mut self, operation: &RemoteOperation) {
-        self.recording.end_call(operation.call_index(), CallResult::Unknown, None);
+        self.recording.end_call(operation.call_index(), CallResult::Unknown);
     }
 
     /// Records the final result of a remote client's operation.
@@ -150,8 +154,8 @@ impl Clients {
         if result != CallResult::Unknown {
             self.known_outcome_count += 1;
         }
-        self.remember_result(&operation.open, &result);
-        self.recording.end_call(operation.call_index(), result, log_position);
+        self.remember_result(&operation.progress, &result);
+        self.recording.end_call_at(operation.call_index(), result, log_position);
     }
 
     /// Checks that the response to a write names the log position at which the write was executed.
@@ -163,14 +167,14 @@ impl Clients {
         operation: &RemoteOperation,
         reported: LogPosition,
     ) -> Result<(), Violation> {
-        let executed = self.recording.log_position(operation.call_index());
-        if executed == Some(reported) {
+        let executed_at = self.recording.log_position(operation.call_index());
+        if executed_at == Some(reported) {
             return Ok(());
         }
-        let executed =
-            executed.map_or("not at all".to_owned(), |position| format!("at {position}"));
-        Err(RESPONSE_NAMES_INDEX.broken(format!(
-            "request {} ({}): the response names {reported}, but the state machines executed it {executed}",
+        let where_executed =
+            executed_at.map_or("not at all".to_owned(), |position| format!("at {position}"));
+        Err(REPORTED_POSITION_IS_RIGHT.broken(format!(
+            "request {} ({}): the response names {reported}, but the state machines executed it {where_executed}",
             operation.number, operation.request
         )))
     }
@@ -210,7 +214,7 @@ impl Clients {
 }
 
 /// Invariant: the response to a write names the log position at which the write was executed.
-const RESPONSE_NAMES_INDEX: Promise = Promise {
+const REPORTED_POSITION_IS_RIGHT: Promise = Promise {
     name: "response names log index",
     sentence: "the response to a write names the log index at which it was first executed",
 };

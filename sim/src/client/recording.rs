@@ -4,8 +4,6 @@
 //! numbers its events and its calls, but the trace of a run shows simulated times and request ids.
 //! If the history violates an invariant, the recording therefore checks a copy that uses these
 //! times and ids instead, and reports the violation of that copy.
-//!
-//! The history stores the log position of a call in the field `label`.
 
 use std::collections::BTreeMap;
 
@@ -90,9 +88,15 @@ impl Recording {
         self.recorder.stamp(call_index, stamp);
     }
 
-    /// Records the end of a call. For a read, `log_position` is the last log entry that the read
-    /// saw.
-    pub fn end_call(
+    /// Records the end of a call.
+    pub fn end_call(&mut self, call_index: u32, result: CallResult) {
+        // The log position is recorded separately, when a node executes the call.
+        let log_position = None;
+        self.end_call_at(call_index, result, log_position);
+    }
+
+    /// Records the end of a call, and for a read the position of the last log entry that it saw.
+    pub fn end_call_at(
         &mut self,
         call_index: u32,
         result: CallResult,
@@ -138,7 +142,7 @@ impl Recording {
 
     /// Returns the log position at which a call was executed, or None if it was not executed yet.
     pub fn log_position(&self, call_index: u32) -> Option<LogPosition> {
-        self.call(call_index).label
+        executed_at(self.call(call_index))
     }
 
     /// Records the log position at which a read was executed.
@@ -211,6 +215,7 @@ impl Recording {
             call.returned_at = call.returned_at.map(event_time_ns);
             call.id = match self.first_request(call_index) {
                 Some(first_request) => first_request.0,
+                // The call was never sent. The offset keeps its id apart from all request ids.
                 None => UNSENT_CALL_ID_OFFSET + call.id,
             };
         }
@@ -234,12 +239,16 @@ impl Recording {
         event_times_ns
     }
 
+    /// Returns the index of the event at a time from [`Self::event_times_ns`], or None.
+    fn find_event_at(&self, time_ns: u64) -> Option<usize> {
+        self.event_times_ns().binary_search(&time_ns).ok()
+    }
+
     /// Rewrites the checker's explanation of a violation in the notation of failure reports.
     fn reword_explanation(&self, explanation: &str) -> String {
         // Before: `call 7 at node 2 started at 49781477000`.
         // After: `request 7 at n2 started at 49.781477 s`.
-        let event_times_ns = self.event_times_ns();
-        let format_time = |word: &str| self.format_event_time(word, &event_times_ns);
+        let format_time = |word: &str| self.format_event_time(word);
         let text = replace_words(&self.abbreviate_versions(explanation), format_time);
         let text = rename_calls_to_requests(&text);
         let text = text.replace(&format!(" at node {UNKNOWN_NODE}"), "");
@@ -248,10 +257,11 @@ impl Recording {
 
     /// Converts an event time such as `49781477000` (nanoseconds) to `49.781477 s`.
     ///
-    /// Returns None if the text is not the time of a recorded event.
-    fn format_event_time(&self, text: &str, event_times_ns: &[u64]) -> Option<String> {
-        let time_ns: u64 = text.parse().ok()?;
-        let event_index = event_times_ns.binary_search(&time_ns).ok()?;
+    /// Returns None if the word is not the time of a recorded event.
+    fn format_event_time(&self, word: &str) -> Option<String> {
+        // The word is a time only if it is a number, and an event occurred at that nanosecond.
+        let time_ns: u64 = word.parse().ok()?;
+        let event_index = self.find_event_at(time_ns)?;
         let time = self.event_times[event_index];
 
         if self.is_watch_delivery(event_index) {
@@ -273,15 +283,14 @@ impl Recording {
     ///
     /// The call must come from [`Self::history_for_report`].
     fn describe_call(&self, call: &Call) -> String {
-        let Call { id, client, request, keyspace, outcome, label: log_position, .. } = call;
-        let at_node = match u8::try_from(call.node) {
-            Ok(UNKNOWN_NODE) | Err(_) => String::new(),
-            Ok(node) => format!(" at {}", NodeName(node)),
-        };
+        let Call { id, client, request, keyspace, outcome, .. } = call;
+        let node = u8::try_from(call.node).expect("a node index fits in u8");
+        let at_node =
+            if node == UNKNOWN_NODE { String::new() } else { format!(" at {}", NodeName(node)) };
         let result = self.describe_result(request, outcome);
         let operation = format!("{request} in {keyspace} -> {result}");
         let operation = shorten(&self.abbreviate_versions(&operation));
-        let log_index = match log_position {
+        let log_index = match executed_at(call) {
             None => String::new(),
             Some(position) if request.is_write() => format!(", log index {}", position.index),
             Some(position) => format!(", saw the log up to {}", position.index),
@@ -296,10 +305,8 @@ impl Recording {
 
     /// Describes when a call was sent and when it ended.
     fn describe_times(&self, call: &Call) -> String {
-        let event_times_ns = self.event_times_ns();
         let format_time = |time_ns: u64| {
-            let event_index =
-                event_times_ns.binary_search(&time_ns).expect("an event has this time");
+            let event_index = self.find_event_at(time_ns).expect("an event has this time");
             self.event_times[event_index].to_string()
         };
         let end = match (call.returned_at, &call.outcome) {
@@ -350,17 +357,26 @@ impl Recording {
 
     /// Returns the distinct epochs of all recorded log positions. Each recovery begins a new epoch.
     fn epochs(&self) -> Vec<u64> {
-        let History { calls, upkeep: maintenance_steps, .. } = &self.recorder.history;
-        let call_positions = calls.iter().filter_map(|call| call.label);
-        let maintenance_positions = maintenance_steps.iter().map(|step| step.label);
+        let history = &self.recorder.history;
+        let call_positions = history.calls.iter().filter_map(executed_at);
+
+        // The cluster's own work (upkeep), such as expiry, is labeled with log positions too.
+        let upkeep_positions = history.upkeep.iter().map(|work| work.label);
+
         let mut epochs = Vec::new();
-        for log_position in call_positions.chain(maintenance_positions) {
+        for log_position in call_positions.chain(upkeep_positions) {
             if !epochs.contains(&log_position.epoch) {
                 epochs.push(log_position.epoch);
             }
         }
         epochs
     }
+}
+
+/// Returns the log position at which a call was executed, or None if it was not executed yet.
+const fn executed_at(call: &Call) -> Option<LogPosition> {
+    // The history labels each executed call with its log position.
+    call.label
 }
 
 /// Checks that a history is linearizable, with two independent algorithms.

@@ -7,7 +7,7 @@ use plimsoll::raft::{self, Failure};
 
 use super::table::{Ending, Method, Variant, count_operation};
 use super::{Clients, OpenOperation};
-use crate::coverage::Situation;
+use crate::coverage::{Coverage, Situation};
 use crate::world::Context;
 
 impl Clients {
@@ -30,22 +30,22 @@ impl Clients {
         }
     }
 
-    /// Executes a read on a node that has confirmed that its state is current as of `log_index`.
+    /// Executes a read on a node that has confirmed that its state is current as of `read_index`.
     fn finish_read(
         &mut self,
         read: &OpenOperation,
         node: u8,
-        log_index: u64,
+        read_index: u64,
         context: &mut Context<'_>,
     ) {
-        // The response contains no data, so read directly from the node's state machine.
+        // The node has only confirmed that its state is current. Now read from its state machine.
         let machine = context.machine(node).expect("a node that responds is running");
         let keyspace = &self.keys.keyspaces[read.keyspace];
         let request = &self.recording.call(read.call_index).request;
         let result = answers::read(machine, keyspace, request);
 
-        // The linearizability check needs the log position that the read saw.
-        let log_position = answers::read_position(machine, log_index);
+        // The linearizability check needs the log position (epoch and index) that the read saw.
+        let log_position = answers::read_position(machine, read_index);
         self.recording.set_log_position(read.call_index, log_position);
         if !context.nodes.leads(node) {
             context.coverage.count_situation(Situation::FollowerRead);
@@ -66,14 +66,8 @@ impl Clients {
             return self.handle_expired_session(write, context);
         };
 
-        // If this was a retry, count whether an earlier attempt or the retry executed the write.
         if write.has_unknown_outcome {
-            let mark = if write.was_applied_before {
-                Situation::ResolvedApplied
-            } else {
-                Situation::ResolvedNow
-            };
-            context.coverage.count_situation(mark);
+            count_resolved_outcome(&write, context.coverage);
         }
         self.finish_operation(&write, call_result, context);
     }
@@ -87,8 +81,8 @@ impl Clients {
 
         // Drop the expired session, unless the client has already replaced it.
         let session = &mut self.clients[usize::from(write.client)].session;
-        let expired_session = write.stamp.map(|stamp| stamp.session);
-        if session.id() == expired_session {
+        let expired_session_id = write.session_stamp.map(|stamp| stamp.session);
+        if session.id() == expired_session_id {
             session.mark_expired();
         }
 
@@ -98,7 +92,7 @@ impl Clients {
         }
 
         // Resend the write as a new write, in the next session.
-        write.stamp = None;
+        write.session_stamp = None;
         write.send_count = 0;
         self.schedule_retry(write, context);
     }
@@ -118,9 +112,9 @@ impl Clients {
             }
 
             // The write had no effect. To test retries, resend every second such write once.
-            let is_first_attempt = operation.send_count < 2;
+            let is_first_attempt = operation.send_count <= 1;
             let is_chosen_for_retry = operation.call_index.is_multiple_of(2);
-            if is_first_attempt && is_chosen_for_retry && !self.is_healed {
+            if is_first_attempt && is_chosen_for_retry && !self.are_faults_repaired {
                 return self.schedule_retry(operation, context);
             }
         }
@@ -169,5 +163,16 @@ impl Clients {
         for write in std::mem::take(&mut client.waiting_writes) {
             self.finish_failed(&write, kind, context);
         }
+    }
+}
+
+/// Counts a write whose unknown outcome a retry has resolved, for the coverage report.
+fn count_resolved_outcome(write: &OpenOperation, coverage: &mut Coverage) {
+    if write.was_applied_before_retry {
+        // The retry found that an earlier attempt had already been applied.
+        coverage.count_situation(Situation::ResolvedApplied);
+    } else {
+        // The write was applied only now, after the client sent the retry.
+        coverage.count_situation(Situation::ResolvedNow);
     }
 }

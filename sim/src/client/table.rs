@@ -1,8 +1,8 @@
 //! Coverage table of the client calls: each method, with each of its variants and endings.
 //!
 //! The simulator counts each combination, called a *cell*. A cell that stays empty over many runs
-//! is a blind spot of the clients. [`Cell::excluded`] gives the reason for each cell that cannot
-//! occur; all others must occur.
+//! is a blind spot of the clients. [`Cell::why_impossible`] gives the reason for each cell that
+//! cannot occur; all others must occur.
 
 use std::fmt;
 
@@ -10,6 +10,7 @@ use plimsoll::check::history::CallResult;
 use plimsoll::error::ErrorKind;
 
 use crate::coverage::Coverage;
+use Possibility::{Impossible, Possible};
 
 /// Method that a client calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,6 +83,13 @@ pub struct Cell {
     pub ending: Ending,
 }
 
+/// Whether a simulated call can end in a certain way.
+enum Possibility {
+    Possible,
+    /// The ending cannot occur, for the reason that the coverage report shows.
+    Impossible(&'static str),
+}
+
 const METHODS: [Method; 11] = [
     Method::Get,
     Method::Entry,
@@ -133,15 +141,16 @@ impl Ending {
 impl Cell {
     /// Returns all cells of the coverage table, except for variants that a method does not support.
     pub fn all() -> impl Iterator<Item = Self> {
-        let mut cells = Vec::new();
+        // Combine each method with each of its variants, and with each way in which a call can end.
+        let mut combinations = Vec::new();
         for method in METHODS {
             for variant in VARIANTS.into_iter().filter(|variant| method.supports(*variant)) {
                 let failures = ErrorKind::ALL.into_iter().map(Ending::Failed);
                 let endings = [Ending::Done, Ending::Unknown].into_iter().chain(failures);
-                cells.extend(endings.map(|ending| Self { method, variant, ending }));
+                combinations.extend(endings.map(|ending| Self { method, variant, ending }));
             }
         }
-        cells.into_iter()
+        combinations.into_iter()
     }
 
     /// Returns the index of this cell in a flat array of [`CELLS`] counters.
@@ -163,63 +172,75 @@ impl Cell {
 
     /// Returns the reason why no simulated call can end like this cell, or None if a call can.
     #[must_use]
-    pub fn excluded(self) -> Option<&'static str> {
-        // Return the reason why this ending is impossible, or None if it is possible.
-        match self.ending {
-            Ending::Done => match self.variant {
-                Variant::ForeignVersion => Some("no entry has a version of another epoch"),
-                Variant::OldVersion => Some("the client has seen a newer version of the key"),
-                _ => None,
-            },
-            Ending::Unknown => match self.method {
-                // To resolve a write, the client repeats it until it learns the outcome.
-                Method::Resolve => Some("the client retries until the outcome is known"),
-                // The cluster removes the unused session, so it does not matter whether the first
-                // call had an effect.
-                Method::OpenSession => Some("the client opens another session instead"),
-                method if method.is_read() => Some("a read has no effect"),
-                _ => None,
-            },
-            Ending::Failed(kind) => self.why_failure_is_impossible(kind),
+    pub fn why_impossible(self) -> Option<&'static str> {
+        let possibility = match self.ending {
+            Ending::Done => self.can_succeed(),
+            Ending::Unknown => self.can_have_unknown_outcome(),
+            Ending::Failed(kind) => self.can_fail_with(kind),
+        };
+        match possibility {
+            Possible => None,
+            Impossible(reason) => Some(reason),
         }
     }
 
-    /// Returns the reason why this cell's call cannot fail with `kind`, or None if it can.
-    fn why_failure_is_impossible(self, kind: ErrorKind) -> Option<&'static str> {
+    const fn can_succeed(self) -> Possibility {
+        // A write cannot succeed if its condition demands a version that the key cannot have.
+        match self.variant {
+            Variant::ForeignVersion => Impossible("no entry has a version of another epoch"),
+            Variant::OldVersion => Impossible("the client has seen a newer version of the key"),
+            _ => Possible,
+        }
+    }
+
+    const fn can_have_unknown_outcome(self) -> Possibility {
+        match self.method {
+            // To resolve a write, the client repeats it until it learns the outcome.
+            Method::Resolve => Impossible("the client retries until the outcome is known"),
+            // The cluster removes the unused session, so it does not matter whether the first call
+            // had an effect.
+            Method::OpenSession => Impossible("the client opens another session instead"),
+            method if method.is_read() => Impossible("a read has no effect"),
+            _ => Possible,
+        }
+    }
+
+    fn can_fail_with(self, kind: ErrorKind) -> Possibility {
         use ErrorKind as Kind;
 
         // `Resolve` resends a write until the client learns the outcome of the write.
         let is_resolving = self.method == Method::Resolve;
         match kind {
             // These errors describe the state of a key. Only some calls depend on it.
-            Kind::NotFound if self.needs_existing_key() => None,
-            Kind::AlreadyExists if self.variant == Variant::IfAbsent => None,
-            Kind::Conflict if self.requires_version() => None,
+            Kind::NotFound if self.needs_existing_key() => Possible,
+            Kind::AlreadyExists if self.variant == Variant::IfAbsent => Possible,
+            Kind::Conflict if self.requires_version() => Possible,
             Kind::NotFound | Kind::AlreadyExists | Kind::Conflict if is_resolving => {
-                Some("counted as the result of the repeated write")
+                Impossible("counted as the result of the repeated write")
             }
             Kind::NotFound | Kind::AlreadyExists | Kind::Conflict => {
-                Some("the call does not depend on the state of the key")
+                Impossible("the call does not depend on the state of the key")
             }
 
             // Any call fails if its node is down or too slow, except that `Resolve` keeps retrying.
             Kind::Unavailable | Kind::Timeout if is_resolving => {
-                Some("the client retries until the outcome is known")
+                Impossible("the client retries until the outcome is known")
             }
-            Kind::Unavailable | Kind::Timeout => None,
+            Kind::Unavailable | Kind::Timeout => Possible,
 
-            // Resuming a watch fails only if the node has discarded the missed changes.
+            // Resuming a watch fails only if the node has discarded the missed changes. A node
+            // keeps up to 8,192 revisions, until a recovery of the cluster begins a new epoch.
             Kind::Invalid if (self.method, self.variant) == (Method::Watch, Variant::After) => {
-                Some("needs 8,192 newer revisions or another epoch")
+                Impossible("needs 8,192 newer revisions or another epoch")
             }
 
-            // The simulated clients call the Raft nodes directly, bypassing the upper layers.
-            Kind::Invalid => Some("arguments are checked above the engine"),
-            Kind::PermissionDenied => Some("permissions are checked above the engine"),
-            Kind::RateLimited => Some("needs thousands of concurrent operations"),
-            Kind::Canceled => Some("the clients cancel no requests"),
-            Kind::Internal => Some("this error would be a bug"),
-            Kind::Unknown => Some("the engine gives every error a kind"),
+            // The simulated clients call the Raft engine directly, bypassing the API layer above it.
+            Kind::Invalid => Impossible("arguments are checked above the engine"),
+            Kind::PermissionDenied => Impossible("permissions are checked above the engine"),
+            Kind::RateLimited => Impossible("needs thousands of concurrent operations"),
+            Kind::Canceled => Impossible("the clients cancel no requests"),
+            Kind::Internal => Impossible("this error would be a bug"),
+            Kind::Unknown => Impossible("the engine gives every error a kind"),
         }
     }
 
@@ -243,6 +264,7 @@ impl Method {
 
     /// Returns true if clients can call this method in the given variant.
     const fn supports(self, variant: Variant) -> bool {
+        // A variant names the optional argument of a call, such as the position to continue after.
         let is_plain = matches!(variant, Variant::Plain);
         let has_ttl = matches!(variant, Variant::Ttl);
         let has_start_position = matches!(variant, Variant::After);
@@ -253,7 +275,7 @@ impl Method {
         match self {
             Self::Get | Self::Entry | Self::Has | Self::OpenSession | Self::Resolve => is_plain,
             Self::List | Self::Watch => is_plain || has_start_position,
-            // Clients write without a condition through `set`, and with a condition through `put`.
+            // `set` is the unconditional write, and `put` is the conditional write.
             Self::Set => is_plain || has_ttl,
             Self::Put => requires_absent_key || requires_version,
             Self::Delete => is_plain || requires_version,
@@ -284,14 +306,18 @@ impl fmt::Display for Cell {
             Variant::IfAbsent => " if absent",
             Variant::LastVersion => " if at the last version",
             Variant::OldVersion => " if at an old version",
+            // The version comes from another cluster.
             Variant::ForeignVersion => " if at a foreign version",
+            // A listing or a watch continues after an earlier position.
             Variant::After => " after",
         };
-        match self.ending {
-            Ending::Done => write!(f, "{method}{variant}: done"),
-            Ending::Unknown => write!(f, "{method}{variant}: unknown"),
-            Ending::Failed(kind) => write!(f, "{method}{variant}: {}", kind.constant()),
-        }
+        let ending = match self.ending {
+            Ending::Done => "done",
+            Ending::Unknown => "unknown",
+            // The name of the error's constant, such as `NOT_FOUND`.
+            Ending::Failed(error_kind) => error_kind.constant(),
+        };
+        write!(f, "{method}{variant}: {ending}")
     }
 }
 
@@ -308,7 +334,7 @@ mod tests {
 
     #[test]
     fn more_than_80_cells_are_possible() {
-        let possible_cells = Cell::all().filter(|cell| cell.excluded().is_none());
+        let possible_cells = Cell::all().filter(|cell| cell.why_impossible().is_none());
         assert!(possible_cells.count() > 80);
     }
 }

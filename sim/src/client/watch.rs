@@ -99,20 +99,34 @@ impl Watch {
         self.connection = Connection::Connected { revision: machine.revision() };
 
         // If the watch was connected before, deliver the changes that it has missed since then.
-        let Some(last_delivered) = self.last_delivered else { return };
-        if let Some(missed_changes) = changes_after(&machine, last_delivered) {
-            context.coverage.count_situation(Situation::WatchResumed);
-            for change in missed_changes {
-                self.deliver(&change, machine.epoch(), recording);
-            }
-        } else {
+        if let Some(last_delivered) = self.last_delivered {
+            self.resume_after(last_delivered, &machine, recording, next_watch_id, context.coverage);
+        }
+    }
+
+    /// Delivers the changes after `last_delivered`, or restarts the watch if they are discarded.
+    fn resume_after(
+        &mut self,
+        last_delivered: Version,
+        machine: &StateMachine,
+        recording: &mut Recording,
+        next_watch_id: &mut u64,
+        coverage: &mut Coverage,
+    ) {
+        let Some(missed_changes) = changes_after(machine, last_delivered) else {
             // The node has discarded the missed changes, so resuming fails. Continue as a new
             // watch.
-            context.coverage.count_situation(Situation::WatchCompacted);
-            self.count_attempt(Ending::Failed(ErrorKind::Invalid), context.coverage);
+            coverage.count_situation(Situation::WatchCompacted);
+            self.count_attempt(Ending::Failed(ErrorKind::Invalid), coverage);
             self.last_delivered = None;
             self.id = *next_watch_id;
             *next_watch_id += 1;
+            return;
+        };
+
+        coverage.count_situation(Situation::WatchResumed);
+        for change in missed_changes {
+            self.deliver(&change, machine.epoch(), recording);
         }
     }
 
