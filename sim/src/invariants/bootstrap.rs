@@ -47,6 +47,7 @@ impl BootstrapChecker {
     /// Records the identity on a node's disk, and checks that its bootstrap agreement never
     /// changes.
     pub fn record_identity(&mut self, identity: &Identity) -> Result<(), Violation> {
+        // A pledge is a node's agreement to start one particular cluster with certain founders.
         let previous_agreement = self.agreements.get(&identity.id);
         let current_agreement = identity.pledge.as_ref();
 
@@ -67,13 +68,14 @@ impl BootstrapChecker {
 
     /// Checks that a node has saved its bootstrap agreement to disk before it sends the agreement.
     pub fn check_hello(&self, hello: &Hello) -> Result<(), Violation> {
+        // A pledge is a node's agreement to start one particular cluster with certain founders.
         let sent_agreement = hello.pledge.as_ref();
         let saved_agreement = self.agreements.get(&hello.member.id);
         if sent_agreement.is_none() || sent_agreement == saved_agreement {
             return Ok(());
         }
         Err(PLEDGE_DURABLE_BEFORE_SENT.broken(format!(
-            "{} sends the pledge to {}, but has saved {}",
+            "{} sends its pledge to start {}, but has saved {}",
             MemberName(hello.member.id.0),
             describe_agreement(sent_agreement),
             describe_agreement(saved_agreement)
@@ -113,8 +115,17 @@ impl BootstrapChecker {
         !self.started_clusters.is_empty()
     }
 
-    /// Checks a node that has just bootstrapped a cluster, and records the cluster.
+    #[deprecated(note = "renamed to `record_cluster_start`")] // TEMPORARY
     pub fn check_new_cluster(
+        &mut self,
+        founder: RaftId,
+        cluster: ClusterId,
+    ) -> Result<(), Violation> {
+        self.record_cluster_start(founder, cluster)
+    }
+
+    /// Records that a founder has started a cluster, and checks that all founders had agreed to it.
+    pub fn record_cluster_start(
         &mut self,
         founder: RaftId,
         cluster: ClusterId,
@@ -176,7 +187,7 @@ mod tests {
     const CLUSTER_C: ClusterId = ClusterId(9);
 
     /// Records that `node` has agreed to bootstrap `cluster` with the initial members `founders`.
-    fn save_agreement(
+    fn record_agreement(
         checker: &mut BootstrapChecker,
         node: RaftId,
         cluster: ClusterId,
@@ -185,6 +196,8 @@ mod tests {
         let member = |id: &RaftId| Member { id: *id, name: String::new(), address: String::new() };
         let founders = founders.iter().map(member).collect();
         let agreement = BootstrapAgreement { cluster, epoch: 1, at: UnixMillis(0), founders };
+
+        // A node stores its agreement in its identity, as its pledge.
         let identity = Identity { pledge: Some(agreement), ..Identity::new(node) };
         checker.record_identity(&identity).unwrap();
     }
@@ -195,32 +208,34 @@ mod tests {
         let founders = [NODE_1, NODE_2];
 
         // Only node 1 has agreed, so the cluster may not start.
-        save_agreement(&mut checker, NODE_1, CLUSTER_A, &founders);
-        assert!(checker.check_new_cluster(NODE_1, CLUSTER_A).is_err());
+        record_agreement(&mut checker, NODE_1, CLUSTER_A, &founders);
+        assert!(checker.record_cluster_start(NODE_1, CLUSTER_A).is_err());
 
         // Once node 2 has agreed too, both nodes may start this cluster, but no other.
-        save_agreement(&mut checker, NODE_2, CLUSTER_A, &founders);
-        assert_eq!(checker.check_new_cluster(NODE_1, CLUSTER_A), Ok(()));
-        assert_eq!(checker.check_new_cluster(NODE_2, CLUSTER_A), Ok(()));
-        assert!(checker.check_new_cluster(NODE_2, CLUSTER_B).is_err());
+        record_agreement(&mut checker, NODE_2, CLUSTER_A, &founders);
+        assert_eq!(checker.record_cluster_start(NODE_1, CLUSTER_A), Ok(()));
+        assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_A), Ok(()));
+        assert!(checker.record_cluster_start(NODE_2, CLUSTER_B).is_err());
 
         // Node 3 is not a founder, so it can only join.
-        assert!(checker.check_new_cluster(NODE_3, CLUSTER_A).is_err());
+        assert!(checker.record_cluster_start(NODE_3, CLUSTER_A).is_err());
         assert!(checker.joins_existing_cluster(NODE_3, CLUSTER_A));
     }
 
     #[test]
     fn clusters_with_a_common_founder_are_a_violation() {
-        // Each node may start its own single-node cluster.
+        // Clusters A and B have different founders, so both may start.
         let mut checker = BootstrapChecker::default();
-        save_agreement(&mut checker, NODE_1, CLUSTER_A, &[NODE_1]);
-        save_agreement(&mut checker, NODE_2, CLUSTER_B, &[NODE_2]);
-        assert_eq!(checker.check_new_cluster(NODE_1, CLUSTER_A), Ok(()));
-        assert_eq!(checker.check_new_cluster(NODE_2, CLUSTER_B), Ok(()));
+        let founders_of_a = [NODE_1];
+        let founders_of_b = [NODE_2];
+        record_agreement(&mut checker, NODE_1, CLUSTER_A, &founders_of_a);
+        record_agreement(&mut checker, NODE_2, CLUSTER_B, &founders_of_b);
+        assert_eq!(checker.record_cluster_start(NODE_1, CLUSTER_A), Ok(()));
+        assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_B), Ok(()));
 
-        // If node 2 has also started cluster C, its start of cluster B becomes a violation.
-        checker.started_clusters.insert(CLUSTER_C, [NODE_2].into());
-        assert!(checker.check_new_cluster(NODE_2, CLUSTER_B).is_err());
+        // If a cluster C has started with the founder of B, the start of B becomes a violation.
+        checker.started_clusters.insert(CLUSTER_C, founders_of_b.into());
+        assert!(checker.record_cluster_start(NODE_2, CLUSTER_B).is_err());
     }
 
     #[test]
@@ -230,8 +245,8 @@ mod tests {
         let all_exist_except = |gone: RaftId| move |id: RaftId| id != gone;
 
         // Node 1 needs node 2 for cluster A, but node 2 has agreed to cluster B.
-        save_agreement(&mut checker, NODE_1, CLUSTER_A, &[NODE_1, NODE_2]);
-        save_agreement(&mut checker, NODE_2, CLUSTER_B, &[NODE_2, NODE_3]);
+        record_agreement(&mut checker, NODE_1, CLUSTER_A, &[NODE_1, NODE_2]);
+        record_agreement(&mut checker, NODE_2, CLUSTER_B, &[NODE_2, NODE_3]);
         assert!(checker.is_bootstrap_stuck(NODE_1, all_exist));
 
         // Node 2 needs node 3, which can still agree as long as it exists.
@@ -239,8 +254,8 @@ mod tests {
         assert!(checker.is_bootstrap_stuck(NODE_2, all_exist_except(NODE_3)));
 
         // Once cluster B has started, the loss of a founder no longer matters.
-        save_agreement(&mut checker, NODE_3, CLUSTER_B, &[NODE_2, NODE_3]);
-        checker.check_new_cluster(NODE_2, CLUSTER_B).unwrap();
+        record_agreement(&mut checker, NODE_3, CLUSTER_B, &[NODE_2, NODE_3]);
+        checker.record_cluster_start(NODE_2, CLUSTER_B).unwrap();
         assert!(!checker.is_bootstrap_stuck(NODE_3, all_exist_except(NODE_2)));
     }
 }

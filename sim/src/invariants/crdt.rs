@@ -82,10 +82,10 @@ pub(crate) struct WriteLog {
     ///
     /// A write becomes this lower bound once all members have received it, or once a member has
     /// dropped its tombstone.
-    oldest_allowed: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
+    oldest_readable_writes: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
     /// For each key, the minimum timestamp that a new replica must have received before it serves
     /// clients.
-    required_to_join: BTreeMap<QualifiedKey, Stamp>,
+    min_stamps_to_join: BTreeMap<QualifiedKey, Stamp>,
     /// Largest tolerated difference between the clocks of two nodes, in milliseconds.
     clock_bound_ms: u64,
 }
@@ -109,10 +109,13 @@ pub(crate) struct Conditions<'a> {
     pub latest_on_any_node: UnixMillis,
 }
 
-impl Conditions<'_> {
-    fn is_member(&self, node: u8) -> bool {
-        self.listed_nodes.contains(&node)
-    }
+/// Newest list of the cluster's members.
+#[derive(Clone, Copy, Debug)]
+struct MemberList<'a> {
+    /// Indexes of the nodes that are members.
+    nodes: &'a BTreeSet<u8>,
+    /// Version of the list.
+    epoch: u64,
 }
 
 /// Wall-clock readings that decide whether a value counts as expired when a client reads it.
@@ -145,8 +148,8 @@ impl WriteLog {
             writes_by_key: BTreeMap::new(),
             observed: vec![ObservedReplica::default(); nodes],
             last_stamps: BTreeMap::new(),
-            oldest_allowed: BTreeMap::new(),
-            required_to_join: BTreeMap::new(),
+            oldest_readable_writes: BTreeMap::new(),
+            min_stamps_to_join: BTreeMap::new(),
             clock_bound_ms,
         }
     }
@@ -160,9 +163,13 @@ impl WriteLog {
         written: &WriteResult,
         time: SimTime,
     ) -> Result<(), Violation> {
-        let WriteResult { stamp, dot: write_id, deadline, record: disk_record, .. } = *written;
+        let WriteResult { stamp, deadline, record: disk_record, .. } = *written;
         self.check_stamp_grows(node, key, stamp)?;
         self.last_stamps.insert(stamp.author.member, stamp);
+
+        // The id of a write (its "dot") consists of its author and a counter. If a crash has undone
+        // an earlier write, the new write may reuse that id and replaces the earlier write.
+        let write_id = written.dot;
         self.check_id_reuse(write_id)?;
         self.remove_write(write_id);
 
@@ -174,7 +181,7 @@ impl WriteLog {
 
         let writes_of_key = self.writes_by_key.entry(key.clone()).or_default();
         let Some(duplicate_id) = writes_of_key.insert(stamp, write_id) else { return Ok(()) };
-        Err(STAMPS_GROW.broken(format!(
+        Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
             "two writes have the same timestamp: {}; {}",
             self.describe_write_id(duplicate_id),
             self.describe_write_id(write_id)
@@ -197,7 +204,7 @@ impl WriteLog {
         }
 
         let earlier = self.writes.iter().find(|(_, write)| write.stamp == greatest_before);
-        Err(STAMPS_GROW.broken(format!(
+        Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
             "{} gave a new write to {key:?} the timestamp {:?}, but an earlier write has {:?}: {}",
             NodeName(node),
             stamp.time.wall,
@@ -217,7 +224,7 @@ impl WriteLog {
         if !was_stored && !is_on_any_replica {
             return Ok(());
         }
-        Err(STAMPS_GROW.broken(format!(
+        Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
             "{} uses the number {} again, which identifies this write: {}",
             MemberName(new_id.author.member.0),
             new_id.counter,
@@ -265,19 +272,19 @@ impl WriteLog {
     pub fn forget_lost_writes(&mut self, member_nodes: &BTreeSet<u8>) {
         // A write stays the lower bound of its key only while some member still has the write.
         let observed = &self.observed;
-        self.oldest_allowed.retain(|_, (_, write_id)| {
+        self.oldest_readable_writes.retain(|_, (_, write_id)| {
             member_nodes.iter().any(|node| observed[usize::from(*node)].has_received(*write_id))
         });
         self.drop_unreachable_join_requirements(member_nodes);
     }
 
-    /// Clears `required_to_join` if no member is left from which a new replica could fetch writes.
+    /// Clears `min_stamps_to_join` if a new replica could fetch writes from no member.
     fn drop_unreachable_join_requirements(&mut self, member_nodes: &BTreeSet<u8>) {
         // New replicas fetch their data from members that have joined.
         let has_source =
             member_nodes.iter().any(|node| self.observed[usize::from(*node)].has_joined);
         if !has_source {
-            self.required_to_join.clear();
+            self.min_stamps_to_join.clear();
         }
     }
 
@@ -296,11 +303,13 @@ impl WriteLog {
             return Ok(ReplicaChanges::default());
         }
 
+        let members = MemberList { nodes: conditions.listed_nodes, epoch: conditions.epoch };
+
         // A replica that has lost data continues under a new author id, possibly with fewer writes.
         let is_new_author = observed.author != Some(replica.author());
         if is_new_author {
             observed.reset_for_new_author(replica.author());
-            self.drop_unreachable_join_requirements(conditions.listed_nodes);
+            self.drop_unreachable_join_requirements(members.nodes);
         }
         let has_joined = serves_clients(replica);
         let observed = &mut self.observed[usize::from(node)];
@@ -329,14 +338,14 @@ impl WriteLog {
         // Check the entries only after the replica has joined. Before that, no client can read
         // them.
         if has_joined {
-            self.check_entries(node, replica, conditions)?;
+            self.check_entries(node, replica, conditions.latest_on_any_node)?;
             if has_just_joined {
-                self.check_newly_joined(node, conditions)?;
+                self.check_newly_joined(node, members.nodes)?;
             }
-            self.forbid_older_values(node, &newly_received, &dropped, conditions);
-            self.check_dropped_tombstones(node, &dropped, conditions)?;
-            self.check_no_older_value(node, replica, conditions)?;
-            self.check_equal_values(node, conditions)?;
+            self.raise_oldest_readable_writes(node, &newly_received, &dropped, members);
+            self.check_dropped_tombstones(node, &dropped, members.nodes)?;
+            self.check_no_older_value(node, replica, members.nodes, conditions.wall)?;
+            self.check_equal_values(node, members.nodes)?;
         }
         let has_dropped = !dropped.is_empty();
         Ok(ReplicaChanges { has_changed: true, has_dropped, has_joined: has_just_joined })
@@ -352,7 +361,7 @@ impl WriteLog {
         let observed = &mut self.observed[usize::from(node)];
         let lost = observed.received_writes.difference(received_writes);
         if !lost.is_empty() {
-            return Err(COVERED_WRITE_IS_KEPT.broken(format!(
+            return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
                 "{} no longer knows writes that it had known: {}",
                 NodeName(node),
                 self.describe_writes(&lost)
@@ -367,7 +376,8 @@ impl WriteLog {
             for counter in first..=last {
                 let id = WriteId { author, counter };
                 let Some(write) = self.writes.get(&id) else {
-                    return Err(COVERED_WRITE_IS_KEPT.broken(format!(
+                    // The replica claims to have received a write that no node has made.
+                    return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
                         "{} claims to know {}",
                         NodeName(node),
                         self.describe_write_id(id)
@@ -385,55 +395,56 @@ impl WriteLog {
     }
 
     /// Returns true if a write is a delete, or has expired so long ago that it counts as a delete.
-    fn is_tombstone(&self, write: &Write, latest_on_any_node: UnixMillis) -> bool {
+    fn is_delete_or_long_expired(&self, write: &Write, fastest_clock_time: UnixMillis) -> bool {
         // The fastest clock must have passed the deadline by the tolerated clock difference.
         let has_passed =
-            |deadline: UnixMillis| deadline.after(self.clock_bound_ms) <= latest_on_any_node;
+            |deadline: UnixMillis| deadline.after(self.clock_bound_ms) <= fastest_clock_time;
         write.value.is_none() || write.deadline.is_some_and(has_passed)
     }
 
     /// Records the writes that have now reached all members, so that older values must not
     /// reappear.
-    fn forbid_older_values(
+    fn raise_oldest_readable_writes(
         &mut self,
         node: u8,
         newly_received: &[WriteId],
         dropped_tombstones: &[(QualifiedKey, Stamp)],
-        conditions: &Conditions<'_>,
+        members: MemberList<'_>,
     ) {
+        // Once all members have received a write, no replica may return an older value of its key.
         for id in newly_received {
-            if self.have_all_members_received(*id, conditions) {
-                self.forbid_values_before(*id);
+            if self.have_all_members_received(*id, members) {
+                self.make_oldest_readable(*id);
             }
         }
 
         // A member that drops a tombstone claims that all members have received the delete.
-        if conditions.is_member(node) {
+        if members.nodes.contains(&node) {
             for (key, stamp) in dropped_tombstones {
                 if let Some(delete_id) = self.find_write_id(key, *stamp) {
-                    self.forbid_values_before(delete_id);
+                    self.make_oldest_readable(delete_id);
                 }
             }
         }
     }
 
     /// Returns true if the replicas of all members have received a write.
-    fn have_all_members_received(&self, id: WriteId, conditions: &Conditions<'_>) -> bool {
-        conditions.listed_nodes.iter().all(|node| {
+    fn have_all_members_received(&self, id: WriteId, members: MemberList<'_>) -> bool {
+        members.nodes.iter().all(|node| {
             let replica = &self.observed[usize::from(*node)];
-            let has_current_member_list = replica.epoch == conditions.epoch;
+            let has_current_member_list = replica.epoch == members.epoch;
             replica.has_joined && has_current_member_list && replica.has_received(id)
         })
     }
 
     /// Makes a write the lower bound of its key: no replica may return an older value from now on.
-    fn forbid_values_before(&mut self, id: WriteId) {
+    fn make_oldest_readable(&mut self, id: WriteId) {
         let Write { key, stamp, .. } = &self.writes[&id];
-        let oldest = self.oldest_allowed.entry(key.clone()).or_insert((*stamp, id));
+        let oldest = self.oldest_readable_writes.entry(key.clone()).or_insert((*stamp, id));
         *oldest = (*oldest).max((*stamp, id));
 
         // A new replica must receive this write, or a newer one, before it serves clients.
-        let required = self.required_to_join.entry(key.clone()).or_insert(*stamp);
+        let required = self.min_stamps_to_join.entry(key.clone()).or_insert(*stamp);
         *required = (*required).max(*stamp);
     }
 

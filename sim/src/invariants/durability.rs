@@ -27,6 +27,9 @@ pub(super) const DAMAGE_IS_REFUSED: Promise = Promise {
     sentence: "storage refuses to open if data that it needs is damaged",
 };
 
+/// Value of a vote while the node has not voted in its term.
+const NO_VOTE: u64 = 0;
+
 /// Durable Raft state of a node, as observed by the simulator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DurableState {
@@ -69,7 +72,7 @@ impl fmt::Display for DurableState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { term, vote, last_index, snapshot } = self;
         write!(f, "term {term}")?;
-        if *vote != 0 {
+        if *vote != NO_VOTE {
             write!(f, " with a vote for {}", MemberName(*vote))?;
         }
         write!(f, ", the log up to index {last_index}")?;
@@ -96,11 +99,12 @@ impl DurableState {
             self.vote = hard_state.vote;
         }
 
-        // A snapshot from the leader replaces the whole log. New entries replace all entries from
-        // their first index on.
-        if let Some((snapshot_index, _)) = batch.reset {
+        // A batch may reset the whole log to a snapshot from the leader.
+        if let Some((snapshot_index, _snapshot_term)) = batch.reset {
             self.last_index = snapshot_index;
         }
+
+        // New entries replace all entries from their first index on.
         if let Some(last) = batch.entries.last() {
             self.last_index = last.index;
         }
@@ -134,11 +138,15 @@ impl DurableState {
         let snapshot_survived = after_crash.snapshot >= synced.snapshot;
 
         // A vote counts only in its term, so the node may forget the vote in a later term.
-        let vote_survived =
-            synced.vote == 0 || after_crash.vote == synced.vote || after_crash.term > synced.term;
+        let vote_survived = synced.vote == NO_VOTE
+            || after_crash.vote == synced.vote
+            || after_crash.term > synced.term;
 
         // Entries that the node was overwriting during the crash may be missing.
-        let required_index = synced.without_entries_after(overwritten_after).last_index;
+        let required_index = match overwritten_after {
+            Some(last_intact_index) => synced.last_index.min(last_intact_index),
+            None => synced.last_index,
+        };
         let log_survived = after_crash.last_index >= required_index.max(synced.snapshot);
 
         if term_survived && vote_survived && snapshot_survived && log_survived {
@@ -152,14 +160,25 @@ impl DurableState {
 
     /// Checks that a node has synced the term, vote or log entries that its outgoing message
     /// confirms.
+    ///
+    /// An old leader cannot commit an entry that a later leader has replaced, because the majority
+    /// that elected the later leader lacked the entry.
     pub fn check_message(
         &self,
         envelope: &Envelope,
         received: &ReceivedEntries,
     ) -> Result<(), Violation> {
         let Body::Raft(message) = &envelope.body else { return Ok(()) };
+        let synced = self;
         let kind = envelope.body.kind();
-        let is_past_term = message.term < self.term;
+        let is_past_term = message.term < synced.term;
+
+        // A delayed response to an old leader may confirm entries that the node received but has
+        // since replaced. That is harmless, because the old leader can no longer commit them.
+        let is_delayed_append_response = kind == "append-response" && is_past_term;
+        if is_delayed_append_response && message.index <= received.last_index(message.term) {
+            return Ok(());
+        }
 
         // Find any state that the message confirms although the node has not synced it.
         let unsynced_state = match kind {
@@ -167,31 +186,25 @@ impl DurableState {
             "pre-vote" | "pre-vote-response" => return Ok(()),
             // A granted vote must be durable, unless the node has moved on to a later term.
             "vote-response" if !message.reject => {
-                let is_durable = self.term == message.term && RaftId(self.vote) == envelope.to;
+                let is_durable = synced.term == message.term && RaftId(synced.vote) == envelope.to;
                 if is_past_term || is_durable {
                     return Ok(());
                 }
                 format!("its vote in term {}", message.term)
             }
-            // A later leader may have replaced the confirmed entry. That is harmless: the majority
-            // that elected the later leader lacked the entry, so the old leader cannot commit it.
-            "append-response"
-                if is_past_term && message.index <= received.last_index(message.term) =>
-            {
-                return Ok(());
-            }
             // The response confirms all entries up to its index.
-            "append-response" if !message.reject && message.index > self.last_index => {
+            "append-response" if !message.reject && message.index > synced.last_index => {
                 format!("the log up to index {}", message.index)
             }
             // Every message contains the term of its sender.
-            _ if message.term > self.term => format!("term {}", message.term),
+            _ if message.term > synced.term => format!("term {}", message.term),
             _ => return Ok(()),
         };
 
-        let (from, to) = (MemberName(envelope.from.0), MemberName(envelope.to.0));
+        let from = MemberName(envelope.from.0);
+        let to = MemberName(envelope.to.0);
         Err(DURABLE_BEFORE_SENT.broken(format!(
-            "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only {self}"
+            "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only {synced}"
         )))
     }
 }

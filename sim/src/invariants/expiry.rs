@@ -58,7 +58,7 @@ pub(crate) struct ExpiryChecker {
     /// Simulator time at which the last command was applied, in microseconds.
     last_command_us: u64,
     /// Estimated total time that the cluster has spent without a leader, in microseconds.
-    leaderless_us: u64,
+    total_leaderless_us: u64,
 }
 
 /// Entry with a deadline, together with the time and the term of its write.
@@ -68,17 +68,17 @@ struct ExpiringEntry {
     /// Time to live in microseconds.
     ttl_us: u64,
     /// Simulator time at which the write was proposed, in microseconds.
-    proposed_us: u64,
+    proposed_at_us: u64,
     /// Log index of the write.
     index: u64,
     /// Simulator time at which the write was first applied, in microseconds.
-    written_us: u64,
+    written_at_us: u64,
     /// Term of the leader that gave the write its timestamp.
-    term: u64,
+    write_term: u64,
     /// Total time that the cluster had spent without a leader before the write, in microseconds.
-    leaderless_us: u64,
+    leaderless_before_write_us: u64,
     /// How far the write's timestamp may have lagged behind simulator time, in microseconds.
-    lag_us: u64,
+    timestamp_lag_us: u64,
 }
 
 /// Times and clock errors of an applied command, from which the expiry tolerances are computed.
@@ -110,13 +110,19 @@ impl ExpiryChecker {
         applied: &AppliedCommand,
         conditions: ExpiryConditions,
     ) -> Result<bool, Violation> {
-        self.record_command_time(conditions.now_us);
-        let Some(change) = &applied.outcome.change else { return Ok(false) };
+        // For the coverage report, a passed check returns whether an entry has expired in a later
+        // term, and thus under a later leader, than it was written in.
+        let mut has_expired_under_later_leader = false;
 
-        // Only the leader's cleanup command must expire entries in the order of their deadlines.
+        self.record_command_time(conditions.now_us);
+        let Some(change) = &applied.outcome.change else {
+            return Ok(has_expired_under_later_leader);
+        };
+
+        // The leader proposes `Advance` to advance log time and remove expired entries. Only this
+        // command must expire entries in the order of their deadlines.
         let must_expire_in_order = applied.command.action == Action::Advance;
         let mut last_deadline = UnixMillis(0);
-        let mut has_expired_under_later_leader = false;
         for event in &*change.events {
             if event.kind == EventKind::Expire {
                 let expired = self.check_expired(&event.key, applied, conditions)?;
@@ -128,7 +134,7 @@ impl ExpiryChecker {
                     )));
                 }
                 last_deadline = expired.deadline;
-                has_expired_under_later_leader |= expired.term < conditions.term;
+                has_expired_under_later_leader |= expired.write_term < conditions.term;
             }
             if let Some(record) = &event.record {
                 let ttl = find_ttl(applied, &event.key);
@@ -136,8 +142,6 @@ impl ExpiryChecker {
             }
             self.record_change(event, applied, conditions);
         }
-
-        // The caller counts this rare case for the coverage report.
         Ok(has_expired_under_later_leader)
     }
 
@@ -147,7 +151,7 @@ impl ExpiryChecker {
         let gap_us = now_us - self.last_command_us;
         self.last_command_us = now_us;
         if gap_us > LEADERLESS_GAP_US {
-            self.leaderless_us += gap_us;
+            self.total_leaderless_us += gap_us;
         }
     }
 
@@ -200,14 +204,14 @@ impl ExpiryChecker {
 
         // Two leaders affect an entry: one writes it, and one removes it.
         let two_leaders_error_us = 2 * leader_clock_error_us;
-        let lifetime_us = conditions.now_us - entry.written_us;
+        let lifetime_us = conditions.now_us - entry.written_at_us;
         let drift_us = entry.ttl_us.max(lifetime_us) * DRIFT_PERCENT_MAX / 100;
         let violation_text = |allowed_us: u64| {
             format!(
                 "{key:?} was written by the command at index {} ({}) with a time to live of {} ms, and the \
                  command at index {index} removed it after {} ms; the allowed error is {} ms",
                 entry.index,
-                Seconds(entry.written_us),
+                Seconds(entry.written_at_us),
                 entry.ttl_us / 1_000,
                 lifetime_us / 1_000,
                 allowed_us / 1_000
@@ -216,11 +220,11 @@ impl ExpiryChecker {
 
         // Check for early expiry. A single leader's clock error cancels out. A later leader has its
         // own error, and also catches up on the lag of the write's timestamp.
-        let has_same_leader = conditions.term == entry.term;
+        let has_same_leader = conditions.term == entry.write_term;
         let leader_change_error_us =
-            if has_same_leader { 0 } else { two_leaders_error_us + entry.lag_us };
+            if has_same_leader { 0 } else { two_leaders_error_us + entry.timestamp_lag_us };
         let allowed_early_us = drift_us + EARLY_TOLERANCE_US + leader_change_error_us;
-        let longest_lifetime_us = conditions.now_us - entry.proposed_us;
+        let longest_lifetime_us = conditions.now_us - entry.proposed_at_us;
         if longest_lifetime_us + allowed_early_us < entry.ttl_us {
             return Err(NOT_EARLY.broken(violation_text(allowed_early_us)));
         }
@@ -228,7 +232,7 @@ impl ExpiryChecker {
         // Check for late expiry. Time without a leader and disagreeing clocks both delay expiry.
         let allowed_late_us = two_leaders_error_us
             + drift_us
-            + (self.leaderless_us - entry.leaderless_us)
+            + (self.total_leaderless_us - entry.leaderless_before_write_us)
             + conditions.leaders_without_clock * CLOCK_DISAGREEMENT_DELAY_US
             + LATE_TOLERANCE_US;
         if lifetime_us > entry.ttl_us + allowed_late_us {
@@ -254,12 +258,12 @@ impl ExpiryChecker {
         let entry = ExpiringEntry {
             deadline,
             ttl_us: (deadline.0 - applied.log_time.0) * 1_000,
-            proposed_us: conditions.proposed_us,
+            proposed_at_us: conditions.proposed_us,
             index: applied.index,
-            written_us: conditions.now_us,
-            term: conditions.term,
-            leaderless_us: self.leaderless_us,
-            lag_us: conditions.lag_us,
+            written_at_us: conditions.now_us,
+            write_term: conditions.term,
+            leaderless_before_write_us: self.total_leaderless_us,
+            timestamp_lag_us: conditions.lag_us,
         };
         self.entries.insert(event.key.clone(), entry);
     }

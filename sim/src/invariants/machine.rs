@@ -2,10 +2,11 @@
 //! log time never decrease.
 
 use plimsoll::clock::UnixMillis;
+use plimsoll::entry::Version;
 use plimsoll::kv::Digest;
 use plimsoll::raft::{AppliedCommand, Node, RaftId};
 
-use super::raft::element_at;
+use super::raft::get_or_extend;
 use super::{LastCheck, Promise, Violation};
 use crate::names::MemberName;
 
@@ -22,7 +23,7 @@ pub(super) const REVISION_GROWS: Promise = Promise {
     name: "revision grows",
     sentence: "each command that changes an entry gets the next revision",
 };
-pub(super) const VERSION_ONCE: Promise = Promise {
+pub(super) const VERSION_MATCHES_COMMAND: Promise = Promise {
     name: "version once",
     sentence: "a version identifies a single write: it contains the revision of the command that made \
                the write",
@@ -70,7 +71,7 @@ impl StateMachineChecker {
         // The first node that reaches an index sets the expected digest (state hash) for all nodes.
         let digest = node.machine().digest();
         let id = node.status().id;
-        let first = element_at(&mut self.digests, applied).get_or_insert((digest, id));
+        let first = get_or_extend(&mut self.digests, applied).get_or_insert((digest, id));
         let (first_digest, first_id) = *first;
         if digest == first_digest {
             return Ok(());
@@ -95,7 +96,12 @@ impl StateMachineChecker {
     /// epoch.
     pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
         self.check_log_time_grows(applied)?;
-        let revision = self.check_revision_grows(applied, epoch)?;
+        let last_revision = self.last_revision_in(epoch);
+        check_revision_grows(applied, last_revision)?;
+
+        // A command that changes no entry leaves the revision as it is.
+        let new_revision = applied.outcome.change.as_ref().map(|change| change.revision);
+        let revision = new_revision.or(last_revision);
         self.last_command =
             LastCommand { index: applied.index, log_time: applied.log_time, epoch, revision };
         check_session_epoch(applied, epoch)?;
@@ -114,27 +120,10 @@ impl StateMachineChecker {
         )))
     }
 
-    /// Checks that a change gets the next revision. Returns the revision after the command, if
-    /// known.
-    fn check_revision_grows(
-        &self,
-        applied: &AppliedCommand,
-        epoch: u64,
-    ) -> Result<Option<u64>, Violation> {
+    /// Returns the revision of the last change in an epoch, or None before its first change.
+    const fn last_revision_in(&self, epoch: u64) -> Option<u64> {
         // A recovered cluster begins a new epoch, whose first revision is unknown to the checker.
-        let is_same_epoch = epoch == self.last_command.epoch;
-        let last_revision = if is_same_epoch { self.last_command.revision } else { None };
-        let Some(change) = &applied.outcome.change else { return Ok(last_revision) };
-
-        if let Some(last_revision) = last_revision
-            && change.revision != last_revision + 1
-        {
-            return Err(REVISION_GROWS.broken(format!(
-                "the command at index {} made revision {}, and the last revision was {last_revision}",
-                applied.index, change.revision
-            )));
-        }
-        Ok(Some(change.revision))
+        if epoch == self.last_command.epoch { self.last_command.revision } else { None }
     }
 
     /// Resets the checker after the cluster was recovered from one node, at this index and log
@@ -148,6 +137,22 @@ impl StateMachineChecker {
     pub const fn log_time(&self) -> UnixMillis {
         self.last_command.log_time
     }
+}
+
+/// Checks that a command that changes entries gets the next revision.
+fn check_revision_grows(
+    applied: &AppliedCommand,
+    last_revision: Option<u64>,
+) -> Result<(), Violation> {
+    let Some(change) = &applied.outcome.change else { return Ok(()) };
+    let Some(last_revision) = last_revision else { return Ok(()) };
+    if change.revision == last_revision + 1 {
+        return Ok(());
+    }
+    Err(REVISION_GROWS.broken(format!(
+        "the command at index {} made revision {}, and the last revision was {last_revision}",
+        applied.index, change.revision
+    )))
 }
 
 /// Checks that the state machine rejects a command whose session was opened in another epoch.
@@ -165,10 +170,10 @@ fn check_session_epoch(applied: &AppliedCommand, epoch: u64) -> Result<(), Viola
 /// Checks that all entries written by a command have that command's version (epoch and revision).
 fn check_versions(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
     let Some(change) = &applied.outcome.change else { return Ok(()) };
-    let expected = plimsoll::entry::Version::Numbered { epoch, revision: change.revision };
+    let expected = Version::Numbered { epoch, revision: change.revision };
     for record in change.events.iter().filter_map(|event| event.record.as_ref()) {
         if record.version != expected {
-            return Err(VERSION_ONCE.broken(format!(
+            return Err(VERSION_MATCHES_COMMAND.broken(format!(
                 "the command at index {} made version {:?} instead of {expected:?}",
                 applied.index, record.version
             )));

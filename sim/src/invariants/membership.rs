@@ -27,19 +27,27 @@ pub(super) const EQUAL_CONFIGURATIONS: Promise = Promise {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Voters {
     /// Current voters. While voters are being replaced, these are the new voters.
-    incoming: BTreeSet<RaftId>,
+    current: BTreeSet<RaftId>,
     /// Old voters while voters are being replaced; empty at all other times.
-    outgoing: BTreeSet<RaftId>,
+    old: BTreeSet<RaftId>,
+}
+
+impl Voters {
+    fn from_node(node: &Node) -> Self {
+        // While the voters are being replaced, the old voters are the outgoing ones.
+        let status = node.status();
+        Self { current: status.voters, old: status.outgoing }
+    }
 }
 
 impl fmt::Display for Voters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |voters: &BTreeSet<RaftId>| member_names(voters.iter().map(|id| id.0));
-        write!(f, "the voters {}", names(&self.incoming))?;
-        if self.outgoing.is_empty() {
+        write!(f, "the voters {}", names(&self.current))?;
+        if self.old.is_empty() {
             return Ok(());
         }
-        write!(f, " (joint with the old voters {})", names(&self.outgoing))
+        write!(f, " (joint with the old voters {})", names(&self.old))
     }
 }
 
@@ -47,12 +55,12 @@ impl fmt::Display for Voters {
 #[derive(Debug, Default)]
 pub(crate) struct MembershipChecker {
     /// Newest configuration, and the log index at which it was first observed.
-    newest: Option<(u64, Voters)>,
+    newest_configuration: Option<(u64, Voters)>,
     /// Voters after the membership change at each log index.
     ///
     /// None if the voters could not be observed, because the node applied a later change in the
     /// same step.
-    by_index: BTreeMap<u64, Option<Voters>>,
+    voters_after_change: BTreeMap<u64, Option<Voters>>,
 }
 
 impl MembershipChecker {
@@ -61,33 +69,50 @@ impl MembershipChecker {
     ///
     /// Returns true if the cluster has just entered a joint configuration (old and new voters).
     pub fn check(&mut self, node: &Node, change_indexes: &[u64]) -> Result<bool, Violation> {
-        let status = node.status();
-        let voters = Voters { incoming: status.voters, outgoing: status.outgoing };
-        let index = node.applied();
+        // A passed check returns whether the cluster has just become joint, which means that it
+        // needs majorities of both its old and its new voters.
+        let voters = Voters::from_node(node);
+        let applied_index = node.applied();
+
+        // `change_indexes` are the log indexes of the membership changes that the node has applied.
         self.record_changes(change_indexes, &voters);
-        self.check_same_voters(status.id, index, &voters)?;
+        self.check_same_voters(node.status().id, applied_index, &voters)?;
 
-        // A node that has just joined does not know the voters yet.
-        if voters.incoming.is_empty() {
-            return Ok(false);
+        // Check each configuration only for the first node that reaches it.
+        let is_new_configuration = self.is_new_configuration(applied_index, &voters);
+        if is_new_configuration {
+            self.check_quorum_overlap(applied_index, &voters)?;
+            self.newest_configuration = Some((applied_index, voters));
         }
-
-        if let Some((newest_index, newest)) = &self.newest {
-            // Check each configuration only for the first node that reaches it.
-            let is_new = index > *newest_index && voters != *newest;
-            if !is_new {
-                return Ok(false);
-            }
-            // Two configurations with disjoint quorums could elect two leaders.
-            if !quorums_overlap(newest, &voters) {
-                return Err(QUORUM_OVERLAP.broken(format!(
-                    "{newest} at index {newest_index} became {voters} at index {index}"
-                )));
-            }
-        }
-        self.newest = Some((index, voters));
-        let has_become_joint = self.is_joint();
+        let has_become_joint = is_new_configuration && self.is_joint();
         Ok(has_become_joint)
+    }
+
+    /// Returns true if the voters at a log index replace the newest known configuration.
+    fn is_new_configuration(&self, index: u64, voters: &Voters) -> bool {
+        // A node that has just joined does not know the voters yet.
+        if voters.current.is_empty() {
+            return false;
+        }
+        match &self.newest_configuration {
+            Some((newest_index, newest_voters)) => index > *newest_index && voters != newest_voters,
+            None => true,
+        }
+    }
+
+    /// Checks that the quorums of a new configuration overlap those of the previous configuration.
+    fn check_quorum_overlap(&self, index: u64, voters: &Voters) -> Result<(), Violation> {
+        let Some((previous_index, previous_voters)) = &self.newest_configuration else {
+            return Ok(());
+        };
+
+        // Two configurations with disjoint quorums could elect two leaders.
+        if quorums_overlap(previous_voters, voters) {
+            return Ok(());
+        }
+        Err(QUORUM_OVERLAP.broken(format!(
+            "{previous_voters} at index {previous_index} became {voters} at index {index}"
+        )))
     }
 
     /// Records membership changes that a node has applied in one step, and the resulting voters.
@@ -96,68 +121,77 @@ impl MembershipChecker {
 
         // Only the voters after the last change could be observed.
         for index in earlier_indexes {
-            self.by_index.entry(*index).or_insert(None);
+            self.voters_after_change.entry(*index).or_insert(None);
         }
-        self.by_index.entry(*last_index).or_insert_with(|| Some(resulting_voters.clone()));
+        self.voters_after_change
+            .entry(*last_index)
+            .or_insert_with(|| Some(resulting_voters.clone()));
     }
 
     /// Checks that a node has the same voters as the other nodes had at this log index.
     fn check_same_voters(&self, id: RaftId, index: u64, voters: &Voters) -> Result<(), Violation> {
-        let last_change = self.by_index.range(..=index).next_back();
-        let Some((since, Some(expected))) = last_change else { return Ok(()) };
+        let last_change = self.voters_after_change.range(..=index).next_back();
+        let Some((change_index, observed_voters)) = last_change else { return Ok(()) };
+
+        // The voters after a change are unknown if a node applied the next change in the same step.
+        let Some(expected) = observed_voters else { return Ok(()) };
         if expected == voters {
             return Ok(());
         }
         Err(EQUAL_CONFIGURATIONS.broken(format!(
-            "at index {index}, {} has {voters}, but another node has {expected} since index {since}",
+            "at index {index}, {} has {voters}, but another node has {expected} since index {change_index}",
             MemberName(id.0)
         )))
     }
 
     /// Forgets all configurations, after the cluster was recovered from one node with new members.
     pub fn reset_after_recovery(&mut self) {
-        self.newest = None;
-        self.by_index.clear();
+        self.newest_configuration = None;
+        self.voters_after_change.clear();
     }
 
     /// Returns true if a group of members is a quorum of the newest configuration.
     ///
     /// `is_included` returns true for the members of the group.
     pub fn is_quorum(&self, is_included: impl Fn(RaftId) -> bool) -> bool {
-        self.newest.as_ref().is_some_and(|(_, voters)| has_quorum(voters, is_included))
+        self.newest_configuration
+            .as_ref()
+            .is_some_and(|(_, voters)| has_quorum(voters, is_included))
     }
 
     /// Returns true if the newest configuration is joint: it still needs a majority of the old
     /// voters too.
     pub fn is_joint(&self) -> bool {
-        self.newest.as_ref().is_some_and(|(_, voters)| !voters.outgoing.is_empty())
+        self.newest_configuration.as_ref().is_some_and(|(_, voters)| !voters.old.is_empty())
     }
 
     /// Returns the log index at which the newest configuration was first observed, or 0 before the
     /// first one.
     pub fn newest_index(&self) -> u64 {
-        self.newest.as_ref().map_or(0, |(index, _)| *index)
+        self.newest_configuration.as_ref().map_or(0, |(index, _)| *index)
     }
 
     /// Returns the voters of the newest configuration; old and new voters if it is joint.
     pub fn voters(&self) -> impl Iterator<Item = RaftId> {
-        let newest = self.newest.iter();
-        newest.flat_map(|(_, voters)| voters.incoming.union(&voters.outgoing)).copied()
+        let newest = self.newest_configuration.iter();
+        newest.flat_map(|(_, voters)| voters.current.union(&voters.old)).copied()
     }
 }
 
 /// Returns true if every quorum of one configuration shares a member with every quorum of the
 /// other.
 fn quorums_overlap(one: &Voters, other: &Voters) -> bool {
-    let voter_sets = [&one.incoming, &one.outgoing, &other.incoming, &other.outgoing];
+    // While voters are being replaced, a configuration has both current and old voters.
+    let voter_sets = [&one.current, &one.old, &other.current, &other.old];
     let members: BTreeSet<RaftId> = voter_sets.into_iter().flatten().copied().collect();
 
     // Try every split of the members into two groups, looking for two disjoint quorums.
-    // Each bit of `group` stands for one member.
-    for group in 0..1_u64 << members.len() {
+    // Each bit of `group_bits` stands for one member.
+    let split_count = 1_u64 << members.len();
+    for group_bits in 0..split_count {
         let is_in_group = |id: RaftId| {
             let position = members.iter().position(|member| *member == id);
-            position.is_some_and(|position| group >> position & 1 == 1)
+            position.is_some_and(|position| (group_bits & (1 << position)) != 0)
         };
         if has_quorum(one, is_in_group) && has_quorum(other, |id| !is_in_group(id)) {
             return false;
@@ -173,31 +207,35 @@ fn has_quorum(voters: &Voters, is_included: impl Fn(RaftId) -> bool) -> bool {
     let has_majority = |set: &BTreeSet<RaftId>| {
         set.is_empty() || set.iter().filter(|id| is_included(**id)).count() > set.len() / 2
     };
-    !voters.incoming.is_empty() && has_majority(&voters.incoming) && has_majority(&voters.outgoing)
+    !voters.current.is_empty() && has_majority(&voters.current) && has_majority(&voters.old)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn voters(incoming: &[u64], outgoing: &[u64]) -> Voters {
-        let set = |ids: &[u64]| ids.iter().copied().map(RaftId).collect();
-        Voters { incoming: set(incoming), outgoing: set(outgoing) }
+    fn ids(numbers: &[u64]) -> BTreeSet<RaftId> {
+        numbers.iter().copied().map(RaftId).collect()
+    }
+
+    fn voters(numbers: &[u64]) -> Voters {
+        Voters { current: ids(numbers), ..Voters::default() }
     }
 
     #[test]
     fn joint_configuration_overlaps_the_old_and_the_new_one() {
         // The voters 1 and 2 are replaced by 4 and 5. In the joint configuration in between, each
-        // decision needs a majority of the old voters and one of the new voters.
-        let (old, new) = (voters(&[1, 2, 3], &[]), voters(&[3, 4, 5], &[]));
-        let joint = voters(&[3, 4, 5], &[1, 2, 3]);
+        // decision needs a majority of the old voters and a majority of the new voters.
+        let old = voters(&[1, 2, 3]);
+        let new = voters(&[3, 4, 5]);
+        let joint = Voters { old: ids(&[1, 2, 3]), current: ids(&[3, 4, 5]) };
         assert!(!quorums_overlap(&old, &new));
         assert!(quorums_overlap(&old, &joint));
         assert!(quorums_overlap(&joint, &new));
 
         // One voter may be added without a joint configuration. With two more, the quorum 3, 4, 5
         // has no member in common with the old quorum 1, 2.
-        assert!(quorums_overlap(&old, &voters(&[1, 2, 3, 4], &[])));
-        assert!(!quorums_overlap(&old, &voters(&[1, 2, 3, 4, 5], &[])));
+        assert!(quorums_overlap(&old, &voters(&[1, 2, 3, 4])));
+        assert!(!quorums_overlap(&old, &voters(&[1, 2, 3, 4, 5])));
     }
 }

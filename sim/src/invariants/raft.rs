@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use plimsoll::raft::{Node, RaftId, Role};
-use plimsoll::storage::Batch;
+use plimsoll::storage::{Batch, StoredEntry};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{LastCheck, Promise, Violation};
@@ -32,10 +32,13 @@ pub(super) const LEADER_COMPLETENESS: Promise = Promise {
 };
 pub(super) const COMMITTED_ONCE: Promise =
     Promise { name: "committed once", sentence: "all nodes commit the same entry at each index" };
-pub(super) const TERM_GROWS: Promise = Promise {
+pub(super) const TERM_AND_COMMIT_NEVER_DECREASE: Promise = Promise {
     name: "term grows",
     sentence: "the term and the commit index of a running node never decrease",
 };
+
+/// Placeholder for the term of a committed entry, while no node has committed its index.
+const NOT_COMMITTED: u64 = 0;
 
 /// Checks Raft's safety properties against the leaders, log entries and commits of all nodes.
 #[derive(Debug, Default)]
@@ -45,12 +48,12 @@ pub(crate) struct RaftChecker {
     /// Number of leaders that were elected before the cluster's last recovery from one node.
     leader_count_before_recovery: usize,
     /// Lower bound for the time at which each log entry was proposed, in microseconds.
-    proposed_us: BTreeMap<EntryId, u64>,
+    proposal_times_us: BTreeMap<EntryId, u64>,
     /// For each log index, the first entry that became durable on any node.
-    first_entries: Vec<Option<EntryFingerprint>>,
+    first_durable_by_index: Vec<Option<EntryFingerprint>>,
     /// Durable entries whose log index was first taken by an entry of another term.
     conflicting_entries: BTreeMap<EntryId, EntryFingerprint>,
-    /// Term of the committed entry at each index, or 0 if no node has committed the index yet.
+    /// Term of the committed entry at each index, or [`NOT_COMMITTED`].
     committed_terms: Vec<u64>,
     /// For each term, the last log entry that any node committed while it was in that term.
     last_commit_by_term: BTreeMap<u64, EntryId>,
@@ -88,22 +91,20 @@ impl RaftChecker {
         let mut fingerprints = Vec::with_capacity(batch.entries.len());
         let Some(first) = batch.entries.first() else { return fingerprints };
 
-        // The entries follow the node's log, or the snapshot that replaces the log in the same
-        // batch.
+        // The entries follow the node's log, unless the same batch resets the log to a snapshot.
         let mut previous_term = match batch.reset {
-            Some((_, snapshot_term)) => snapshot_term,
+            Some((_snapshot_index, snapshot_term)) => snapshot_term,
             None => node.log().term_at(first.index - 1).unwrap_or(0),
         };
         for entry in &batch.entries {
-            let seed = xxh3_64_with_seed(&entry.context, u64::from(entry.kind));
-            let content_hash = xxh3_64_with_seed(&entry.data, seed);
+            let content_hash = hash_content(entry);
             let index = entry.index;
             let term = entry.term;
             fingerprints.push(EntryFingerprint { index, term, content_hash, previous_term });
             previous_term = term;
 
             // Keep the time of the first write, which is the leader's. Followers write later.
-            self.proposed_us.entry(EntryId { index, term }).or_insert(proposed_us);
+            self.proposal_times_us.entry(EntryId { index, term }).or_insert(proposed_us);
         }
         fingerprints
     }
@@ -138,7 +139,8 @@ impl RaftChecker {
     /// `entry`.
     fn find_or_record(&mut self, entry: EntryFingerprint) -> EntryFingerprint {
         let EntryFingerprint { index, term, .. } = entry;
-        let first_at_index = element_at(&mut self.first_entries, index).get_or_insert(entry);
+        let first_at_index =
+            get_or_extend(&mut self.first_durable_by_index, index).get_or_insert(entry);
         if first_at_index.term == term {
             return *first_at_index;
         }
@@ -149,22 +151,22 @@ impl RaftChecker {
     ///
     /// Returns None if no node has written the entry.
     pub fn proposed_us(&self, index: u64, term: u64) -> Option<u64> {
-        self.proposed_us.get(&EntryId { index, term }).copied()
+        self.proposal_times_us.get(&EntryId { index, term }).copied()
     }
 
     /// Resets the checker after the cluster was recovered from one node, whose log ends at
     /// `last_index`.
     pub fn reset_after_recovery(&mut self, last_index: u64) {
-        // Keep what is known about the surviving node's log.
+        // Keep what is known about the surviving node's log, from index 0 up to `last_index`.
         let surviving_len = usize::try_from(last_index).expect("the log fits in memory") + 1;
-        self.first_entries.truncate(surviving_len);
+        self.first_durable_by_index.truncate(surviving_len);
         self.committed_terms.truncate(surviving_len);
 
         // Forget everything else about the old cluster, except for the number of its leaders.
         self.leader_count_before_recovery += self.leaders.len();
         self.leaders.clear();
         self.conflicting_entries.clear();
-        self.proposed_us.clear();
+        self.proposal_times_us.clear();
         self.last_commit_by_term.clear();
     }
 
@@ -177,7 +179,7 @@ impl RaftChecker {
         let term = node.term();
         let commit = node.commit();
         if term < last_check.term || commit < last_check.commit {
-            return Err(TERM_GROWS.broken(format!(
+            return Err(TERM_AND_COMMIT_NEVER_DECREASE.broken(format!(
                 "{} went from term {} and commit index {} back to term {term} and commit index {commit}",
                 MemberName(node.status().id.0),
                 last_check.term,
@@ -201,12 +203,13 @@ impl RaftChecker {
             return Ok(());
         }
 
-        // By log matching, entries with the same index and term are equal. Compare only the terms.
+        // Compare only the terms. Another check ensures that entries with the same index and term
+        // are equal.
         for index in last_check.commit + 1..=commit_index {
             // Skip entries that a snapshot has replaced.
             let Some(term) = node.term_at(index) else { continue };
-            let committed_term = element_at(&mut self.committed_terms, index);
-            if *committed_term != 0 && *committed_term != term {
+            let committed_term = get_or_extend(&mut self.committed_terms, index);
+            if *committed_term != NOT_COMMITTED && *committed_term != term {
                 return Err(COMMITTED_ONCE.broken(format!(
                     "at index {index}, {} has committed the entry of term {term}, and another node that of \
                      term {committed_term}",
@@ -297,8 +300,15 @@ impl RaftChecker {
     }
 }
 
+/// Hashes everything in a log entry except for its index and term.
+fn hash_content(entry: &StoredEntry) -> u64 {
+    // Chain the hashes: each part serves as the seed for hashing the next part.
+    let kind_and_context_hash = xxh3_64_with_seed(&entry.context, u64::from(entry.kind));
+    xxh3_64_with_seed(&entry.data, kind_and_context_hash)
+}
+
 /// Returns the element at `index`. Extends the vector with default values if it is too short.
-pub(super) fn element_at<T: Clone + Default>(elements: &mut Vec<T>, index: u64) -> &mut T {
+pub(super) fn get_or_extend<T: Clone + Default>(elements: &mut Vec<T>, index: u64) -> &mut T {
     let index = usize::try_from(index).expect("the log fits in memory");
     if elements.len() <= index {
         elements.resize((index + 1).next_power_of_two().max(1_024), T::default());

@@ -6,11 +6,12 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{Replica, Stamp, WriteId};
 use plimsoll::kv::QualifiedKey;
 
+use super::WriteLog;
 use super::promises::{
-    ACKNOWLEDGED_IS_KEPT, ASSUMED_COVERAGE_IS_RIGHT, COVERED_WRITE_IS_KEPT, DELETES_ARE_KNOWN,
-    EQUAL_COVERAGE, NOTHING_COMES_BACK, NOTHING_FROM_THE_FUTURE,
+    ACKNOWLEDGED_IS_KEPT, ASSUMED_REPLICATION_IS_RIGHT, NO_DELETE_IS_MISSED,
+    NOTHING_FROM_THE_FUTURE, OLD_VALUES_NEVER_RETURN, REPLICA_MATCHES_RECEIVED_WRITES,
+    SAME_WRITES_SAME_VALUES,
 };
-use super::{Conditions, WriteLog};
 use crate::invariants::Violation;
 use crate::names::NodeName;
 
@@ -43,7 +44,7 @@ impl WriteLog {
         &self,
         node: u8,
         replica: &Replica,
-        conditions: &Conditions<'_>,
+        fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
         // The replica must contain the newest received write of each key, except for tombstones,
         // which it may have dropped.
@@ -51,10 +52,10 @@ impl WriteLog {
         for (key, (stamp, id)) in &observed.newest_received {
             let entry = observed.entries.get(key).copied();
             let is_dropped_tombstone = entry.is_none()
-                && self.is_tombstone(&self.writes[id], conditions.latest_on_any_node);
+                && self.is_delete_or_long_expired(&self.writes[id], fastest_clock_time);
             if entry != Some(*stamp) && !is_dropped_tombstone {
-                return Err(COVERED_WRITE_IS_KEPT.broken(format!(
-                    "{} covers this write: {}. But it contains {}{}",
+                return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
+                    "{} has received this write: {}. But it contains {}{}",
                     NodeName(node),
                     self.describe_write_id(*id),
                     self.describe_stamp(key, entry),
@@ -73,7 +74,7 @@ impl WriteLog {
                     && write.deadline == entry.deadline()
             });
             if !is_as_written || !observed.newest_received.contains_key(&key) {
-                return Err(COVERED_WRITE_IS_KEPT.broken(format!(
+                return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
                     "{} contains {entry:?}, but the write was {}{}",
                     NodeName(node),
                     self.describe_write_id(entry.write_id()),
@@ -90,15 +91,15 @@ impl WriteLog {
         &self,
         node: u8,
         dropped: &[(QualifiedKey, Stamp)],
-        conditions: &Conditions<'_>,
+        member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
         // A removed node may use an old member list, so it is exempt.
-        if !conditions.is_member(node) {
+        if !member_nodes.contains(&node) {
             return Ok(());
         }
 
         // A member that has not received the delete could bring the old value back.
-        for other in conditions.listed_nodes {
+        for other in member_nodes {
             let replica = &self.observed[usize::from(*other)];
             let is_missing = |(key, stamp): &&(QualifiedKey, Stamp)| {
                 !replica.has_received_write_or_newer(key, *stamp)
@@ -106,7 +107,7 @@ impl WriteLog {
             if replica.has_joined
                 && let Some((key, stamp)) = dropped.iter().find(is_missing)
             {
-                return Err(DELETES_ARE_KNOWN.broken(format!(
+                return Err(NO_DELETE_IS_MISSED.broken(format!(
                     "{} has dropped a tombstone that {} does not know: {}. The newest write of the key \
                      there: {}{}",
                     NodeName(node),
@@ -124,20 +125,21 @@ impl WriteLog {
     pub(super) fn check_newly_joined(
         &self,
         node: u8,
-        conditions: &Conditions<'_>,
+        member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
         // A removed node may use an old member list, so it is exempt.
-        if !conditions.is_member(node) {
+        if !member_nodes.contains(&node) {
             return Ok(());
         }
 
-        // A missed delete would be permanent, because the other members will drop its tombstone.
+        // The new replica must have every write that had reached all members, or a newer one. This
+        // matters most for deletes: the members may drop those tombstones at any time.
         let observed = &self.observed[usize::from(node)];
-        let mut required = self.required_to_join.iter();
+        let mut required = self.min_stamps_to_join.iter();
         let missing =
             required.find(|(key, stamp)| !observed.has_received_write_or_newer(key, **stamp));
         let Some((key, stamp)) = missing else { return Ok(()) };
-        Err(DELETES_ARE_KNOWN.broken(format!(
+        Err(NO_DELETE_IS_MISSED.broken(format!(
             "{} has joined without a write that all others knew: {}. The newest write of the key there: \
              {}{}",
             NodeName(node),
@@ -159,17 +161,19 @@ impl WriteLog {
             return Ok(());
         }
 
-        // The replica drops tombstones based on this belief, so an error could revive deleted
-        // values.
-        let assumed_on_all = replica.known_to_all();
+        // The replica assumes that certain writes have reached all members, and drops their
+        // tombstones. If the assumption is wrong, deleted values can come back.
+        let writes_assumed_on_all = replica.known_to_all();
         for other in member_nodes.iter().filter(|other| **other != node) {
             let observed = &self.observed[usize::from(*other)];
-            if observed.has_joined && !assumed_on_all.is_subset(&observed.received_writes) {
-                return Err(ASSUMED_COVERAGE_IS_RIGHT.broken(format!(
+            if observed.has_joined && !writes_assumed_on_all.is_subset(&observed.received_writes) {
+                return Err(ASSUMED_REPLICATION_IS_RIGHT.broken(format!(
                     "{} assumes that {} knows these writes, but it does not: {}",
                     NodeName(node),
                     NodeName(*other),
-                    self.describe_writes(&assumed_on_all.difference(&observed.received_writes))
+                    self.describe_writes(
+                        &writes_assumed_on_all.difference(&observed.received_writes)
+                    )
                 )));
             }
         }
@@ -182,18 +186,19 @@ impl WriteLog {
         &self,
         node: u8,
         replica: &Replica,
-        conditions: &Conditions<'_>,
+        member_nodes: &BTreeSet<u8>,
+        now: UnixMillis,
     ) -> Result<(), Violation> {
         // A removed node receives no more writes, so it may return old values.
-        if !conditions.is_member(node) {
+        if !member_nodes.contains(&node) {
             return Ok(());
         }
 
-        for (key, (min_stamp, min_write_id)) in &self.oldest_allowed {
-            let entry = replica.map().get(key, conditions.wall);
+        for (key, (min_stamp, min_write_id)) in &self.oldest_readable_writes {
+            let entry = replica.map().get(key, now);
             let stamp = entry.map(|entry| entry.stamp());
             if stamp.is_some_and(|stamp| stamp < *min_stamp) {
-                return Err(NOTHING_COMES_BACK.broken(format!(
+                return Err(OLD_VALUES_NEVER_RETURN.broken(format!(
                     "{} returns an old value: {}. All replicas had already known a newer write: {}{}",
                     NodeName(node),
                     self.describe_stamp(key, stamp),
@@ -212,11 +217,11 @@ impl WriteLog {
     pub(super) fn check_equal_values(
         &self,
         node: u8,
-        conditions: &Conditions<'_>,
+        member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
         // Two replicas that have received the same writes must have the same values.
         let this = &self.observed[usize::from(node)];
-        for other_node in conditions.listed_nodes.iter().filter(|other| **other != node) {
+        for other_node in member_nodes.iter().filter(|other| **other != node) {
             let other = &self.observed[usize::from(*other_node)];
             let has_same_writes = other.has_joined && other.received_writes == this.received_writes;
             if !has_same_writes || other.non_expiring_values == this.non_expiring_values {
@@ -224,12 +229,14 @@ impl WriteLog {
             }
 
             // Show the history of one key whose values differ.
-            let mut values = this.non_expiring_values.iter();
-            let only_in_this = values.find(|value| !other.non_expiring_values.contains(value));
-            let difference = only_in_this.or(other.non_expiring_values.first());
+            let these_values = &this.non_expiring_values;
+            let other_values = &other.non_expiring_values;
+            let is_on_both = |value| these_values.contains(value) && other_values.contains(value);
+            let difference =
+                these_values.iter().chain(other_values).find(|value| !is_on_both(*value));
             let history =
                 difference.map_or(String::new(), |(key, _)| self.describe_key_history(key));
-            return Err(EQUAL_COVERAGE.broken(format!(
+            return Err(SAME_WRITES_SAME_VALUES.broken(format!(
                 "{} and {} know the same writes, but contain different values{history}",
                 NodeName(node),
                 NodeName(*other_node)

@@ -1,10 +1,11 @@
 //! Checks at the end of a run: the replicas have converged and lost no surviving write.
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Replica, Stamp, WriteId};
+use plimsoll::crdt::{Replica, WriteId};
+use plimsoll::kv::QualifiedKey;
 
-use super::promises::{COLLECTED_AFTER_HEALING, REPLICAS_CONVERGE, SERVES_AFTER_HEALING};
-use super::{WriteLog, WriteState};
+use super::promises::{REPLICAS_CONVERGE, SERVES_AFTER_HEALING, TOMBSTONES_DROPPED_AFTER_HEALING};
+use super::{Write, WriteLog, WriteState};
 use crate::invariants::Violation;
 use crate::names::{NodeName, member_names};
 
@@ -47,29 +48,30 @@ impl WriteLog {
         converged: &Replica,
         members: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        let received_writes = converged.received_writes();
-        for (key, writes) in &self.writes_by_key {
-            let newest_first = || writes.values().rev();
-            let newest_received = newest_first().find(|id| received_writes.contains(**id));
-            let newest_surviving = newest_first().find(|id| self.must_survive(id, members));
-            let received_stamp = newest_received.map(|id| self.writes[id].stamp);
-            let surviving_stamp = newest_surviving.map(|id| self.writes[id].stamp);
+        for key in self.writes_by_key.keys() {
+            // The replicas must contain the newest write that they have received. By the end of a
+            // run, a delete or a value with a deadline has left no entry.
+            let newest_received =
+                self.find_newest_write(key, |id| converged.received_writes().contains(*id));
+            let expected_stamp =
+                newest_received.filter(|write| write.is_permanent_value()).map(|write| write.stamp);
+            let actual_stamp = converged.map().entry(key).map(|entry| entry.stamp());
+            let has_wrong_entry = actual_stamp != expected_stamp;
 
-            // The entry must be the newest received write, unless that is a delete or has expired.
-            let expected_stamp = newest_received.and_then(|id| self.final_entry_stamp(*id));
-            let entry_stamp = converged.map().entry(key).map(|entry| entry.stamp());
-
-            // The replicas must have received each write that must survive, or a newer write.
-            let has_lost_write = surviving_stamp.is_some_and(|surviving| {
-                received_stamp.is_none_or(|received| received < surviving)
+            // A write has survived the faults if its node is still a member and has not lost it.
+            // No such write may be newer than all writes that the replicas have received.
+            let newest_survivor = self.find_newest_write(key, |id| self.has_survived(id, members));
+            let has_lost_write = newest_survivor.is_some_and(|survivor| {
+                newest_received.is_none_or(|received| received.stamp < survivor.stamp)
             });
-            if entry_stamp != expected_stamp || has_lost_write {
+
+            if has_wrong_entry || has_lost_write {
                 return Err(REPLICAS_CONVERGE.broken(format!(
                     "all replicas contain {}. The newest write that they know: {}. The newest write that \
                      survived: {}{}",
-                    self.describe_stamp(key, entry_stamp),
-                    self.describe_stamp(key, received_stamp),
-                    self.describe_stamp(key, surviving_stamp),
+                    self.describe_stamp(key, actual_stamp),
+                    self.describe_stamp(key, newest_received.map(|write| write.stamp)),
+                    self.describe_stamp(key, newest_survivor.map(|write| write.stamp)),
                     self.describe_key_history(key)
                 )));
             }
@@ -77,18 +79,20 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Returns the timestamp of the entry that a write leaves at the end of a run, or None if it
-    /// leaves no entry.
-    fn final_entry_stamp(&self, id: WriteId) -> Option<Stamp> {
-        // By the end of a run, all deadlines have passed and all tombstones are dropped.
-        let write = &self.writes[&id];
-        let leaves_entry = write.value.is_some() && write.deadline.is_none();
-        leaves_entry.then_some(write.stamp)
+    /// Returns the newest write of a key among those whose id matches a predicate.
+    fn find_newest_write(
+        &self,
+        key: &QualifiedKey,
+        predicate: impl Fn(&WriteId) -> bool,
+    ) -> Option<&Write> {
+        let mut newest_first = self.writes_by_key.get(key)?.values().rev();
+        let id = newest_first.find(|id| predicate(id))?;
+        Some(&self.writes[id])
     }
 
     /// Returns true if a write is still stored on the node that accepted it, and that node is a
     /// member.
-    fn must_survive(&self, id: &WriteId, members: &[(u8, &Replica)]) -> bool {
+    fn has_survived(&self, id: &WriteId, members: &[(u8, &Replica)]) -> bool {
         let write = &self.writes[id];
         write.state == WriteState::Stored && members.iter().any(|(node, _)| *node == write.node)
     }
@@ -126,16 +130,25 @@ impl WriteLog {
     }
 }
 
+impl Write {
+    /// Returns true if the write stores a value that never expires.
+    const fn is_permanent_value(&self) -> bool {
+        self.value.is_some() && self.deadline.is_none()
+    }
+}
+
 /// Checks that a replica has dropped all tombstones, and that nothing would keep it from dropping
 /// more.
 fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation> {
+    // A replica may drop tombstones once it is whole (has fetched the missing entries from all
+    // members), and no member blocks it by possibly lacking a delete.
     let status = replica.status();
     let blocking_members = &status.blocking;
     let has_fetched_from_all_members = status.is_whole;
     if status.tombstones == 0 && blocking_members.is_empty() && has_fetched_from_all_members {
         return Ok(());
     }
-    Err(COLLECTED_AFTER_HEALING.broken(format!(
+    Err(TOMBSTONES_DROPPED_AFTER_HEALING.broken(format!(
         "{} has {} tombstones and cannot drop tombstones because of these members: {}. \
          It has{} fetched missing data from every other member",
         NodeName(node),

@@ -20,14 +20,12 @@ impl WriteLog {
         value: Option<&Encoded>,
         (stamp, deadline): (Stamp, Option<UnixMillis>),
     ) -> Result<(), Violation> {
-        // Look up the recorded write by the acknowledged timestamp.
-        let id = self.find_write_id(key, stamp);
-        let write = id.and_then(|id| self.writes.get(&id));
-
-        // The acknowledged write must be the one that the client has requested.
-        let is_as_requested =
-            |write: &&Write| write.value.as_ref() == value && write.deadline == deadline;
-        let (Some(id), Some(write)) = (id, write.filter(is_as_requested)) else {
+        // The acknowledged timestamp must belong to the write that the client has requested.
+        let is_as_requested = |id: &WriteId| {
+            let write = &self.writes[id];
+            write.value.as_ref() == value && write.deadline == deadline
+        };
+        let Some(id) = self.find_write_id(key, stamp).filter(is_as_requested) else {
             return Err(ACKNOWLEDGED_IS_KEPT.broken(format!(
                 "the acknowledgement of a write to {key:?} names another write: {}{}",
                 self.describe_stamp(key, Some(stamp)),
@@ -35,11 +33,13 @@ impl WriteLog {
             )));
         };
 
-        // The replica must still have the write, unless it has lost its data in the meantime.
-        if write.state == WriteState::Lost {
+        // A replica that has lost its data since the write is exempt.
+        let Write { node, state, .. } = self.writes[&id];
+        if state == WriteState::Lost {
             return Ok(());
         }
-        let node = write.node;
+
+        // Record the acknowledgement, which also checks that the replica still has the write.
         self.acknowledge(node, id)
     }
 
@@ -69,15 +69,16 @@ impl WriteLog {
 
     /// Returns how often a replica has merged a write from another node, summed over all replicas.
     pub fn count_merged(&self) -> usize {
-        let mut count = 0;
+        // A replica merges each write that it receives from another node.
+        let mut merged_count = 0;
         for (node, replica) in self.observed.iter().enumerate() {
             for (id, write) in &self.writes {
                 let is_from_other_node = usize::from(write.node) != node;
                 if is_from_other_node && replica.has_received(*id) {
-                    count += 1;
+                    merged_count += 1;
                 }
             }
         }
-        count
+        merged_count
     }
 }

@@ -2,31 +2,31 @@
 
 use crate::invariants::Promise;
 
-pub(in crate::invariants) const STAMPS_GROW: Promise = Promise {
+pub(in crate::invariants) const WRITES_ARE_UNIQUE_AND_ORDERED: Promise = Promise {
     name: "stamps grow",
     sentence: "each write gets a unique timestamp, greater than those of all writes that its \
                replica knows and of all earlier writes of its member; this also holds after a \
                restart, unless the disk was lost",
 };
-pub(in crate::invariants) const COVERED_WRITE_IS_KEPT: Promise = Promise {
+pub(in crate::invariants) const REPLICA_MATCHES_RECEIVED_WRITES: Promise = Promise {
     name: "covered write is kept",
     sentence: "a joined replica contains the newest write that it knows of each key, unless it has \
                dropped that write as a tombstone; until a replica loses its data, it never forgets \
                that it has received a write",
 };
-pub(in crate::invariants) const NOTHING_COMES_BACK: Promise = Promise {
+pub(in crate::invariants) const OLD_VALUES_NEVER_RETURN: Promise = Promise {
     name: "nothing comes back",
     sentence: "once the replicas of all members know a write, or one has dropped it as a \
                tombstone, no joined replica returns an older value of the key, until all of them \
                have lost the write",
 };
-pub(in crate::invariants) const DELETES_ARE_KNOWN: Promise = Promise {
+pub(in crate::invariants) const NO_DELETE_IS_MISSED: Promise = Promise {
     name: "deletes are known",
     sentence: "a replica drops a tombstone only after every joined replica of a member knows it or \
                a newer write of the key; a replica that joins later must know it too, if another \
                replica was joined throughout",
 };
-pub(in crate::invariants) const ASSUMED_COVERAGE_IS_RIGHT: Promise = Promise {
+pub(in crate::invariants) const ASSUMED_REPLICATION_IS_RIGHT: Promise = Promise {
     name: "assumed coverage is right",
     sentence: "if a member's replica assumes that all others know a write, every joined replica of \
                a member does know it",
@@ -40,7 +40,7 @@ pub(in crate::invariants) const NOTHING_FROM_THE_FUTURE: Promise = Promise {
     sentence: "a replica does not accept a write whose timestamp is ahead of its clock by more \
                than the clock bound",
 };
-pub(in crate::invariants) const EQUAL_COVERAGE: Promise = Promise {
+pub(in crate::invariants) const SAME_WRITES_SAME_VALUES: Promise = Promise {
     name: "equal coverage",
     sentence: "joined replicas that know the same writes contain the same values, apart from those \
                with a deadline",
@@ -88,7 +88,7 @@ pub(crate) const SEEN_AFTER_HEALING: Promise = Promise {
     sentence: "every member sees every other one as alive within a time limit after all faults are \
                repaired",
 };
-pub(in crate::invariants) const COLLECTED_AFTER_HEALING: Promise = Promise {
+pub(in crate::invariants) const TOMBSTONES_DROPPED_AFTER_HEALING: Promise = Promise {
     name: "collected after healing",
     sentence: "after all faults are repaired, the replicas drop all tombstones",
 };

@@ -91,6 +91,7 @@ impl WriteLog {
         result: Option<&VisibleValue>,
         clocks: ClockReadings,
     ) -> Result<bool, Violation> {
+        // For the coverage report, a passed check returns whether expiry has hidden the value.
         let observed = &self.observed[usize::from(node)];
         let newest = observed.newest_received.get(key).map(|(_, id)| &self.writes[id]);
         let has_expired = newest.is_some_and(|write| self.has_expired(write, replica, clocks));
@@ -104,9 +105,8 @@ impl WriteLog {
             None => has_expired || newest.is_none_or(|write| write.value.is_none()),
         };
         if is_correct {
-            // The caller counts the reads that found no value because it had expired.
-            let is_missing_because_expired = result.is_none() && has_expired;
-            return Ok(is_missing_because_expired);
+            let is_hidden_by_expiry = result.is_none() && has_expired;
+            return Ok(is_hidden_by_expiry);
         }
         Err(READS_THE_NEWEST.broken(format!(
             "{} returns {} when its clock shows {:?}. The newest write that it knows: {}{}",
@@ -124,6 +124,8 @@ impl WriteLog {
         if is_delete {
             return false;
         }
+
+        // Clocks may jump back, so compare with the latest time that the node's clock has shown.
         if write.deadline.is_some_and(|deadline| deadline <= clocks.latest_on_node) {
             return true;
         }
@@ -131,6 +133,7 @@ impl WriteLog {
         // A node with a faster clock may have turned the value into a tombstone on all replicas.
         let entry = replica.map().entry(&write.key);
         let is_removed = entry.is_none_or(|entry| entry.value().is_none());
-        is_removed && self.is_tombstone(write, clocks.latest_on_any_node)
+        let fastest_clock_time = clocks.latest_on_any_node;
+        is_removed && self.is_delete_or_long_expired(write, fastest_clock_time)
     }
 }

@@ -8,7 +8,7 @@ use crate::names::{MemberName, NodeName};
 use crate::trace::Seconds;
 
 /// Maximum number of writes that a failure report lists for one key or one replica.
-const WRITES_MAX: usize = 6;
+const LISTED_WRITES_MAX: usize = 6;
 
 impl WriteLog {
     /// Describes a write, for example `volatile/k3 = 17, written by n1 at 12.345678 s (step 3456)`.
@@ -32,7 +32,7 @@ impl WriteLog {
         }
     }
 
-    /// Describes up to [`WRITES_MAX`] writes of a set, followed by the number of omitted writes.
+    /// Describes up to [`LISTED_WRITES_MAX`] writes of a set, and counts the omitted writes.
     pub(super) fn describe_writes(&self, writes: &WriteIdSet) -> String {
         // The set stores write ids as ranges of counters per author.
         let mut texts = Vec::new();
@@ -41,8 +41,8 @@ impl WriteLog {
             texts.extend(ids.map(|id| self.describe_write_id(id)));
         }
 
-        let omitted = texts.len().saturating_sub(WRITES_MAX);
-        texts.truncate(WRITES_MAX);
+        let omitted = texts.len().saturating_sub(LISTED_WRITES_MAX);
+        texts.truncate(LISTED_WRITES_MAX);
         if omitted > 0 {
             texts.push(format!("{omitted} more"));
         }
@@ -53,12 +53,14 @@ impl WriteLog {
     pub(super) fn describe_key_history(&self, key: &QualifiedKey) -> String {
         let Some(writes) = self.writes_by_key.get(key) else { return String::new() };
         let mut text = format!("\nwrites of {key:?} by timestamp, oldest first:");
-        let skipped = writes.len().saturating_sub(WRITES_MAX);
+
+        // List only the newest writes, each with the nodes that have received it.
+        let skipped = writes.len().saturating_sub(LISTED_WRITES_MAX);
         for id in writes.values().skip(skipped) {
             let mut nodes = Vec::new();
-            for (node, replica) in (0..).zip(&self.observed) {
+            for (node_index, replica) in (0_u8..).zip(&self.observed) {
                 if replica.has_received(*id) {
-                    nodes.push(NodeName(node).to_string());
+                    nodes.push(NodeName(node_index).to_string());
                 }
             }
             let nodes = if nodes.is_empty() { "no replica".to_owned() } else { nodes.join(", ") };
@@ -82,7 +84,7 @@ impl Write {
             text += &format!(", deadline {deadline:?}");
         }
         if *state == WriteState::Lost {
-            text += ", which has lost it since";
+            text += ", later lost by that node";
         }
         text
     }
