@@ -234,7 +234,7 @@ impl Cell {
                 Impossible("needs 8,192 newer revisions or another epoch")
             }
 
-            // The simulated clients call the Raft engine directly, bypassing the API layer above it.
+            // The simulated clients call the Raft engine directly, without the API layer above it.
             Kind::Invalid => Impossible("arguments are checked above the engine"),
             Kind::PermissionDenied => Impossible("permissions are checked above the engine"),
             Kind::RateLimited => Impossible("needs thousands of concurrent operations"),
