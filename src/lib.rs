@@ -121,7 +121,6 @@ cfg_if::cfg_if! {
 pub use config::Config;
 #[cfg(feature = "store")]
 pub use engine::Plimsoll;
-#[doc(hidden)]
 pub use old_names::modules::*;
 
 /// The Rust examples of the page run as documentation tests.

@@ -6,6 +6,8 @@
 //! The state machine depends on some of these constants, so all nodes of a cluster must have the same.
 //! Limits that a configuration sets, such as `max_size`, apply before a command enters the log.
 
+pub use crate::old_names::limits::*;
+
 /// Maximum length of a key, in bytes of UTF-8.
 pub const KEY_BYTES_MAX: usize = 1_024;
 
@@ -175,7 +177,7 @@ pub const SANDBOX_DATE_FORMAT_BYTES_MAX: usize = 256;
 pub const RAFT_REQUESTS_MAX: usize = if IS_SIMULATION { 256 } else { 4_096 };
 
 /// Maximum number of simultaneous disk writes of a Raft node.
-pub const RAFT_PERSISTS_MAX: usize = 8;
+pub const RAFT_UNSYNCED_WRITES_MAX: usize = 8;
 
 /// Maximum size of the log entries in one Raft message, in bytes. A larger entry is sent alone.
 pub const RAFT_MESSAGE_BYTES_MAX: u64 = if IS_SIMULATION { 8 << 10 } else { 1 << 20 };
@@ -235,7 +237,7 @@ pub const CRDT_TOMBSTONES_DEFAULT: usize = 1_000_000;
 pub const CRDT_CHUNK_BYTES: usize = 256 << 10;
 
 /// Maximum number of hash trie paths that two replicas compare in one message.
-pub const CRDT_PATHS_MAX: usize = 256;
+pub const CRDT_TRIE_NODES_PER_MESSAGE_MAX: usize = 256;
 
 /// Maximum number of changed keys in a replica's send queue. Further changes reach the other
 /// replicas with the next sync.
@@ -243,13 +245,13 @@ pub const CRDT_QUEUE_KEYS_MAX: usize = 100_000;
 
 /// Maximum number of ids of overwritten writes that a replica sends along with a key's newest
 /// write. The next sync sends the rest.
-pub const CRDT_SUPERSEDED_MAX: usize = 1_024;
+pub const CRDT_QUEUED_IDS_PER_KEY_MAX: usize = 1_024;
 
 /// Maximum number of writes with a future timestamp that a replica remembers for a later retry.
 pub const CRDT_REFUSED_MAX: usize = 10_000;
 
 /// Maximum number of log records that a durable replica writes to disk at the same time.
-pub const CRDT_RECORDS_MAX: usize = 8;
+pub const CRDT_PENDING_RECORDS_MAX: usize = 8;
 
 /// Maximum size of a membership packet, in bytes.
 pub const GOSSIP_PACKET_BYTES_MAX: usize = 8 << 10;
@@ -258,7 +260,7 @@ pub const GOSSIP_PACKET_BYTES_MAX: usize = 8 << 10;
 pub const GOSSIP_ADDRESS_BYTES_MAX: usize = 512;
 
 /// Maximum size of the metadata that a node publishes by gossip, in bytes.
-pub const GOSSIP_ABOUT_BYTES_MAX: usize = 1_024;
+pub const GOSSIP_METADATA_BYTES_MAX: usize = 1_024;
 
 /// Maximum number of peers that a node tracks in the gossip protocol.
 pub const GOSSIP_PEERS_MAX: usize = 4_096;
@@ -271,7 +273,7 @@ pub const GOSSIP_PUSHED_BYTES_MAX: usize = 8 << 10;
 /// Maximum total size of a node's rumors (recent writes that it still gossips), in bytes.
 ///
 /// Further writes reach the other nodes with the next sync.
-pub const GOSSIP_RUMOR_BYTES_MAX: usize = 8 << 20;
+pub const GOSSIP_CACHE_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum size of a frame on a connection, in bytes.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;

@@ -19,7 +19,6 @@ use crate::faults::Fault;
 use crate::names::{NodeName, parse_node};
 use crate::rng::{Rng, mix};
 use crate::scenario::Plan;
-use Subject::{Joint as MembershipChange, Slot as TimeSlot};
 
 /// First line of a schedule file. The number is the version of the file format.
 const FILE_HEADER: &str = "plimsoll schedule 1";
@@ -81,8 +80,8 @@ impl Subject {
             Self::Operation { client, n } => (2, client, 0, n),
             Self::File { node, n } => (3, node, 0, n),
             Self::Start { node, n } => (4, node, 0, n),
-            TimeSlot { n } => (5, 0, 0, n),
-            MembershipChange { n } => (6, 0, 0, n),
+            Subject::Slot { n } => (5, 0, 0, n),
+            Subject::Joint { n } => (6, 0, 0, n),
         };
         (tag as u64) << 56 | (node_or_client as u64) << 48 | (receiver as u64) << 40 | n as u64
     }
@@ -98,8 +97,8 @@ impl fmt::Display for Subject {
             Self::Operation { client, n } => write!(f, "operation {client} {n}"),
             Self::File { node, n } => write!(f, "file {} {n}", NodeName(*node)),
             Self::Start { node, n } => write!(f, "start {} {n}", NodeName(*node)),
-            TimeSlot { n } => write!(f, "slot {n}"),
-            MembershipChange { n } => write!(f, "joint {n}"),
+            Subject::Slot { n } => write!(f, "slot {n}"),
+            Subject::Joint { n } => write!(f, "joint {n}"),
         }
     }
 }
@@ -125,8 +124,8 @@ impl FromStr for Subject {
             }
             ["file", node] => Ok(Self::File { node: node_index(node)?, n }),
             ["start", node] => Ok(Self::Start { node: node_index(node)?, n }),
-            ["slot"] => Ok(TimeSlot { n }),
-            ["joint"] => Ok(MembershipChange { n }),
+            ["slot"] => Ok(Subject::Slot { n }),
+            ["joint"] => Ok(Subject::Joint { n }),
             _ => Err(invalid()),
         }
     }
@@ -295,7 +294,7 @@ mod tests {
     use crate::scenario::Scenario;
 
     /// Time slot in which a node of the sample schedule crashes.
-    const CRASH_TIME_SLOT: Subject = TimeSlot { n: 30 };
+    const CRASH_TIME_SLOT: Subject = Subject::Slot { n: 30 };
 
     /// Returns a schedule with five arbitrary faults.
     fn sample_schedule() -> Schedule {
@@ -344,7 +343,7 @@ mod tests {
     fn recorded_fault_is_replayed_and_unused_ones_are_counted() {
         let schedule = sample_schedule();
         let recorded_crash = schedule.faults()[&CRASH_TIME_SLOT];
-        let slot_without_fault = TimeSlot { n: 31 };
+        let slot_without_fault = Subject::Slot { n: 31 };
         let mut choices = Choices::replay(&schedule);
         let never_draw = |_: &mut Rng| panic!("a replay draws no faults");
 
@@ -364,8 +363,8 @@ mod tests {
     fn random_choices_do_not_depend_on_their_order() {
         const SEED: u64 = 5;
         const FAULT_SEED: u64 = 6;
-        let first_slot = TimeSlot { n: 1 };
-        let second_slot = TimeSlot { n: 2 };
+        let first_slot = Subject::Slot { n: 1 };
+        let second_slot = Subject::Slot { n: 2 };
         let draw_pause = |rng: &mut Rng| {
             let random_ms = rng.between(1, 1_000_000);
             Some(Fault::new(FaultKind::Pause).lasting(random_ms))

@@ -1,10 +1,10 @@
 //! Counts the faults, situations and operations that occurred in a set of runs.
 //!
 //! A simulator cannot find bugs in situations that it never produces. It therefore counts every fault,
-//! every [`Situation`] and every combination of operation and outcome ([`OperationOutcome`]).
+//! every [`Situation`] and every combination of operation and outcome ([`Cell`]).
 //! A count of zero after many seeds is an error of the simulator.
 
-use crate::client::table::{CELLS, Cell as OperationOutcome};
+use crate::client::table::{CELLS, Cell};
 use crate::faults::FaultKind;
 pub use crate::old_names::Mark;
 
@@ -169,7 +169,7 @@ impl Coverage {
     }
 
     /// Counts one client operation with its outcome.
-    pub fn count_operation(&mut self, operation: OperationOutcome) {
+    pub fn count_operation(&mut self, operation: Cell) {
         self.operations[operation.counter_index()] += 1;
     }
 
@@ -191,7 +191,7 @@ impl Coverage {
         self.situations[situation as usize]
     }
 
-    fn operation_count(&self, operation: OperationOutcome) -> u64 {
+    fn operation_count(&self, operation: Cell) -> u64 {
         self.operations[operation.counter_index()]
     }
 
@@ -240,7 +240,7 @@ impl Coverage {
                 missing.push(format!("mark: {}", situation.as_str()));
             }
         }
-        for operation in OperationOutcome::all() {
+        for operation in Cell::all() {
             let is_possible = why_impossible(operation).is_none();
             if expects_operations && is_possible && self.operation_count(operation) == 0 {
                 missing.push(format!("operation {operation}"));
@@ -282,7 +282,7 @@ impl Coverage {
             text += &format!("  {:>9}  {}\n", self.situation_count(*situation), situation.as_str());
         }
         text += "operations\n";
-        for operation in OperationOutcome::all() {
+        for operation in Cell::all() {
             let count = self.operation_count(operation);
             text += &match why_impossible(operation) {
                 None => format!("  {count:>9}  {operation}\n"),
@@ -295,8 +295,8 @@ impl Coverage {
 }
 
 /// Returns the reason why a simulated operation cannot have this outcome, or None if it can.
-fn why_impossible(operation: OperationOutcome) -> Option<&'static str> {
-    operation.excluded()
+fn why_impossible(operation: Cell) -> Option<&'static str> {
+    operation.why_impossible()
 }
 
 fn add_counts(sums: &mut [u64], counts: &[u64]) {

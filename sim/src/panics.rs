@@ -61,7 +61,7 @@ fn current_process(panic_location: &str) -> Option<madsim::task::NodeId> {
 
 /// Returns the simulated process that has panicked on this thread.
 #[cfg(madsim)]
-pub(crate) fn process() -> Option<madsim::task::NodeId> {
+pub(crate) fn last_panicked_process() -> Option<madsim::task::NodeId> {
     LAST_PANIC.with_borrow(|site| site.process)
 }
 

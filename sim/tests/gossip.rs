@@ -241,3 +241,19 @@ fn documented_gossip_costs_match_the_measured_ones() {
     }
     assert_eq!(found, 4);
 }
+
+#[test]
+fn waiting_times_out_when_all_nodes_are_stopped() {
+    let mut swarm = joined(2, 1);
+    swarm.stop(1);
+    swarm.stop(2);
+    let deadline_ms = swarm.now_ms() + 5_000;
+    let mut checks = 0;
+    let is_never_done = |_: &Swarm| {
+        checks += 1;
+        assert!(checks < 100_000, "simulated time stands still");
+        false
+    };
+    assert!(!swarm.run_until(5_000, is_never_done));
+    assert_eq!(swarm.now_ms(), deadline_ms);
+}

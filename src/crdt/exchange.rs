@@ -34,7 +34,7 @@ use super::trie_comparison::TrieComparison;
 use super::write_id_set::WriteIdSet;
 use crate::hlc::HybridTime;
 use crate::kv::QualifiedKey;
-use crate::limits::CRDT_PATHS_MAX as TRIE_NODES_PER_MESSAGE_MAX;
+use crate::limits::CRDT_TRIE_NODES_PER_MESSAGE_MAX;
 
 /// Progress of a replica that copies its missing entries from another replica, the *server*.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -106,7 +106,7 @@ impl Exchange {
             Phase::CompareKeys(comparison) => {
                 // Send hashes of the local Merkle trie. The server returns the nodes that differ.
                 let node_hashes =
-                    comparison.next_nodes(state.map.trie(), TRIE_NODES_PER_MESSAGE_MAX);
+                    comparison.next_nodes(state.map.trie(), CRDT_TRIE_NODES_PER_MESSAGE_MAX);
                 ExchangeQuery::Nodes(node_hashes)
             }
             Phase::CopyWritesSinceStart => {
@@ -248,7 +248,7 @@ impl Exchange {
             return NextStep::SendNextRequest;
         };
         let differing_leaves =
-            comparison.handle_nodes(own_trie, TRIE_NODES_PER_MESSAGE_MAX, server_nodes);
+            comparison.handle_nodes(own_trie, CRDT_TRIE_NODES_PER_MESSAGE_MAX, server_nodes);
         let is_comparison_over = comparison.is_over();
 
         for (path, server_keys) in differing_leaves {
@@ -341,7 +341,8 @@ pub(super) fn respond(
 /// Returns the nodes of the hash trie whose hashes differ from the requester's hashes.
 fn differing_nodes(trie: &Trie, requester_hashes: Vec<(TriePath, u128)>) -> ExchangeData {
     let mut differing = Vec::new();
-    for (path, requester_hash) in requester_hashes.into_iter().take(TRIE_NODES_PER_MESSAGE_MAX) {
+    for (path, requester_hash) in requester_hashes.into_iter().take(CRDT_TRIE_NODES_PER_MESSAGE_MAX)
+    {
         if let Some(node) = trie.node_if_different(path, requester_hash) {
             differing.push((path, node));
         }

@@ -11,7 +11,7 @@ use imbl::Vector;
 
 use super::rule::MemberList;
 use super::saved_state::SavedState;
-use crate::limits::CRDT_RECORDS_MAX as PENDING_RECORDS_MAX;
+use crate::limits::CRDT_PENDING_RECORDS_MAX;
 
 /// Tracks which changes of a durable replica are on disk, and which are still being saved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,7 +47,7 @@ impl Journal {
     /// Returns None if nothing has changed, or if too many records are still being saved.
     pub fn create_record(&mut self, current: SavedState) -> Option<Bytes> {
         // While the disk is busy, let the changes accumulate for a later record.
-        if self.pending.len() >= PENDING_RECORDS_MAX {
+        if self.pending.len() >= CRDT_PENDING_RECORDS_MAX {
             return None;
         }
         // If nothing has changed, no record is needed.

@@ -50,7 +50,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::hlc::HybridTime;
 use crate::kv::QualifiedKey;
 use crate::kv::wire::decode_key;
-use crate::limits::CRDT_PATHS_MAX;
+use crate::limits::CRDT_TRIE_NODES_PER_MESSAGE_MAX;
 
 type DecodeResult<T> = Result<T, DecodeError>;
 
@@ -442,7 +442,7 @@ fn decode_trie_nodes<T>(
     decode_node: impl Fn(&mut Reader) -> DecodeResult<T>,
 ) -> DecodeResult<Vec<(TriePath, T)>> {
     let count = reader.count(NODE_BYTES_MIN, "the number of nodes")?;
-    if count > CRDT_PATHS_MAX {
+    if count > CRDT_TRIE_NODES_PER_MESSAGE_MAX {
         return Err(reader.expected("the number of nodes"));
     }
     decode_list(reader, count, |reader| Ok((TriePath::decode(reader)?, decode_node(reader)?)))

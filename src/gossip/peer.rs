@@ -18,7 +18,7 @@ use foca::{Codec, Header, Member, Message, State};
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::crdt::MemberId;
-use crate::limits::{GOSSIP_ABOUT_BYTES_MAX, GOSSIP_ADDRESS_BYTES_MAX};
+use crate::limits::{GOSSIP_ADDRESS_BYTES_MAX, GOSSIP_METADATA_BYTES_MAX};
 
 /// Placeholder for the receiver's id, used when the sender knows only the receiver's address.
 const UNKNOWN_ID: MemberId = MemberId(0);
@@ -69,7 +69,7 @@ impl Peer {
     pub fn new(id: MemberId, start_number: u64, address: &str, metadata: Bytes) -> Self {
         assert_ne!(id, UNKNOWN_ID, "a node has an id greater than 0");
         assert!(address.len() <= GOSSIP_ADDRESS_BYTES_MAX, "the address is within its limit");
-        assert!(metadata.len() <= GOSSIP_ABOUT_BYTES_MAX, "the metadata is within its limit");
+        assert!(metadata.len() <= GOSSIP_METADATA_BYTES_MAX, "the metadata is within its limit");
         Self { id, start: start_number, renewal: 0, address: address.into(), about: metadata }
     }
 
@@ -94,7 +94,7 @@ impl Peer {
 
         let address = reader.bytes("an address")?;
         let metadata = reader.bytes("the metadata of a node")?;
-        if address.len() > GOSSIP_ADDRESS_BYTES_MAX || metadata.len() > GOSSIP_ABOUT_BYTES_MAX {
+        if address.len() > GOSSIP_ADDRESS_BYTES_MAX || metadata.len() > GOSSIP_METADATA_BYTES_MAX {
             return Err(reader.expected("a peer within the limits"));
         }
         let address = std::str::from_utf8(&address).map_err(|_| reader.expected("an address"))?;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::FANOUT;
 use crate::crdt::{PushedWrite, WriteId, WriteIdSet};
-use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_RUMOR_BYTES_MAX as CACHE_BYTES_MAX};
+use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_CACHE_BYTES_MAX};
 
 /// Number of gossip rounds that a write stays cached after its last announcement, for late
 /// requests.
@@ -38,7 +38,7 @@ impl RecentWrites {
         }
 
         // Evict the oldest writes until the cache is within its size limit.
-        while self.total_bytes > CACHE_BYTES_MAX
+        while self.total_bytes > GOSSIP_CACHE_BYTES_MAX
             && let Some(oldest) = self.writes.pop_front()
         {
             self.total_bytes -= approximate_size(&oldest.write);

@@ -17,7 +17,7 @@ use super::namespace_settings::published_settings;
 use super::options::NodeOptions;
 use crate::codec::{Reader, Writer};
 use crate::error::{Error, Result};
-use crate::limits::GOSSIP_ABOUT_BYTES_MAX as METADATA_BYTES_MAX;
+use crate::limits::GOSSIP_METADATA_BYTES_MAX;
 use crate::protocol::{Decoded, read_flag};
 use crate::raft::RaftId;
 
@@ -112,10 +112,10 @@ impl PublishedMetadata {
 
         // The metadata must fit into a gossip message. Only the names have unlimited length.
         let length = metadata.encode().len();
-        if length > METADATA_BYTES_MAX {
+        if length > GOSSIP_METADATA_BYTES_MAX {
             let message = format!(
                 "the names of the node and of its failure domain are too long: {length} bytes of \
-                 metadata, at most {METADATA_BYTES_MAX} are possible"
+                 metadata, at most {GOSSIP_METADATA_BYTES_MAX} are possible"
             );
             return Err(Error::invalid(message).with_detail("field", "cluster.name"));
         }
@@ -179,7 +179,7 @@ mod tests {
             ..NodeOptions::alone("n1", clock.clone())
         };
         let well_below_limit = with_domain_length(128);
-        let too_long = with_domain_length(METADATA_BYTES_MAX);
+        let too_long = with_domain_length(GOSSIP_METADATA_BYTES_MAX);
         assert!(PublishedMetadata::from_options(&well_below_limit).is_ok());
         assert!(PublishedMetadata::from_options(&too_long).is_err());
     }

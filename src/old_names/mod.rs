@@ -18,6 +18,7 @@ pub(crate) mod gossip;
 pub(crate) mod hlc;
 pub(crate) mod kv;
 pub(crate) mod kv_api;
+pub(crate) mod limits;
 #[cfg(feature = "lua")]
 mod lua;
 pub(crate) mod modules;

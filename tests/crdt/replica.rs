@@ -14,7 +14,7 @@ use plimsoll::crdt::{
 use plimsoll::entry::{Key, Ttl};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
-use plimsoll::limits::{CRDT_SUPERSEDED_MAX, VALUE_BYTES_MAX};
+use plimsoll::limits::{CRDT_QUEUED_IDS_PER_KEY_MAX, VALUE_BYTES_MAX};
 use plimsoll::storage::{Batch, MemDisk, SnapshotMeta, Storage, StorageOptions, StoredEntry};
 use plimsoll::value::{Encoded, Value};
 use xxhash_rust::xxh3::xxh3_128;
@@ -156,11 +156,11 @@ fn push_has_the_newest_write_and_names_the_replaced_ones() {
 #[test]
 fn push_names_a_limited_number_of_replaced_writes() {
     let (mut one, mut other) = pair();
-    for number in 0..3 * CRDT_SUPERSEDED_MAX {
+    for number in 0..3 * CRDT_QUEUED_IDS_PER_KEY_MAX {
         one.put(&key("a"), value(number), None, NOW).unwrap();
     }
     let pushes = one.poll_push().unwrap();
-    assert_eq!(pushes[0].superseded.len(), CRDT_SUPERSEDED_MAX - 1);
+    assert_eq!(pushes[0].superseded.len(), CRDT_QUEUED_IDS_PER_KEY_MAX - 1);
     let envelope = one.push(MemberId(2), pushes, NOW);
     other.handle(envelope, NOW);
     assert_eq!(other.map().dump(), one.map().dump());

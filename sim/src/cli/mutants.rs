@@ -47,12 +47,6 @@ pub(crate) fn rebuild_with_bugs_and_rerun(target_dir: &str, extra_cargo_args: &[
     }
 }
 
-#[cfg(madsim)]
-#[deprecated(note = "renamed to `rebuild_with_bugs_and_rerun`")] // TEMPORARY
-pub(crate) fn run_again(target_dir: &str, extra_cargo_args: &[&str]) -> ExitCode {
-    rebuild_with_bugs_and_rerun(target_dir, extra_cargo_args)
-}
-
 /// Prints a table of how many seeds it takes to find each deliberate bug. Fails if a bug is missed.
 pub(super) fn search_for_all_bugs(args: &Args, selected_scenarios: &[Scenario]) -> ExitCode {
     let seeds_max = args.seed_count.unwrap_or(DEFAULT_SEEDS_PER_BUG);

@@ -8,7 +8,7 @@ use clap::Parser;
 
 use super::plot;
 use super::repair::{Repair, ReplicaPair};
-use super::spread::{self, Spread as Propagation};
+use super::spread::{self, Spread};
 
 /// Exit code for a diagram that cannot be written to its file.
 const EXIT_WRITE_FAILED: u8 = 2;
@@ -57,7 +57,7 @@ pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
 }
 
 /// Measures and prints how soon writes reach all nodes, for each cluster size and loss rate.
-fn measure_propagation(args: &Args) -> Vec<Propagation> {
+fn measure_propagation(args: &Args) -> Vec<Spread> {
     // The columns show the time until a write is on half or on all of the nodes. Then follow the bytes
     // per write, and the bytes per second of idle replicas and of the failure detector (SWIM).
     println!("a write on half of the nodes, and on all of them; bytes that each node sent");
@@ -75,8 +75,8 @@ fn measure_propagation(args: &Args) -> Vec<Propagation> {
     measurements
 }
 
-fn print_propagation(measurement: &Propagation) {
-    let Propagation { nodes, loss_percent, bytes_per_write, .. } = measurement;
+fn print_propagation(measurement: &Spread) {
+    let Spread { nodes, loss_percent, bytes_per_write, .. } = measurement;
 
     // Times until a write has reached half of the nodes, and until it has reached all nodes.
     let half_of_nodes_ms = measurement.half_ms();

@@ -6,9 +6,7 @@ use plimsoll::crdt::{Replica, Status};
 use plimsoll::gossip::{Node, ReplicaKind};
 
 use super::{CrdtWorld, REPLICA_KINDS};
-use crate::invariants::{
-    Conditions as MembersAndClocks, NO_ALARM as NO_NODE_REPORTS_ERRORS, ReplicaChanges, Violation,
-};
+use crate::invariants::{MembersAndClocks, NO_INTERNAL_ERRORS, ReplicaChanges, Violation};
 use crate::names::NodeName;
 use crate::rng::mix;
 
@@ -95,7 +93,7 @@ fn check_error_counters(
     if faults == 0 && divergences == 0 && malformed == 0 {
         return Ok(());
     }
-    Err(NO_NODE_REPORTS_ERRORS.broken(format!(
+    Err(NO_INTERNAL_ERRORS.broken(format!(
         "the {} replica of {} reports {faults} faults and {divergences} divergences, and the node \
          {malformed} malformed messages",
         replica_kind.as_str(),

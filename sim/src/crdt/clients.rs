@@ -19,11 +19,11 @@ use super::requests::{self, Change, Operation, ReplicaRequest, SeenStamps};
 use super::{CrdtWorld, PerReplica, REPLICA_KINDS, replica_kind_index};
 use crate::choices::Subject;
 use crate::coverage::Situation;
-use crate::invariants::{CLOCKS_REFUSE as REJECTION_IS_JUSTIFIED, OPERATION_ENDS, Violation};
+use crate::invariants::{OPERATION_ENDS, REJECTION_IS_JUSTIFIED, Violation};
 use crate::names::NodeName;
 use crate::rng::Rng;
 use crate::scenario::Plan;
-use crate::trace::EventKind::Ask as RequestReceived;
+use crate::trace::EventKind;
 use crate::trace::{Payload, Seconds};
 use crate::world::Summary;
 
@@ -84,7 +84,7 @@ impl Clients {
         Self {
             clients: (0..client_count).map(new_client).collect(),
             pending: BTreeMap::new(),
-            keys: requests::keys(plan),
+            keys: requests::keys_by_replica_kind(plan),
             descriptions: BTreeMap::new(),
             operation_count: 0,
             known_outcome_count: 0,
@@ -276,7 +276,7 @@ impl CrdtWorld {
         }
 
         // Add the request to the trace, and its number to the hash that compares two runs.
-        let trace_event = RequestReceived { request: operation.number };
+        let trace_event = EventKind::Ask { request: operation.number };
         let describe = |payload| self.clients.describe_payload(payload);
         self.run.record_with_contents(host_index, trace_event, operation.number, describe);
 

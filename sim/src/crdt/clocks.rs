@@ -18,9 +18,7 @@ use plimsoll::limits::CLOCK_REPORT_MS_MAX;
 
 use super::packet::Packet;
 use super::{CrdtWorld, REPLICA_KINDS};
-use crate::invariants::{
-    CLOCKS_REFUSE as REJECTION_IS_JUSTIFIED, ONE_CLOCK as NO_EARLY_EXPIRY, Violation,
-};
+use crate::invariants::{NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, Violation};
 use crate::names::NodeName;
 use crate::world::WALL_START_MS;
 
@@ -216,7 +214,7 @@ impl CrdtWorld {
         let members = &host.disk.metadata.member_list.members;
         let knows_other_clock = reports.has_recent_report_from_any(members, self.run.now_us);
         if has_advanced && knows_other_clock && expired_until > latest_allowed {
-            return Err(NO_EARLY_EXPIRY.broken(format!(
+            return Err(NO_EARLY_CRDT_EXPIRY.broken(format!(
                 "{} has expired values with deadlines up to {expired_until:?}, but the other clocks \
                  allow at most {latest_allowed:?}",
                 NodeName(host_index)

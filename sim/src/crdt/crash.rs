@@ -9,9 +9,8 @@ use plimsoll::storage::Storage;
 use super::CrdtWorld;
 use super::host::DiskQueue;
 use crate::coverage::Situation;
-use crate::trace::EventKind::Word as MajorNote;
 use crate::trace::{Crash, EventKind};
-use crate::world::end_process as crash_and_maybe_lose_power;
+use crate::world::crash_and_maybe_lose_power;
 
 impl CrdtWorld {
     /// Crashes a node, and starts it again after `down_us` microseconds. Ignores a node that is down.
@@ -62,7 +61,7 @@ impl CrdtWorld {
     fn trace_crash(&mut self, host_index: u8, is_power_lost: bool, unfinished: &DiskQueue) {
         let Some(last_surviving_index) = self.last_log_index_on_disk(host_index) else {
             let text = "ends, and its disk cannot be opened";
-            return self.run.record(Some(host_index), MajorNote(text));
+            return self.run.record(Some(host_index), EventKind::Word(text));
         };
         let disk = &self.hosts[host_index].disk;
         let last_unsynced_index =

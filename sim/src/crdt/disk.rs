@@ -20,7 +20,7 @@ use super::host::{DiskQueue, UnsyncedBatch};
 use super::metadata::ReplicaMetadata;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
-use crate::coverage::Situation::{self, ListTaken as MemberListAdopted};
+use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::Violation;
 use crate::trace::EventKind;
@@ -101,7 +101,7 @@ impl CrdtWorld {
 
         // Test that the node ignores messages that were sent before the member list changed.
         if has_member_list_changed {
-            self.run.coverage.count_situation(MemberListAdopted);
+            self.run.coverage.count_situation(Situation::ListTaken);
             let shared_seed = self.rng_for_member_list(metadata.member_list.epoch).next();
             let host_seed = shared_seed ^ u64::from(host_index);
             self.deliver_held_messages(host_index, host_seed);

@@ -16,7 +16,7 @@ use super::requests::{self, Change, Operation};
 use super::writes::WriteDecision;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::invariants::{
-    NO_ALARM, OPERATION_ENDS, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, Violation,
+    AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING, Violation,
 };
 use crate::names::{MemberName, NodeName};
 use crate::world::HashedEvent;
@@ -118,7 +118,7 @@ impl CrdtWorld {
         let host = &self.hosts[host_index];
 
         // A member that is not ready violates the invariant that all members serve after healing.
-        let violation = || SERVES_AFTER_HEALING.broken(host.describe(self.run.now_us));
+        let violation = || AVAILABLE_AFTER_HEALING.broken(host.describe(self.run.now_us));
         let node = host.node.as_ref().ok_or_else(violation)?;
         self.check_sees_other_members(host_index, node)?;
         for replica_kind in REPLICA_KINDS {
@@ -154,14 +154,14 @@ impl CrdtWorld {
         let kind_name = replica_kind.as_str();
         if self.hosts[host_index].replica(replica_kind).is_none() {
             let details = format!("{node_name} has no {kind_name} replica");
-            return Err(SERVES_AFTER_HEALING.broken(details));
+            return Err(AVAILABLE_AFTER_HEALING.broken(details));
         }
 
         let key = self.clients.keys(replica_kind)[0].clone();
         let number = self.clients.begin_operation(host_index, self.run.now_us);
         let operation = Operation { number, client_index: 0, replica_kind };
         let padding_bytes = 0;
-        let put = Change::Put { value: requests::value(number, padding_bytes), ttl: None };
+        let put = Change::Put { value: requests::unique_value(number, padding_bytes), ttl: None };
 
         // In runs with a limit of one tombstone, even a healthy replica can be at its limit.
         let has_tiny_tombstone_limit = self.run.plan.tombstones_max == 1;
@@ -170,7 +170,7 @@ impl CrdtWorld {
             WriteDecision::Rejected(ReplicaRejection::Tombstones) if has_tiny_tombstone_limit => {
                 Ok(())
             }
-            WriteDecision::Rejected(reason) => Err(SERVES_AFTER_HEALING.broken(format!(
+            WriteDecision::Rejected(reason) => Err(AVAILABLE_AFTER_HEALING.broken(format!(
                 "the {kind_name} replica of {node_name} rejects a write: {reason:?}"
             ))),
         }
@@ -207,7 +207,7 @@ impl CrdtWorld {
         let mut replicas = Vec::new();
         for host_index in &self.member_hosts {
             let Some(replica) = self.hosts[*host_index].replica(replica_kind) else {
-                return Err(SERVES_AFTER_HEALING.broken("a replica is missing"));
+                return Err(AVAILABLE_AFTER_HEALING.broken("a replica is missing"));
             };
             replicas.push((*host_index, replica));
         }
@@ -219,7 +219,8 @@ impl CrdtWorld {
             let count = node.malformed();
             if count > 0 {
                 let name = MemberName(node.me().id.0);
-                return Err(NO_ALARM.broken(format!("{name} received {count} malformed messages")));
+                return Err(NO_INTERNAL_ERRORS
+                    .broken(format!("{name} received {count} malformed messages")));
             }
         }
         Ok(())

@@ -16,7 +16,6 @@ use super::random_faults::{KEEP_BACKUP_FLAG, NEW_MEMBER_FLAG, draw_crdt_cluster_
 use super::rounds::has_shifting_partitions;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
-use crate::faults::FaultKind::{SetBack as RestoreBackup, Straggle as HoldBackMessages};
 use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
 use crate::trace::EventKind;
@@ -71,14 +70,14 @@ impl CrdtWorld {
                 self.network.begin_fault(fault);
                 self.schedule(duration_us, Event::EndFault(fault));
             }
-            HoldBackMessages => self.hold_back_messages(fault),
+            FaultKind::Straggle => self.hold_back_messages(fault),
             FaultKind::Pause if host.is_up() && !host.is_paused() => {
                 self.pause(host_index, duration_us);
             }
             FaultKind::Crash if host.is_up() => self.crash_once_or_twice(fault),
             FaultKind::CrashAll => self.crash_all(fault),
             FaultKind::LostDisk if host.is_up() => self.lose_disk(fault),
-            RestoreBackup if host.is_up() && host.disk.backup.is_some() => {
+            FaultKind::SetBack if host.is_up() && host.disk.backup.is_some() => {
                 self.restart_from_backup(fault);
             }
             FaultKind::DiskFull if host.is_up() && host.disk.storage.is_some() => {

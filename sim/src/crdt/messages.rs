@@ -14,16 +14,11 @@ use super::packet::{EXCHANGE_RESPONSE, PUSHED_WRITES, Packet};
 use super::random_faults::draw_crdt_message_fault;
 use crate::choices::Subject;
 use crate::faults::Fault;
-use crate::invariants::{
-    JOINS_FIRST as UNJOINED_REPLICA_IGNORES_PUSHES, NO_ALARM as NO_NODE_REPORTS_ERRORS, Violation,
-};
+use crate::invariants::{NO_INTERNAL_ERRORS, UNJOINED_REPLICA_IGNORES_PUSHES, Violation};
 use crate::names::NodeName;
-use crate::rng::mix as scramble_bits;
+use crate::rng::mix;
 use crate::trace::CrdtMessage;
-use crate::trace::EventKind::{
-    Disturbed as MessageDisturbed, Hear as MessageReceived, Say as MessageSent,
-    SayLost as MessageLost,
-};
+use crate::trace::EventKind;
 
 /// Longest time for which delayed messages still arrive after all faults have ended, in
 /// microseconds.
@@ -75,8 +70,8 @@ impl CrdtWorld {
 
     fn trace_sent_message(&mut self, message: CrdtMessage, is_lost: bool) {
         let (sender, _) = message.link;
-        let sent = if is_lost { MessageLost(message) } else { MessageSent(message) };
-        self.run.record_and_hash(Some(sender), sent, scramble_bits(message.fingerprint()));
+        let sent = if is_lost { EventKind::SayLost(message) } else { EventKind::Say(message) };
+        self.run.record_and_hash(Some(sender), sent, mix(message.fingerprint()));
     }
 
     /// Decides at random whether a message is lost, duplicated or delayed, and returns that fault.
@@ -97,7 +92,7 @@ impl CrdtWorld {
 
         let (sender, _) = message.link;
         self.run.coverage.count_fault(fault.kind);
-        let trace_event = MessageDisturbed(message, fault);
+        let trace_event = EventKind::Disturbed(message, fault);
         self.run.record_and_hash(Some(sender), trace_event, fault.kind as u64);
 
         // The fault can also ask for a crash of the sender, right after the message has left.
@@ -127,8 +122,8 @@ impl CrdtWorld {
         // Later checks need to know that the receiver has learned the time of the sender's clock.
         self.record_clock_report(&packet);
 
-        let fingerprint = scramble_bits(packet.message.fingerprint());
-        self.run.record_and_hash(Some(receiver), MessageReceived(packet.message), fingerprint);
+        let fingerprint = mix(packet.message.fingerprint());
+        self.run.record_and_hash(Some(receiver), EventKind::Hear(packet.message), fingerprint);
         self.count_member_list_mismatch(&packet);
         self.pass_to_receiver_and_check(&packet)
     }
@@ -193,7 +188,7 @@ impl CrdtWorld {
         // A node may reject only malformed messages, and the simulator never damages a message.
         result.map_err(|error| {
             let name = NodeName(receiver);
-            NO_NODE_REPORTS_ERRORS.broken(format!("{name} rejects the {}: {error}", packet.message))
+            NO_INTERNAL_ERRORS.broken(format!("{name} rejects the {}: {error}", packet.message))
         })
     }
 }

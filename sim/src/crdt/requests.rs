@@ -96,7 +96,7 @@ impl ReplicaRequest {
         }
         let ttl = random_ttl(plan, rng);
         let padding_bytes = random_padding_bytes(plan, rng);
-        Self::Put { key, value: value(operation_number, padding_bytes), ttl }
+        Self::Put { key, value: unique_value(operation_number, padding_bytes), ttl }
     }
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn record_seen_stamp(
 
 /// Returns all keys that clients use in a run: one list for the volatile replicas, and one for the
 /// durable replicas.
-pub(crate) fn keys(plan: &Plan) -> [Vec<QualifiedKey>; 2] {
+pub(crate) fn keys_by_replica_kind(plan: &Plan) -> [Vec<QualifiedKey>; 2] {
     // The clients move on to a new group of keys after each `key_life_ms`, unless that is 0.
     let Plan { keys: keys_per_group, key_life_ms, duration_ms, .. } = *plan;
     let group_count = duration_ms.checked_div(key_life_ms).unwrap_or(0) + 1;
@@ -196,7 +196,7 @@ fn numbered_keys(keyspace_name: &str, count: u64) -> Vec<QualifiedKey> {
 }
 
 /// Returns a unique value for a write: the number of the operation, followed by padding.
-pub(crate) fn value(operation_number: u64, padding_bytes: usize) -> Encoded {
+pub(crate) fn unique_value(operation_number: u64, padding_bytes: usize) -> Encoded {
     let value = if padding_bytes == 0 {
         Value::from(operation_number.cast_signed())
     } else {

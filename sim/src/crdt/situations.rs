@@ -9,11 +9,7 @@ use plimsoll::gossip::ReplicaKind;
 use super::CrdtWorld;
 use super::node_set::NodeSet;
 use super::packet::{EXCHANGE_REQUEST, Packet, ReplicaHeader, host_of_member};
-use crate::coverage::Situation::{
-    self, Collected as TombstoneDropped, CollectedAfterRestart as TombstoneDroppedAfterRestart,
-    CollectedInNewList as TombstoneDroppedAfterMembershipChange,
-    FutureRefused as FutureWriteRejected, SeenAgain as FailedPeerRecovered,
-};
+use crate::coverage::Situation;
 use crate::invariants::ReplicaChanges;
 
 /// Version number of the member list with which a cluster begins.
@@ -104,7 +100,7 @@ impl CrdtWorld {
         let progress = &mut host.observed.progress[replica_kind];
         let rejected_future_writes = status.from_future;
         if rejected_future_writes > progress.rejected_future_writes {
-            self.run.coverage.count_situation(FutureWriteRejected);
+            self.run.coverage.count_situation(Situation::FutureRefused);
         }
         progress.has_joined = status.has_joined;
         progress.dropped_tombstones = status.dropped;
@@ -114,13 +110,13 @@ impl CrdtWorld {
         if !has_dropped_tombstone {
             return;
         }
-        self.run.coverage.count_situation(TombstoneDropped);
+        self.run.coverage.count_situation(Situation::Collected);
         let has_restarted = host.start_count > 1;
         if has_restarted {
-            self.run.coverage.count_situation(TombstoneDroppedAfterRestart);
+            self.run.coverage.count_situation(Situation::CollectedAfterRestart);
         }
         if status.epoch > FIRST_MEMBER_LIST_EPOCH {
-            self.run.coverage.count_situation(TombstoneDroppedAfterMembershipChange);
+            self.run.coverage.count_situation(Situation::CollectedInNewList);
         }
     }
 
@@ -137,7 +133,7 @@ impl CrdtWorld {
         let failed_before = std::mem::replace(&mut host.observed.failed_peers, failed_now);
         let recovered_peers = failed_before.without(failed_now);
         if !recovered_peers.is_empty() {
-            self.run.coverage.count_situation(FailedPeerRecovered);
+            self.run.coverage.count_situation(Situation::SeenAgain);
         }
     }
 }

@@ -20,7 +20,7 @@ use super::packet::address;
 use super::{CrdtWorld, PerReplica};
 use crate::choices::Subject;
 use crate::coverage::Situation;
-use crate::invariants::{Violation, disk_does_not_open, does_not_open};
+use crate::invariants::{Violation, disk_does_not_open, start_violation};
 use crate::names::NodeName;
 use crate::trace::EventKind;
 use crate::world::{
@@ -404,7 +404,10 @@ fn is_old_member_list_bug_active() -> bool {
 }
 
 fn damaged_disk(host_index: u8, error: &dyn Display) -> Violation {
-    does_not_open(&format!("the data on the disk of {} is damaged: {error}", NodeName(host_index)))
+    start_violation(&format!(
+        "the data on the disk of {} is damaged: {error}",
+        NodeName(host_index)
+    ))
 }
 
 /// Replaces the log on disk with a new log that contains only a snapshot of the replica.

@@ -115,15 +115,6 @@ impl BootstrapChecker {
         !self.started_clusters.is_empty()
     }
 
-    #[deprecated(note = "renamed to `record_cluster_start`")] // TEMPORARY
-    pub fn check_new_cluster(
-        &mut self,
-        founder: RaftId,
-        cluster: ClusterId,
-    ) -> Result<(), Violation> {
-        self.record_cluster_start(founder, cluster)
-    }
-
     /// Records that a founder has started a cluster, and checks that all founders had agreed to it.
     pub fn record_cluster_start(
         &mut self,

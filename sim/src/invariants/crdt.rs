@@ -92,7 +92,7 @@ pub(crate) struct WriteLog {
 
 /// Current cluster members and clock readings, against which a replica is checked.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Conditions<'a> {
+pub(crate) struct MembersAndClocks<'a> {
     /// Indexes of the nodes that are currently members.
     pub listed_nodes: &'a BTreeSet<u8>,
     /// Version of the newest member list.
@@ -295,7 +295,7 @@ impl WriteLog {
         &mut self,
         node: u8,
         replica: &Replica,
-        conditions: &Conditions<'_>,
+        conditions: &MembersAndClocks<'_>,
     ) -> Result<ReplicaChanges, Violation> {
         let observed = &mut self.observed[usize::from(node)];
         observed.epoch = replica.epoch();

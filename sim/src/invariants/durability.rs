@@ -210,13 +210,13 @@ impl DurableState {
 }
 
 /// Creates the violation for storage that fails to open although its synced data is intact.
-pub(crate) fn does_not_open(why: &str) -> Violation {
+pub(crate) fn start_violation(why: &str) -> Violation {
     STORAGE_OPENS.broken(why)
 }
 
 /// Creates the violation for a node's disk that fails to open although its synced data is intact.
 pub(crate) fn disk_does_not_open(node: u8, why: &StorageError) -> Violation {
-    does_not_open(&format!("the disk of {} cannot be opened: {why}", NodeName(node)))
+    start_violation(&format!("the disk of {} cannot be opened: {why}", NodeName(node)))
 }
 
 /// Creates the violation for a cluster whose term went back when it was recovered from one node.
@@ -227,7 +227,7 @@ pub(crate) fn term_was_forgotten(durable: u64, recovered: u64) -> Violation {
 }
 
 /// Creates the violation for a node that starts although a part of its log is damaged.
-pub(crate) fn damage_was_opened(node: u8, damaged: &str) -> Violation {
+pub(crate) fn undetected_damage(node: u8, damaged: &str) -> Violation {
     DAMAGE_IS_REFUSED.broken(format!(
         "{} crashes and opens its log again, although a fault has damaged {damaged}",
         NodeName(node)

@@ -10,7 +10,7 @@ use super::raft::get_or_extend;
 use super::{LastCheck, Promise, Violation};
 use crate::names::MemberName;
 
-pub(crate) const EQUAL_DIGESTS: Promise = Promise {
+pub(crate) const SAME_STATE_ON_ALL_NODES: Promise = Promise {
     name: "equal digests",
     sentence: "nodes that have applied the same log index have the same state, including client \
                sessions",
@@ -76,7 +76,7 @@ impl StateMachineChecker {
         if digest == first_digest {
             return Ok(());
         }
-        Err(EQUAL_DIGESTS.broken(format!(
+        Err(SAME_STATE_ON_ALL_NODES.broken(format!(
             "after index {applied}, the state of {} has the digest {digest}, and that of {} had \
              {first_digest}",
             MemberName(id.0),

@@ -37,18 +37,19 @@ use crate::world::World;
 
 pub(crate) use bootstrap::{BootstrapChecker, FOUNDED_AFTER_HEALING};
 pub(crate) use crdt::{
-    CLOCKS_REFUSE, ClockReadings, Conditions, JOINS_FIRST, NO_ALARM, ONE_CLOCK,
-    READS_WHAT_WAS_WRITTEN, ReplicaChanges, SEEN_AFTER_HEALING, SERVES_AFTER_HEALING, WriteLog,
+    AVAILABLE_AFTER_HEALING, ClockReadings, MembersAndClocks, NO_EARLY_CRDT_EXPIRY,
+    NO_INTERNAL_ERRORS, READS_WHAT_WAS_WRITTEN, REJECTION_IS_JUSTIFIED, ReplicaChanges,
+    SEEN_AFTER_HEALING, UNJOINED_REPLICA_IGNORES_PUSHES, WriteLog,
 };
 pub(crate) use durability::{
-    DurableState, ReceivedEntries, damage_was_opened, disk_does_not_open, does_not_open,
-    term_was_forgotten,
+    DurableState, ReceivedEntries, disk_does_not_open, start_violation, term_was_forgotten,
+    undetected_damage,
 };
 pub(crate) use elections::CampaignMonitor;
 #[cfg(madsim)]
 pub(crate) use elections::ELECTIONS_HAVE_A_CAUSE;
 pub(crate) use expiry::{ExpiryChecker, ExpiryConditions};
-pub(crate) use machine::{EQUAL_DIGESTS, StateMachineChecker, check_recomputed};
+pub(crate) use machine::{SAME_STATE_ON_ALL_NODES, StateMachineChecker, check_recomputed};
 pub(crate) use membership::MembershipChecker;
 pub(crate) use raft::{EntryFingerprint, RaftChecker};
 
@@ -134,7 +135,7 @@ pub const PROMISES: &[Promise] = &[
     durability::DURABLE_BEFORE_SENT,
     durability::STORAGE_OPENS,
     durability::DAMAGE_IS_REFUSED,
-    machine::EQUAL_DIGESTS,
+    machine::SAME_STATE_ON_ALL_NODES,
     machine::RECOMPUTED_DIGESTS,
     machine::REVISION_GROWS,
     machine::VERSION_MATCHES_COMMAND,
@@ -151,9 +152,9 @@ pub const PROMISES: &[Promise] = &[
     bootstrap::FOUNDED_ONCE,
     FOUNDED_AFTER_HEALING,
     READS_SERVED,
-    REMOVED_KNOWS,
+    REMOVED_NODE_IS_NO_VOTER,
     OPERATION_ENDS,
-    NODE_LIVES,
+    NO_UNEXPECTED_STOP,
     LEADER_AFTER_HEALING,
     RESOLVED_AFTER_HEALING,
     CONVERGED_AFTER_HEALING,
@@ -163,15 +164,15 @@ pub const PROMISES: &[Promise] = &[
     crdt::OLD_VALUES_NEVER_RETURN,
     crdt::NO_DELETE_IS_MISSED,
     crdt::ASSUMED_REPLICATION_IS_RIGHT,
-    JOINS_FIRST,
+    UNJOINED_REPLICA_IGNORES_PUSHES,
     crdt::NOTHING_FROM_THE_FUTURE,
     crdt::SAME_WRITES_SAME_VALUES,
     crdt::ACKNOWLEDGED_IS_KEPT,
     crdt::READS_OWN_WRITES,
     READS_WHAT_WAS_WRITTEN,
-    NO_ALARM,
-    CLOCKS_REFUSE,
-    SERVES_AFTER_HEALING,
+    NO_INTERNAL_ERRORS,
+    REJECTION_IS_JUSTIFIED,
+    AVAILABLE_AFTER_HEALING,
     SEEN_AFTER_HEALING,
     crdt::TOMBSTONES_DROPPED_AFTER_HEALING,
     crdt::REPLICAS_CONVERGE,
@@ -187,7 +188,7 @@ pub(crate) const OPERATION_ENDS: Promise = Promise {
     name: "operation ends",
     sentence: "a node responds to every request by the first tick after the request's deadline",
 };
-pub(crate) const NODE_LIVES: Promise = Promise {
+pub(crate) const NO_UNEXPECTED_STOP: Promise = Promise {
     name: "node lives",
     sentence: "a node stops by itself only after its storage has failed",
 };
@@ -196,7 +197,7 @@ pub(crate) const READS_SERVED: Promise = Promise {
     sentence: "while the cluster has a stable leader, an up-to-date voter answers reads, even if one or \
                two messages are lost",
 };
-pub(crate) const REMOVED_KNOWS: Promise = Promise {
+pub(crate) const REMOVED_NODE_IS_NO_VOTER: Promise = Promise {
     name: "removed node knows",
     sentence: "after all faults are repaired, a removed node no longer counts itself as a voter",
 };

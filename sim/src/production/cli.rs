@@ -15,7 +15,7 @@ use clap::Parser;
 use super::faults::FaultKind;
 use super::replica_checker::ReplicaCounts;
 use super::run::{Report, has_automatic_membership, run};
-use crate::cli::mutants::run_again as rerun_with_mutants_feature;
+use crate::cli::mutants::rebuild_with_bugs_and_rerun;
 use crate::names::parse_node;
 use crate::report::Failure;
 use crate::runner::{self, REPEATABLE};
@@ -132,7 +132,7 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
     let needs_mutants = args.mutant.is_some() || args.all_mutants;
     if needs_mutants && !cfg!(feature = "mutants") {
         let target_dir = "target/madsim-mutants";
-        return rerun_with_mutants_feature(target_dir, &["--config", "sim/madsim.toml"]);
+        return rebuild_with_bugs_and_rerun(target_dir, &["--config", "sim/madsim.toml"]);
     }
 
     runner::quiet_panics();

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use plimsoll::storage::{Disk, DiskError, MemDisk, SharedDisk, Storage, StorageOptions};
 
-use crate::world::{crash_disk, end_process};
+use crate::world::{crash_and_maybe_lose_power, cut_power};
 
 /// Disk that a host shares with the process that runs on it. Clones refer to the same disk.
 #[derive(Clone, Debug, Default)]
@@ -31,13 +31,13 @@ impl HostDisk {
     ///
     /// The random `crash_seed` decides whether the power fails too.
     pub fn crash(&self, crash_seed: u64) -> CrashKind {
-        let is_power_lost = end_process(&mut self.lock(), crash_seed);
+        let is_power_lost = crash_and_maybe_lose_power(&mut self.lock(), crash_seed);
         if is_power_lost { CrashKind::PowerFailure } else { CrashKind::ProcessOnly }
     }
 
     /// Simulates a power failure. The random `crash_seed` decides which unsynced data survives.
     pub fn lose_power(&self, crash_seed: u64) {
-        crash_disk(&mut self.lock(), crash_seed);
+        cut_power(&mut self.lock(), crash_seed);
     }
 
     /// Simulates a power failure in which all unsynced data is lost.

@@ -14,7 +14,7 @@ use super::state::{now, now_us};
 use crate::invariants::Violation;
 use crate::report::Failure;
 use crate::report::text::Replacements;
-use crate::report::timeline::{Event, MentionedNumbers};
+use crate::report::timeline::{Event, NumbersInViolation};
 use crate::trace::{Filter, Importance, SimTime, event_line};
 
 /// Largest number of events that the log keeps. It drops the oldest ones first.
@@ -121,7 +121,7 @@ impl EventLog {
         let events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
 
         // Include the events that the violation refers to, such as those of "request 17".
-        let mentioned = MentionedNumbers::in_text(&violation.details);
+        let mentioned = NumbersInViolation::in_text(&violation.details);
 
         // Format an event only if the report shows it.
         let format_event = |position: usize| {

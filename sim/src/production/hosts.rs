@@ -31,7 +31,7 @@ use super::observer::HostObserver;
 use super::proxy::{client_listen_address, member_listen_address, member_proxy_address};
 use super::run::MembershipRules;
 use super::state::{RunState, SharedState, create_process, now_us, spawn_in, workload_seed};
-use crate::invariants::{NODE_LIVES, does_not_open};
+use crate::invariants::{NO_UNEXPECTED_STOP, start_violation};
 use crate::names::NodeName;
 use crate::rng::Rng;
 use crate::scenario::Plan;
@@ -401,7 +401,7 @@ impl SharedState {
                 let mut state = self.lock();
                 if !state.host(host_index).has_disk_fault {
                     let details = format!("{} does not start: {error}", NodeName(host_index));
-                    state.record_violation(does_not_open(&details));
+                    state.record_violation(start_violation(&details));
                 }
                 return state.record_stopped_node(host_index, &error.to_string());
             }
@@ -427,7 +427,7 @@ impl SharedState {
         let mut state = self.lock();
         if !state.host(host_index).has_disk_fault {
             let details = format!("{} stopped: {reason}", NodeName(host_index));
-            state.record_violation(NODE_LIVES.broken(details));
+            state.record_violation(NO_UNEXPECTED_STOP.broken(details));
         }
         state.record_stopped_node(host_index, &reason);
     }

@@ -30,7 +30,7 @@ use super::state::RunState;
 use crate::crdt::requests::{SeenStamps, record_seen_stamp};
 use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::invariants::{
-    Conditions, NO_ALARM as NO_INTERNAL_ERRORS, Promise, Violation, WriteLog, check_deadline,
+    MembersAndClocks, NO_INTERNAL_ERRORS, Promise, Violation, WriteLog, check_deadline,
 };
 
 const REJECTED_HAS_NO_EFFECT: Promise = Promise {
@@ -330,7 +330,7 @@ impl RunState {
         let highest_local_reading = self.host(host_index).latest_wall_time();
         let ReplicaChecker { write_logs, current_hosts, list_epoch, counts, .. } =
             &mut self.replica_checker;
-        let conditions = Conditions {
+        let conditions = MembersAndClocks {
             listed_nodes: current_hosts,
             epoch: *list_epoch,
             wall: wall_time,

@@ -21,7 +21,7 @@ use super::proxy::{FIRST_REPLICA_CLIENT, LOCAL_REPLICA_CLIENTS, Proxy};
 use super::remote_clients::{CLIENT_START_MS, TIMEOUT_MIN_MS, client_options, draw_burst_pause};
 use super::replica_calls::{CallStatus, ReplicaCall, Route};
 use super::state::{SharedState, create_process, spawn_in};
-use crate::crdt::requests::{ReplicaRequest, keys as keys_by_replica_kind, value as unique_value};
+use crate::crdt::requests::{ReplicaRequest, keys_by_replica_kind, unique_value};
 use crate::crdt::{REPLICA_KINDS, replica_kind_index};
 use crate::rng::Rng;
 

@@ -44,7 +44,7 @@ use crate::invariants::{Promise, Violation};
 use crate::names::NodeName;
 use crate::scenario::Plan;
 use crate::trace::Filter;
-use crate::world::{Context, Nodes, Order as ClientAction, Workload};
+use crate::world::{ClientAction, Context, Nodes, Workload};
 
 /// Time until a client learns that no node runs on a host.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1);

@@ -54,10 +54,6 @@ pub(crate) struct NumbersInViolation {
     log_indexes: BTreeSet<u64>,
 }
 
-#[cfg(madsim)]
-#[deprecated(note = "renamed to `NumbersInViolation`")] // TEMPORARY
-pub(crate) type MentionedNumbers = NumbersInViolation;
-
 impl NumbersInViolation {
     /// Extracts the request numbers, step numbers and log indexes from the text of a violation.
     pub fn in_text(text: &str) -> Self {

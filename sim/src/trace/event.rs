@@ -8,7 +8,6 @@ use std::fmt;
 use super::fault::{FaultText, Links};
 use super::message::{CrdtMessage, RaftMessage, Received, Sent, replica_name};
 use crate::faults::{Fault, FaultKind};
-use EventKind::{Hear as ReceiveCrdt, Say as SendCrdt, SayLost as SendLostCrdt, Word as Milestone};
 
 /// Event of a simulated run, with its details.
 #[derive(Clone, Copy, Debug)]
@@ -144,8 +143,12 @@ impl EventKind {
             Self::Receive(message) | Self::Send(message) | Self::SendLost(message) => {
                 if message.is_routine() { Importance::Routine } else { Importance::Minor }
             }
-            ReceiveCrdt(message) | SendCrdt(message) | SendLostCrdt(message) => {
-                if message.is_routine() { Importance::Routine } else { Importance::Minor }
+            EventKind::Hear(message) | EventKind::Say(message) | EventKind::SayLost(message) => {
+                if message.is_routine() {
+                    Importance::Routine
+                } else {
+                    Importance::Minor
+                }
             }
             // A network fault has no effect if its bit set of affected links is empty.
             Self::Fault(Fault { kind, set: links, .. }) | Self::FaultEnds { kind, links }
@@ -159,7 +162,7 @@ impl EventKind {
             | Self::Crash(_)
             | Self::Fault(_)
             | Self::FaultEnds { .. }
-            | Milestone(_) => Importance::Major,
+            | EventKind::Word(_) => Importance::Major,
             _ => Importance::Normal,
         }
     }
@@ -192,9 +195,11 @@ impl fmt::Display for EventKind {
             Self::Troubled(message, fault) => {
                 write!(f, "fault: {} ({})", FaultText(*fault), Sent(message))
             }
-            ReceiveCrdt(message) => write!(f, "receives {}", Received(message)),
-            SendCrdt(message) => write!(f, "sends {}", Sent(message)),
-            SendLostCrdt(message) => write!(f, "sends {}, lost in a partition", Sent(message)),
+            EventKind::Hear(message) => write!(f, "receives {}", Received(message)),
+            EventKind::Say(message) => write!(f, "sends {}", Sent(message)),
+            EventKind::SayLost(message) => {
+                write!(f, "sends {}, lost in a partition", Sent(message))
+            }
             Self::Disturbed(message, fault) => {
                 write!(f, "fault: {} ({})", FaultText(*fault), Sent(message))
             }
@@ -229,7 +234,7 @@ impl fmt::Display for EventKind {
                 write!(f, "end of fault: {} {}", kind.as_str(), Links(*links))
             }
             Self::FaultEnds { kind, .. } => write!(f, "end of fault: {}", kind.as_str()),
-            Milestone(text) | Self::Detail(text) => f.write_str(text),
+            EventKind::Word(text) | Self::Detail(text) => f.write_str(text),
         }
     }
 }

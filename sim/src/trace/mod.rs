@@ -17,7 +17,6 @@ pub use message::{CrdtMessage, RaftMessage};
 use crate::names::NodeName;
 #[allow(deprecated)]
 pub use crate::old_names::{Said, Saying, What};
-use EventKind::Ask as ClientRequest;
 
 /// Maximum number of events in a trace; the oldest are dropped first.
 ///
@@ -85,7 +84,7 @@ impl Note {
     ) -> String {
         // An event stores only a request number or a log index, so look up the contents.
         let contents = match *self.kind() {
-            ClientRequest { request } => look_up_contents(Payload::Request(request)),
+            EventKind::Ask { request } => look_up_contents(Payload::Request(request)),
             EventKind::Apply { index, .. } => look_up_contents(Payload::Command(index)),
             _ => None,
         };

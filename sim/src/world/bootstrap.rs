@@ -17,15 +17,11 @@ use plimsoll::raft::{Bootstrap, ClusterId, Hello, Identity, Now};
 use plimsoll::storage::{MemDisk, Storage};
 
 use super::bootstrap_node::{BootstrapNode, BootstrapState};
-use super::disk_faults::{end_process, is_power_failure};
+use super::disk_faults::{crash_and_maybe_lose_power, is_power_failure};
 use super::network::Packet;
 use super::{Host, HostIndex, ProcessEvent, SHORTEST_DELAY_US, World};
 use crate::choices::Subject;
-use crate::coverage::Situation::{
-    self, CrashInFounding as CrashInBootstrap, FoundersSplit as BootstrapConflict,
-    JoinsInstead as JoinsExistingCluster, MemberTellsFounder as ExistingClusterReported,
-    PledgedStart as RestartAfterPledge,
-};
+use crate::coverage::Situation;
 use crate::invariants::{FOUNDED_AFTER_HEALING, Violation, disk_does_not_open};
 use crate::names::NodeName;
 use crate::rng::mix;
@@ -78,7 +74,7 @@ impl World {
         self.checker.bootstraps.record_identity(&identity)?;
         let has_pledge = identity.pledge.is_some();
         if has_pledge {
-            self.run.coverage.count_situation(RestartAfterPledge);
+            self.run.coverage.count_situation(Situation::PledgedStart);
         }
 
         let host = &mut self.hosts[index];
@@ -198,7 +194,7 @@ impl World {
             BootstrapState::InExistingCluster(identity) => {
                 let fingerprint = cluster_id(&identity);
                 self.run.record_text(Some(index), "joins the existing cluster", fingerprint);
-                self.run.coverage.count_situation(JoinsExistingCluster);
+                self.run.coverage.count_situation(Situation::JoinsInstead);
                 self.restart_as_member(index)
             }
         }
@@ -224,14 +220,14 @@ impl World {
         host.cancel_scheduled_events();
         host.pause = None;
         let mut disk = host.close_storage();
-        let is_power_lost = end_process(&mut disk, crash_seed);
+        let is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
         host.disk = Some(disk.clone());
         let identity = self.check_identity_after_crash(index, disk, is_power_lost)?;
 
         if let Some(delay_us) = restart_delay_us {
             self.schedule_start(index, delay_us);
         }
-        self.run.coverage.count_situation(CrashInBootstrap);
+        self.run.coverage.count_situation(Situation::CrashInFounding);
         self.stability.mark_unstable_until(self.run.now_us);
 
         // A pledge is the node's saved promise to start a certain cluster.
@@ -277,7 +273,7 @@ impl World {
         let sender_has_cluster = hello.cluster.is_some();
         if !sender_has_cluster && host.is_up() {
             let response = hello_from_member(host, self.cluster, self.run.now_us);
-            self.run.coverage.count_situation(ExistingClusterReported);
+            self.run.coverage.count_situation(Situation::MemberTellsFounder);
             self.send(index, Packet::Hello { to: hello.member.id, hello: Box::new(response) });
         }
         Ok(())
@@ -299,7 +295,7 @@ impl World {
 
         host.has_bootstrapped = true;
         self.cluster = cluster;
-        self.checker.bootstraps.check_new_cluster(host.id, cluster)
+        self.checker.bootstraps.record_cluster_start(host.id, cluster)
     }
 
     /// Repairs a bootstrap that is stuck, as an operator would.
@@ -345,7 +341,7 @@ impl World {
 
     /// Restarts a bootstrapping node with an empty disk, so that the node forgets its pledge.
     fn wipe_conflicting_node(&mut self, index: HostIndex) -> Result<(), Violation> {
-        self.run.coverage.count_situation(BootstrapConflict);
+        self.run.coverage.count_situation(Situation::FoundersSplit);
 
         // With an empty disk, the node forgets which cluster it had promised to start.
         self.stop_and_wipe(index)?;

@@ -5,10 +5,8 @@ use super::disk::STORAGE_FAILED;
 use super::random_faults::draw_joint_configuration_crash;
 use super::{Host, HostIndex, NORMAL_ENTRY_TYPE, ProcessEvent, World};
 use crate::choices::Subject;
-use crate::coverage::Situation::{self, ShortLeader as ShortLivedLeader};
-use crate::invariants::{
-    EQUAL_DIGESTS as SAME_STATE_ON_ALL_NODES, NODE_LIVES as NO_UNEXPECTED_STOP, Violation,
-};
+use crate::coverage::Situation;
+use crate::invariants::{NO_UNEXPECTED_STOP, SAME_STATE_ON_ALL_NODES, Violation};
 use crate::names::NodeName;
 use crate::report::command::{command_at, last_change};
 use crate::trace::EventKind;
@@ -137,7 +135,7 @@ impl World {
             is_former_leader && self.run.now_us - host.leader_since_us < short_term_us
         };
         if self.hosts.iter().any(was_replaced_soon) {
-            self.run.coverage.count_situation(ShortLivedLeader);
+            self.run.coverage.count_situation(Situation::ShortLeader);
         }
 
         let leaders_so_far = self.checker.raft.leaders_len();

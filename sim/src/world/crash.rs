@@ -6,9 +6,9 @@
 
 use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, UnsyncedChange};
 
-use super::disk_faults::{crash_disk as cut_power, crash_disk_and_report, end_process};
+use super::disk_faults::{crash_and_maybe_lose_power, crash_disk_and_report, cut_power};
 use super::{Event, HostIndex, ProcessEvent, World};
-use crate::coverage::Situation::{self, UnsyncedLeft as UnsyncedInPageCache};
+use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::{DurableState, ReceivedEntries, Violation, disk_does_not_open};
 use crate::rng::Rng;
@@ -110,7 +110,7 @@ impl World {
     ) -> DiskAfterCrash {
         let host = &mut self.hosts[index];
         // The seed decides whether the power fails too, or only the process ends.
-        let mut is_power_lost = end_process(&mut disk, crash_seed);
+        let mut is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
 
         // The check of a write to a wrong offset needs a disk without unsynced data.
         if host.disk_faults.has_misdirected_write && !is_power_lost {
@@ -219,7 +219,7 @@ impl World {
             // overwrites are certain to survive a later power failure.
             host.durable = host.durable.without_entries_after(overwritten_after);
             if unsynced_batch.is_some() {
-                self.run.coverage.count_situation(UnsyncedInPageCache);
+                self.run.coverage.count_situation(Situation::UnsyncedLeft);
             }
         }
         host.received_entries = ReceivedEntries::default();

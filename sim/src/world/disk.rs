@@ -12,7 +12,7 @@ use plimsoll::storage::{Batch, StorageError};
 use super::disk_faults::{DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, is_power_failure};
 use super::host::UnsyncedBatch;
 use super::{Host, HostIndex, ProcessEvent, World};
-use crate::coverage::Situation::{self, LogCut as LogEntriesOverwritten};
+use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::Violation;
 use crate::trace::EventKind;
@@ -37,7 +37,7 @@ impl World {
     pub(super) fn enqueue_disk_write(&mut self, index: HostIndex, write: DiskWrite) {
         let host = &mut self.hosts[index];
         if host.would_overwrite_entries(&write.batch) {
-            self.run.coverage.count_situation(LogEntriesOverwritten);
+            self.run.coverage.count_situation(Situation::LogCut);
         }
 
         // The expiry check needs the earliest time at which the entries can have been proposed.

@@ -64,12 +64,12 @@ pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
 /// Simulates the crash of the process that uses a disk. Returns true if the power fails too.
 ///
 /// Without a power failure, the disk keeps all writes, but the unsynced ones stay unsynced.
-pub(crate) fn end_process(disk: &mut MemDisk, crash_seed: u64) -> bool {
+pub(crate) fn crash_and_maybe_lose_power(disk: &mut MemDisk, crash_seed: u64) -> bool {
     // After a failed folder sync, a real file system is read-only until the computer reboots.
     let must_reboot = disk.has_folder_sync_failed();
     let is_power_lost = must_reboot || seed_chooses_power_failure(crash_seed);
     if is_power_lost {
-        crash_disk(disk, crash_seed);
+        cut_power(disk, crash_seed);
     } else {
         // The page cache keeps all written data. Only clear the injected faults.
         disk.end_faults();
@@ -95,7 +95,7 @@ pub(crate) fn disk_after_failed_open(
 ) -> MemDisk {
     // Run the open until the injected fault interrupts it, to get its partial writes on the disk.
     let _ = Storage::open(&mut disk, options);
-    end_process(&mut disk, crash_seed);
+    crash_and_maybe_lose_power(&mut disk, crash_seed);
     disk
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn disk_after_failed_open(
 ///
 /// The crash seed decides which unsynced data survives: none, all, or a random part of the sectors
 /// and file names.
-pub(crate) fn crash_disk(disk: &mut MemDisk, crash_seed: u64) {
+pub(crate) fn cut_power(disk: &mut MemDisk, crash_seed: u64) {
     crash_disk_and_report(disk, crash_seed, |_, _| {});
 }
 

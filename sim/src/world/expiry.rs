@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use plimsoll::raft::AppliedCommand;
 
 use super::{Host, HostIndex, World};
-use crate::coverage::Situation::ClockUnresolved as ElectedWithoutAgreedTime;
+use crate::coverage::Situation;
 use crate::invariants::ExpiryConditions;
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.
@@ -84,7 +84,7 @@ impl World {
         let do_clocks_disagree = node.status().clock_unresolved;
         let lag_us = if do_clocks_disagree {
             self.clock_errors.elections_without_agreed_time += 1;
-            self.run.coverage.count_situation(ElectedWithoutAgreedTime);
+            self.run.coverage.count_situation(Situation::ClockUnresolved);
 
             // The leader continues from the last timestamp in the log instead. Its timestamps are
             // behind the true time by the previous leader's lag, plus the time since that entry.

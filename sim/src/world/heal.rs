@@ -13,7 +13,7 @@ use plimsoll::raft::{Node, RaftId, Status};
 
 use super::{Event, HashedEvent, Host, HostIndex, SHORTEST_DELAY_US, World};
 use crate::invariants::{
-    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_KNOWS as REMOVED_NODE_IS_NO_VOTER,
+    CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_NODE_IS_NO_VOTER,
     RESOLVED_AFTER_HEALING, Violation, check_recomputed,
 };
 use crate::names::{MemberName, NodeName, member_names};

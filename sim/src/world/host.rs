@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, Index, IndexMut, Range};
 
 use bytes::Bytes;
-use plimsoll::limits::RAFT_PERSISTS_MAX as UNSYNCED_WRITES_MAX;
+use plimsoll::limits::RAFT_UNSYNCED_WRITES_MAX;
 use plimsoll::raft::{
     DiskWrite, Identity, Member, Node, Now, RaftId, RequestId, Role, SnapshotJob,
 };
@@ -152,7 +152,7 @@ impl DiskQueue {
 
         // At this limit, the node hands out no further write until a sync has made room.
         let unsynced_write_count = self.entries_to_check.len();
-        let is_full = unsynced_write_count >= UNSYNCED_WRITES_MAX;
+        let is_full = unsynced_write_count >= RAFT_UNSYNCED_WRITES_MAX;
         self.filled_at_us = is_full.then_some(now_us);
     }
 }

@@ -11,12 +11,8 @@ use super::disk_faults::{corrupt_log_sector, written_log_sectors};
 use super::random_faults::draw_slot_fault;
 use super::{Event, HostIndex, Injection, ProcessEvent, SHORTEST_DELAY_US, SLOT_US, World};
 use crate::choices::Subject;
-use crate::faults::FaultKind::{
-    Add as AddMember, Misdirection as WriteToWrongOffset, Remove as RemoveMember,
-    Transfer as TransferLeadership,
-};
 use crate::faults::{Fault, FaultKind};
-use crate::invariants::{Violation, damage_was_opened as undetected_damage};
+use crate::invariants::{Violation, undetected_damage};
 use crate::rng::Rng;
 use crate::trace::EventKind;
 
@@ -72,9 +68,9 @@ impl World {
             // These faults decide by themselves whether they are possible.
             FaultKind::Corruption if can_damage_disk() => return self.corrupt_log(fault),
             FaultKind::LostMajority => return self.inject_majority_loss(fault),
-            TransferLeadership => return Ok(self.request_leadership_transfer(index)),
-            AddMember => return Ok(self.add_member()),
-            RemoveMember => return Ok(self.remove_member(index)),
+            FaultKind::Transfer => return Ok(self.request_leadership_transfer(index)),
+            FaultKind::Add => return Ok(self.add_member()),
+            FaultKind::Remove => return Ok(self.remove_member(index)),
 
             // The remaining faults always take effect if their guard holds.
             kind if kind.has_links() => {
@@ -90,7 +86,7 @@ impl World {
             }
             FaultKind::CrashAll => self.crash_all(fault)?,
             FaultKind::LostDisk if self.tolerates_disk_loss_of(index) => self.lose_disk(fault)?,
-            WriteToWrongOffset if can_damage_disk() => self.misdirect_next_write(fault),
+            FaultKind::Misdirection if can_damage_disk() => self.misdirect_next_write(fault),
             FaultKind::DiskFull if is_running => self.fill_disk(fault),
             FaultKind::SlowDisk => {
                 self.hosts[index].disk_faults.delay_us += fault.delay_us();

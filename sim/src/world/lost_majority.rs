@@ -19,7 +19,7 @@ use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 use super::{Host, HostIndex, Injection, NORMAL_ENTRY_TYPE, World};
 use crate::coverage::Situation;
 use crate::faults::Fault;
-use crate::invariants::{DurableState, LastCheck, Violation, does_not_open, term_was_forgotten};
+use crate::invariants::{DurableState, LastCheck, Violation, start_violation, term_was_forgotten};
 use crate::rng::Rng;
 
 /// Maximum delay before each node starts after the recovery of the cluster, in microseconds.
@@ -254,5 +254,5 @@ fn save_recovery(storage: &mut Storage<MemDisk>, recovery: &Recovery) -> Result<
 }
 
 fn recovery_failed(error: impl Display) -> Violation {
-    does_not_open(&format!("recovery: {error}"))
+    start_violation(&format!("recovery: {error}"))
 }

@@ -54,9 +54,10 @@ pub(crate) use bootstrap::hello_fingerprint;
 pub use clock::{HostClock, WALL_START_MS};
 pub(crate) use disk::{SNAPSHOT_DURATION_FACTOR, write_delay_us};
 #[cfg(madsim)]
-pub(crate) use disk_faults::crash_disk;
+pub(crate) use disk_faults::cut_power;
 pub(crate) use disk_faults::{
-    DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open, end_process,
+    DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, crash_and_maybe_lose_power,
+    disk_after_failed_open,
 };
 pub(crate) use events::Queue;
 #[cfg(madsim)]
@@ -69,7 +70,7 @@ pub use run::FaultSource;
 /// Former name of [`FaultSource`].
 pub use run::FaultSource as Deviations;
 pub(crate) use run::{Run, Simulated};
-pub(crate) use workload::Order;
+pub(crate) use workload::ClientAction;
 pub use workload::{Context, Nodes, Summary, Workload};
 
 use crate::faults::Fault;
@@ -84,7 +85,6 @@ use host::Hosts;
 use operator::{OPERATOR_INTERVAL_US, Operator};
 use run::fault_free_seed;
 use stability::Stability;
-use workload::Order::{Ask as SendRequest, Wake as SetTimer};
 
 /// Length of a time slot in microseconds. At most one fault begins in each slot.
 pub(crate) const SLOT_US: u64 = 100_000;
@@ -110,7 +110,7 @@ pub struct World {
     last_request_id: u64,
     workload: Box<dyn Workload>,
     /// Requests and timers of the simulated clients that are not in the event queue yet.
-    workload_orders: Vec<Order>,
+    workload_orders: Vec<ClientAction>,
     operator: Operator,
     checker: Checker,
     /// Invariants that the user has added with [`World::add_invariant`].
@@ -309,11 +309,11 @@ impl World {
         // An order of a simulated client either sets a timer or sends a request.
         for order in self.workload_orders.drain(..) {
             match order {
-                SetTimer { at_us, token } => {
+                ClientAction::Wake { at_us, token } => {
                     self.queue.push(at_us, Event::WorkloadTimer { token });
                 }
                 // The client's patience is the timeout of its request.
-                SendRequest { node, id, request, patience_ms } => {
+                ClientAction::Ask { node, id, request, patience_ms } => {
                     let request = Box::new(SentRequest { id, request, timeout_ms: patience_ms });
                     let arrival_us = self.run.now_us + CLIENT_DELAY_US;
                     self.queue.push(arrival_us, Event::ReceiveRequest { node, request });

@@ -5,12 +5,11 @@ use plimsoll::raft::{AppliedCommand, Node, RequestId, Response, StateChange};
 use super::network::Packet;
 use super::random_faults::draw_message_fault;
 use super::{Event, HostIndex, World, host_of};
-use crate::choices::Subject as ChoiceId;
-use crate::coverage::Situation::{self, ExpiredUnderOther as ExpiredUnderLaterLeader};
+use crate::choices::Subject;
+use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::Violation;
 use crate::rng::mix;
-use crate::trace::EventKind::Troubled as MessageFaultEvent;
 use crate::trace::{EventKind, RaftMessage};
 
 /// Multiplies the rates of network faults for bootstrap messages, which are rare.
@@ -99,7 +98,7 @@ impl World {
         let has_expired_under_later_leader =
             self.checker.expiry.check_applied(applied, conditions)?;
         if has_expired_under_later_leader {
-            self.run.coverage.count_situation(ExpiredUnderLaterLeader);
+            self.run.coverage.count_situation(Situation::ExpiredUnderOther);
         }
         Ok(())
     }
@@ -138,7 +137,7 @@ impl World {
 
         // The id of the message seeds the random choices of its delay and its fault.
         let sequence_number = self.network.next_message_number(from, to);
-        let message_id = ChoiceId::Message { from, to, n: sequence_number };
+        let message_id = Subject::Message { from, to, n: sequence_number };
 
         // A cut link loses the message. A clogged link keeps it until the fault ends.
         let summary = RaftMessage::from_packet(&packet);
@@ -165,7 +164,7 @@ impl World {
     fn choose_message_fault(
         &mut self,
         from: HostIndex,
-        message_id: ChoiceId,
+        message_id: Subject,
         packet: &Packet,
     ) -> Option<Fault> {
         if self.run.is_healed {
@@ -179,7 +178,7 @@ impl World {
 
         self.stability.message_faults += 1;
         self.run.coverage.count_fault(fault.kind);
-        let fault_event = MessageFaultEvent(RaftMessage::from_packet(packet), fault);
+        let fault_event = EventKind::Troubled(RaftMessage::from_packet(packet), fault);
         self.run.record_and_hash(Some(from), fault_event, fault.kind as u64);
         Some(fault)
     }

@@ -5,9 +5,6 @@
 //! of each seed.
 
 use super::network::{link, links_between};
-use crate::faults::FaultKind::{
-    SetBack as RestartFromOldSnapshot, Straggle as MessagesArriveAfterRestart,
-};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
@@ -17,7 +14,7 @@ const SLOT_FAULT_KINDS: &[FaultKind] = &[
     FaultKind::Corruption,
     FaultKind::Misdirection,
     FaultKind::LostDisk,
-    RestartFromOldSnapshot,
+    FaultKind::SetBack,
     FaultKind::CrashAll,
     FaultKind::Add,
     FaultKind::Remove,
@@ -33,7 +30,7 @@ const SLOT_FAULT_KINDS: &[FaultKind] = &[
     FaultKind::ClockStep,
     FaultKind::ClockDrift,
     FaultKind::Transfer,
-    MessagesArriveAfterRestart,
+    FaultKind::Straggle,
 ];
 
 /// Probability of one half, per million.
@@ -127,7 +124,7 @@ fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
     // `lasting` takes milliseconds: the duration of the fault, or the downtime after a crash.
     match fault.kind {
         FaultKind::Pause => fault.lasting(rng.pick(&[100, 500, 1_500, 4_000])),
-        MessagesArriveAfterRestart => fault.lasting(rng.between(10, 500)),
+        FaultKind::Straggle => fault.lasting(rng.between(10, 500)),
         FaultKind::Crash => {
             let second_crash_delay_us = rng.between(1_000, 400_000);
             let crash = fault.with_crash_seed(rng.next());
@@ -135,7 +132,7 @@ fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
             let is_repeated = rng.chance(REPEATED_CRASH_PER_MILLION);
             if is_repeated { crash.with_second_crash(second_crash_delay_us) } else { crash }
         }
-        FaultKind::LostDisk | RestartFromOldSnapshot => {
+        FaultKind::LostDisk | FaultKind::SetBack => {
             fault.with_crash_seed(rng.next()).lasting(rng.pick(&[50, 300, 1_000, 4_000]))
         }
         FaultKind::Misdirection => {

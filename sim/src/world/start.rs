@@ -10,13 +10,10 @@ use super::disk_faults::{RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after
 use super::host::DiskQueue;
 use super::{HashedEvent, HostIndex, ProcessEvent, World};
 use crate::choices::Subject;
-use crate::coverage::Situation::{
-    self, DamageRefused as StartRefusedOnDamagedDisk, StartedFromBoth as StartedFromSnapshotAndLog,
-};
+use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::{
-    CampaignMonitor, LastCheck, Violation, damage_was_opened as undetected_damage,
-    disk_does_not_open, does_not_open as start_violation,
+    CampaignMonitor, LastCheck, Violation, disk_does_not_open, start_violation, undetected_damage,
 };
 use crate::names::NodeName;
 use crate::trace::EventKind;
@@ -88,7 +85,7 @@ impl World {
         // Without an injected fault, the open may fail only if the disk is damaged or full.
         host.disk = Some(disk);
         if host.disk_faults.is_damaged {
-            self.run.coverage.count_situation(StartRefusedOnDamagedDisk);
+            self.run.coverage.count_situation(Situation::DamageRefused);
             let text = "refuses to start, because its disk is damaged";
             self.run.record_text(Some(index), text, HashedEvent::DamagedDisk.fingerprint());
             Ok(())
@@ -169,7 +166,7 @@ impl World {
         let last_log_index = recovered.entries.last().map_or(0, |entry| entry.index);
         let has_snapshot = recovered.snapshot.as_ref().is_some_and(|(meta, _)| meta.index > 0);
         if last_log_index > 0 && has_snapshot {
-            self.run.coverage.count_situation(StartedFromSnapshotAndLog);
+            self.run.coverage.count_situation(Situation::StartedFromBoth);
         }
 
         // Each process gets its own seed, for example for its election timeouts.

@@ -163,14 +163,14 @@ pub struct Context<'a> {
     /// Number of the current simulation step.
     pub(crate) step: u64,
     /// New requests and timers of the clients, which the simulator schedules after this step.
-    pub(crate) orders: &'a mut Vec<Order>,
+    pub(crate) orders: &'a mut Vec<ClientAction>,
     /// Number of requests so far, which is also the id of the last one.
     pub(crate) requests: &'a mut u64,
 }
 
 /// Command from the simulated clients to the simulator: send a request or set a timer.
 #[derive(Debug)]
-pub(crate) enum Order {
+pub(crate) enum ClientAction {
     /// Send a request to a node, which must respond within `patience_ms` milliseconds.
     Ask { node: u8, id: RequestId, request: Request, patience_ms: u64 },
     /// Set a timer that calls [`Workload::wake`] at `at_us`. `token` identifies the timer.
@@ -183,7 +183,7 @@ impl Context<'_> {
     pub fn ask(&mut self, node: u8, request: Request, timeout_ms: u64) -> RequestId {
         *self.requests += 1;
         let id = RequestId(*self.requests);
-        self.orders.push(Order::Ask { node, id, request, patience_ms: timeout_ms });
+        self.orders.push(ClientAction::Ask { node, id, request, patience_ms: timeout_ms });
         id
     }
 
@@ -195,7 +195,7 @@ impl Context<'_> {
 
     /// Sets a timer that calls [`Workload::wake`] at `at_us`. `token` identifies the timer.
     pub fn wake_at(&mut self, at_us: u64, token: u32) {
-        self.orders.push(Order::Wake { at_us: at_us.max(self.now_us), token });
+        self.orders.push(ClientAction::Wake { at_us: at_us.max(self.now_us), token });
     }
 
     /// Returns the state machine of a node, or None if the node does not run.

@@ -7,7 +7,7 @@ use crate::crdt::exchange::Exchange;
 use crate::crdt::message::{Body, Envelope, ExchangeId, PushedWrite, Summary};
 use crate::crdt::stamp::{MemberId, WriteId};
 use crate::kv::QualifiedKey;
-use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_SUPERSEDED_MAX as QUEUED_IDS_PER_KEY_MAX};
+use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_QUEUED_IDS_PER_KEY_MAX};
 
 /// Approximate size in bytes of a [`WriteId`] in a message.
 const WRITE_ID_BYTES: usize = 12;
@@ -167,7 +167,7 @@ impl Replica {
         queued_ids.extend(write_ids);
 
         // Limit the ids per key by discarding the oldest.
-        let excess = queued_ids.len().saturating_sub(QUEUED_IDS_PER_KEY_MAX);
+        let excess = queued_ids.len().saturating_sub(CRDT_QUEUED_IDS_PER_KEY_MAX);
         queued_ids.drain(..excess);
     }
 

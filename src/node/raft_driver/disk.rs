@@ -46,7 +46,7 @@ pub(super) enum DiskEvent {
 /// Handle of the task that writes the Raft log and the snapshots to disk.
 ///
 /// The channels are unbounded, because the Raft node itself limits its pending writes
-/// ([`crate::limits::RAFT_PERSISTS_MAX`]) and saves one snapshot at a time.
+/// ([`crate::limits::RAFT_UNSYNCED_WRITES_MAX`]) and saves one snapshot at a time.
 pub(super) struct DiskTask {
     pub work_sender: mpsc::UnboundedSender<DiskWork>,
     pub events: mpsc::UnboundedReceiver<DiskEvent>,

@@ -16,7 +16,7 @@ use raft::{ReadState, Ready};
 use super::disk_write::DiskWrite;
 use super::snapshot_receiver::ReceivedSnapshot;
 use super::{Node, StateChange};
-use crate::limits::RAFT_PERSISTS_MAX;
+use crate::limits::RAFT_UNSYNCED_WRITES_MAX;
 use crate::raft::log::{to_hard_state, to_stored};
 use crate::raft::message::Body;
 use crate::raft::request::{RequestId, Success};
@@ -67,7 +67,7 @@ impl Node {
     /// Returns true if the maximum number of disk writes is in progress.
     pub(super) fn is_disk_queue_full(&self) -> bool {
         let disk_writes = self.unsynced_batches.iter().filter(|batch| batch.has_disk_write);
-        disk_writes.count() >= RAFT_PERSISTS_MAX
+        disk_writes.count() >= RAFT_UNSYNCED_WRITES_MAX
     }
 
     /// Processes the next batch of work from raft-rs: persists, sends and applies its content.

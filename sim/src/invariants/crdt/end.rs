@@ -4,7 +4,9 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{Replica, WriteId};
 use plimsoll::kv::QualifiedKey;
 
-use super::promises::{REPLICAS_CONVERGE, SERVES_AFTER_HEALING, TOMBSTONES_DROPPED_AFTER_HEALING};
+use super::promises::{
+    AVAILABLE_AFTER_HEALING, REPLICAS_CONVERGE, TOMBSTONES_DROPPED_AFTER_HEALING,
+};
 use super::{Write, WriteLog, WriteState};
 use crate::invariants::Violation;
 use crate::names::{NodeName, member_names};
@@ -29,7 +31,7 @@ impl WriteLog {
         for (node, replica) in replicas {
             if !replica.status().has_joined {
                 let details = format!("the replica of {} has not joined", NodeName(*node));
-                return Err(SERVES_AFTER_HEALING.broken(details));
+                return Err(AVAILABLE_AFTER_HEALING.broken(details));
             }
             let has_same_writes = replica.received_writes() == first.received_writes();
             if !has_same_writes || replica.map().dump() != first.map().dump() {

@@ -31,7 +31,7 @@ pub(in crate::invariants) const ASSUMED_REPLICATION_IS_RIGHT: Promise = Promise 
     sentence: "if a member's replica assumes that all others know a write, every joined replica of \
                a member does know it",
 };
-pub(crate) const JOINS_FIRST: Promise = Promise {
+pub(crate) const UNJOINED_REPLICA_IGNORES_PUSHES: Promise = Promise {
     name: "unjoined replica ignores pushes",
     sentence: "a replica that has not joined accepts only writes that it has requested",
 };
@@ -65,21 +65,21 @@ pub(in crate::invariants) const READS_THE_NEWEST: Promise = Promise {
     sentence: "a read returns the newest value of the key that the replica knows, or nothing if \
                the value was deleted or has expired; a clock may be wrong by the clock bound",
 };
-pub(crate) const NO_ALARM: Promise = Promise {
+pub(crate) const NO_INTERNAL_ERRORS: Promise = Promise {
     name: "no alarm",
     sentence: "no replica reports a fault or a divergence, and no node reports a malformed message",
 };
-pub(crate) const CLOCKS_REFUSE: Promise = Promise {
+pub(crate) const REJECTION_IS_JUSTIFIED: Promise = Promise {
     name: "clocks reject for a reason",
     sentence: "a replica rejects a write because of clocks only if a clock is or was wrong, a delayed \
                message reported an old time, or its reserved range of time is not durable yet",
 };
-pub(crate) const ONE_CLOCK: Promise = Promise {
+pub(crate) const NO_EARLY_CRDT_EXPIRY: Promise = Promise {
     name: "one clock expires nothing",
     sentence: "a replica that knows other nodes' clocks expires nothing by a time that is more than the \
                clock bound ahead of all of them",
 };
-pub(crate) const SERVES_AFTER_HEALING: Promise = Promise {
+pub(crate) const AVAILABLE_AFTER_HEALING: Promise = Promise {
     name: "serves after healing",
     sentence: "every member accepts writes within a time limit after all faults are repaired",
 };

@@ -16,8 +16,7 @@ use plimsoll::protocol::CrdtStatus;
 use super::Run;
 use crate::crdt::REPLICA_KINDS;
 use crate::invariants::{
-    NO_ALARM as NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING,
-    SERVES_AFTER_HEALING as AVAILABLE_AFTER_REPAIR, Violation,
+    AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING, Violation,
 };
 use crate::names::{MemberName, NodeName};
 use crate::production::event_log::EventKind;
@@ -102,7 +101,7 @@ impl Run {
                             "the {} replica of {name} rejects writes",
                             replica_kind.as_str()
                         );
-                        return Err(AVAILABLE_AFTER_REPAIR.broken(details));
+                        return Err(AVAILABLE_AFTER_HEALING.broken(details));
                     }
                 }
             }
@@ -122,7 +121,7 @@ impl Run {
             };
             let Some(node) = node else {
                 let details = format!("the replicas of {} do not respond", NodeName(host_index));
-                return Err(AVAILABLE_AFTER_REPAIR.broken(details));
+                return Err(AVAILABLE_AFTER_HEALING.broken(details));
             };
             nodes.push(node);
         }

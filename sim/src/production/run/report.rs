@@ -13,7 +13,7 @@ use super::setup::draw_settings;
 use super::{FaultKind, Run};
 use crate::invariants::Violation;
 use crate::names::NodeName;
-use crate::panics::{self, process as last_panicked_process};
+use crate::panics::{self, last_panicked_process};
 use crate::production::hosts::{Host, Incarnation, ProcessState};
 use crate::production::replica_checker::ReplicaCounts;
 use crate::production::state::{RunState, SharedState, now};
