@@ -210,17 +210,15 @@ impl Swarm {
         stamp
     }
 
-    /// Processes the next event. Returns false if no event is due by `until_ms`.
+    /// Processes the next event. If no event is due by `until_ms`, advances the time to `until_ms` and
+    /// returns false.
     pub fn step(&mut self, until_ms: u64) -> bool {
-        // Without any events, no node runs, and time stands still.
-        let Some(next) = self.events.first_entry() else { return false };
-
-        // If the next event is not due yet, only advance the time, and report that nothing was processed.
-        let (at_ms, _) = *next.key();
-        if at_ms > until_ms {
+        let due_event = self.events.first_entry().filter(|event| event.key().0 <= until_ms);
+        let Some(next) = due_event else {
             self.now_ms = self.now_ms.max(until_ms);
             return false;
-        }
+        };
+        let (at_ms, _) = *next.key();
         let event = next.remove();
         self.now_ms = at_ms;
         self.handle_event(event);
