@@ -257,9 +257,16 @@ impl Exchange {
         if !is_comparison_over {
             return NextStep::SendNextRequest;
         }
+        self.finish_comparing(latest_server_state)
+    }
 
-        // If the server wrote a deleted key again during this exchange, both sides have the key, and
-        // the delete goes unnoticed. Copy the new writes, so that they replace the deleted value.
+    /// Chooses the next step after all keys have been compared.
+    ///
+    /// The comparison misses a key that the server had deleted, and has written again during the
+    /// exchange. Only that new write replaces the requester's old value.
+    fn finish_comparing(&mut self, latest_server_state: &ServerState) -> NextStep {
+        // Copy the writes that the server has received since the exchange began. One of those
+        // writes may have recreated a deleted key, whose old value this replica still holds.
         let writes_at_start = self.server_at_start().received_writes();
         let has_new_writes = !latest_server_state.received_writes().is_subset(writes_at_start);
         if has_new_writes {
@@ -299,8 +306,34 @@ impl ServerState {
     }
 }
 
+impl ExchangeResponse {
+    /// Creates the response to request `request_number` of the requester's exchange.
+    pub(super) fn new(
+        requester: Author,
+        exchange: ExchangeId,
+        request_number: u64,
+        server_report: ReplicaReport,
+        server_clock_time: HybridTime,
+        dropped_tombstones: DroppedTombstones,
+        requested_data: ExchangeData,
+    ) -> Self {
+        // The public fields keep their older names for compatibility.
+        Self {
+            asked_by: requester,
+            exchange,
+            step: request_number,
+            image: server_report,
+            time: server_clock_time,
+            collected: dropped_tombstones.highest_counters,
+            dropped: dropped_tombstones.count,
+            reply: requested_data,
+        }
+    }
+}
+
 /// Splits a response into the server's state and the requested data.
 fn split_response(response: ExchangeResponse) -> (ServerState, ExchangeData) {
+    // The public fields keep their older names for compatibility.
     let ExchangeResponse {
         image: report, collected: highest_counters, dropped: count, reply, ..
     } = response;
@@ -316,26 +349,22 @@ pub(super) fn respond(
     request: ExchangeRequest,
     chunk_bytes: usize,
 ) -> ExchangeResponse {
-    let requested_data = match request.question {
+    let ExchangeRequest { exchange: exchange_id, step: request_number, question: query } = request;
+    let requested_data = match query {
         ExchangeQuery::Entries { known: known_writes, after: after_key } => {
             next_chunk(state, &known_writes, after_key.as_ref(), chunk_bytes)
         }
         ExchangeQuery::Nodes(node_hashes) => differing_nodes(state.map.trie(), node_hashes),
     };
-    ExchangeResponse {
-        // The request that is being answered.
-        asked_by: requester,
-        exchange: request.exchange,
-        step: request.step,
-        // Report of the writes that this server has received.
-        image: state.report(),
-        time: clock_time,
-        // For each author, the highest sequence number of a garbage-collected tombstone.
-        collected: state.dropped_tombstones.highest_counters.clone(),
-        // Total number of garbage-collected tombstones.
-        dropped: state.dropped_tombstones.count,
-        reply: requested_data,
-    }
+    ExchangeResponse::new(
+        requester,
+        exchange_id,
+        request_number,
+        state.report(),
+        clock_time,
+        state.dropped_tombstones.clone(),
+        requested_data,
+    )
 }
 
 /// Returns the nodes of the hash trie whose hashes differ from the requester's hashes.

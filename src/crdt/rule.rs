@@ -220,24 +220,27 @@ impl ReplicaState {
     /// Merges an entry into the map, and marks its write as received.
     pub fn merge_entry(&mut self, entry: &Entry) -> MergeResult {
         let is_new = self.received_writes.insert(entry.write_id());
-        if !is_new && self.ignores_duplicate(entry) {
+        if !is_new && !self.must_merge_again(entry) {
             return MergeResult::Same;
         }
         self.map.merge(entry)
     }
 
-    /// Returns true if a write that arrives a second time must not be merged again.
-    fn ignores_duplicate(&self, duplicate: &Entry) -> bool {
-        // The key was deleted and its tombstone dropped. Merging would resurrect the value.
-        let Some(stored) = self.map.entry_with_same_key(duplicate) else { return true };
+    /// Returns true if an entry must be merged although its write was received before.
+    fn must_merge_again(&self, resent: &Entry) -> bool {
+        // An absent key was deleted, and its tombstone dropped. Merging would resurrect the value.
+        let Some(stored) = self.map.entry_with_same_key(resent) else { return false };
 
-        // A different stamp means that the duplicate was overwritten or deleted since.
-        if stored.stamp() != duplicate.stamp() {
+        // A different stamp means that the write was overwritten or deleted since.
+        if stored.stamp() != resent.stamp() {
+            return false;
+        }
+        // If the first copy arrived without its value, the new copy may supply the value.
+        if stored.is_value_omitted() {
             return true;
         }
-        // Ignore an exact duplicate, unless the first copy arrived without its value. If a bug gave
-        // two different writes the same stamp, the merge must choose between them.
-        stored.is_duplicate_of(duplicate) && !stored.is_value_omitted()
+        // Only a bug gives two different writes the same stamp. The merge then picks the winner.
+        !stored.is_duplicate_of(resent)
     }
 
     /// Updates the state after this replica has copied all missing entries from a server.

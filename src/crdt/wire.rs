@@ -38,6 +38,7 @@ use super::message::{
     Body, Envelope, ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse,
     PushedWrite, ReplicaReport, Summary,
 };
+use super::rule::DroppedTombstones;
 use super::saved_state::{
     decode_bool, decode_counters_by_author, decode_incarnations, encode_counters_by_author,
     encode_incarnations,
@@ -303,21 +304,32 @@ impl ExchangeResponse {
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
-        Ok(Self {
-            // The request that is being answered: its sender, its exchange and its number in it.
-            asked_by: Author::decode(reader)?,
-            exchange: ExchangeId::decode(reader)?,
-            step: reader.unsigned("a step")?,
-            // Report of the writes that the server has received.
-            image: ReplicaReport::decode(reader)?,
-            time: HybridTime::decode(reader)?,
-            // For each author, the highest sequence number of a garbage-collected tombstone.
-            collected: decode_counters_by_author(reader)?,
-            // Total number of garbage-collected tombstones.
-            dropped: reader.unsigned("the number of dropped entries")?,
-            // The requested data.
-            reply: ExchangeData::decode(reader)?,
-        })
+        // The response begins by identifying the request that it answers.
+        let requester = Author::decode(reader)?;
+        let exchange_id = ExchangeId::decode(reader)?;
+        let request_number = reader.unsigned("a step")?;
+
+        let server_report = ReplicaReport::decode(reader)?;
+        let server_clock_time = HybridTime::decode(reader)?;
+        let dropped_tombstones = DroppedTombstones::decode(reader)?;
+        let requested_data = ExchangeData::decode(reader)?;
+        Ok(Self::new(
+            requester,
+            exchange_id,
+            request_number,
+            server_report,
+            server_clock_time,
+            dropped_tombstones,
+            requested_data,
+        ))
+    }
+}
+
+impl DroppedTombstones {
+    fn decode(reader: &mut Reader) -> DecodeResult<Self> {
+        let highest_counters = decode_counters_by_author(reader)?;
+        let count = reader.unsigned("the number of dropped entries")?;
+        Ok(Self { highest_counters, count })
     }
 }
 

@@ -211,9 +211,14 @@ impl Replica {
         if clock_update.is_err() {
             // A timestamp is too far in the future. Keep the usable entries, and end the exchange.
             self.future_timestamp_count += 1;
-            self.merge_or_postpone_entries(&response, now);
+            self.postpone_future_entries(response.entries(), now);
+            self.merge_usable_entries(&response, now);
             return None;
         }
+
+        // None of the server's writes is later than its clock, so none is too far in the future.
+        let server_writes = report.received_writes();
+        self.postponed_writes.remove_if(|write_id, _| server_writes.contains(write_id));
         self.continue_exchange(exchange, response, now)
     }
 
@@ -224,13 +229,9 @@ impl Replica {
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // Writes with timestamps too far in the future were postponed. The caller has accepted the
-        // server's clock, so the server's writes need not be postponed any longer.
+        // At its start, an exchange excludes writes whose timestamps are too far in the future.
+        // If this replica now needs one of those writes from the server, start a new exchange.
         let server_writes = response.server_report().received_writes();
-        self.postponed_writes.remove_if(|write_id, _| server_writes.contains(write_id));
-
-        // The exchange does not request writes that were postponed when it began. Restart it if the
-        // server has one of those writes.
         if exchange.excludes_needed_write(&self.state.received_writes, server_writes) {
             return Some(self.start_exchange(exchange.server, now));
         }
@@ -249,22 +250,34 @@ impl Replica {
         }
     }
 
-    /// Merges the entries of a response, but postpones those with timestamps too far in the future.
-    fn merge_or_postpone_entries(&mut self, response: &ExchangeResponse, now: Now) {
-        // A joining replica merges only complete exchanges, and a joining server may hold deleted
-        // values. In both cases, skip the entries: a later exchange requests them again.
-        let may_merge = self.state.has_joined && response.server_report().has_joined;
+    /// Merges the entries of a response whose exchange cannot be completed, as far as that is safe.
+    ///
+    /// A later exchange requests the skipped entries again.
+    fn merge_usable_entries(&mut self, response: &ExchangeResponse, now: Now) {
+        // A replica that is still joining the cluster must not merge a partial copy of the data.
+        if !self.state.has_joined {
+            return;
+        }
+        // A server that is still joining may hold values that the cluster has deleted.
+        if !response.server_report().has_joined {
+            return;
+        }
+
         for entry in response.entries() {
-            let timestamp = entry.stamp().time;
-            let is_in_future = self.clock.check(timestamp, now.wall).is_err();
-            if is_in_future {
-                self.postpone(entry);
-            } else if may_merge {
-                // Advance the clock, so that later local writes win over the entry.
-                self.clock
-                    .observe(timestamp, now.wall)
-                    .expect("the timestamp has passed the check");
+            // Advance the clock to the entry's timestamp. Skip a timestamp too far in the future.
+            let clock_update = self.clock.observe(entry.stamp().time, now.wall);
+            if clock_update.is_ok() {
                 self.state.merge_entry(entry);
+            }
+        }
+    }
+
+    /// Postpones the entries whose timestamps are too far in the future.
+    fn postpone_future_entries(&mut self, entries: &[Entry], now: Now) {
+        for entry in entries {
+            let is_too_far_ahead = self.clock.check(entry.stamp().time, now.wall).is_err();
+            if is_too_far_ahead {
+                self.postpone(entry);
             }
         }
     }

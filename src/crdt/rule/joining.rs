@@ -25,6 +25,17 @@ pub(in crate::crdt) struct UnjoinedMembers {
     second_round: OrdSet<MemberId>,
 }
 
+impl UnjoinedMembers {
+    fn add_to_first_round(&mut self, member: MemberId, incarnation: Incarnation) {
+        let previous_incarnation = self.first_round.insert(member, incarnation);
+
+        // If the member is new, or has restarted without its data, the second round starts again.
+        if previous_incarnation != Some(incarnation) {
+            self.second_round = OrdSet::new();
+        }
+    }
+}
+
 impl ReplicaState {
     /// Joins the cluster if possible. Called after this replica has copied a server's data.
     pub(super) fn try_to_join(&mut self, server_report: &ReplicaReport) {
@@ -49,22 +60,18 @@ impl ReplicaState {
 
     /// Records a member's response that it has not joined the cluster yet.
     fn record_unjoined_member(&mut self, Author { member, incarnation }: Author) {
-        // This replica must learn that all members were unjoined at the same moment. One round of
-        // responses cannot show that, because a member may join right after it has responded.
-        let previous_incarnation = self.unjoined_members.first_round.insert(member, incarnation);
+        // To learn that no member has joined the cluster yet, this replica asks all members in two
+        // rounds. One round is not enough, because a member may join right after it has responded.
+        self.unjoined_members.add_to_first_round(member, incarnation);
 
-        // If the member is new, or has restarted without its data, the second round starts again.
-        if previous_incarnation != Some(incarnation) {
-            self.unjoined_members.second_round = OrdSet::new();
-        }
-
-        // Once the first round is complete, each response confirms that its member is still
-        // unjoined. That includes the response which has just completed the first round.
-        let first_round = &self.unjoined_members.first_round;
-        let have_all_responded = self.other_members().all(|other| first_round.contains_key(&other));
-        if have_all_responded {
+        // The response that completes the first round already counts for the second round.
+        if self.is_first_round_complete() {
             self.unjoined_members.second_round.insert(member);
         }
+    }
+
+    fn is_first_round_complete(&self) -> bool {
+        self.other_members().all(|member| self.unjoined_members.first_round.contains_key(&member))
     }
 
     /// Returns the members whose data this replica must still copy after its start.
