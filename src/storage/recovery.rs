@@ -32,9 +32,11 @@ pub(super) struct RecoveredLog {
     pub last_batch: Option<LastBatch>,
     pub content: LogContent,
     pub entries_after_snapshot: Vec<StoredEntry>,
-    /// Last index and term of a snapshot that replaces the whole log, if a crash kept the log from
-    /// recording that. All entries in the log are then obsolete.
-    pub unlogged_snapshot: Option<Position>,
+    /// Last index and term of the snapshot to which the log must still be reset, or None.
+    ///
+    /// A *reset* drops all entries, so that the log continues after a snapshot. A crash interrupts
+    /// the reset if the snapshot is saved, and the batch with the reset is not.
+    pub interrupted_reset: Option<Position>,
 }
 
 /// Segment of the log, which is stored in one file.
@@ -86,6 +88,7 @@ pub(super) fn read<D: Disk>(
 ) -> Result<Option<RecoveredLog>, StorageError> {
     check_no_gaps(segment_numbers)?;
     let Some(&last_number) = segment_numbers.last() else {
+        // Only a new folder may lack the log.
         return if is_new_folder { Ok(None) } else { Err(missing_segment(FIRST_SEGMENT)) };
     };
 
@@ -93,30 +96,18 @@ pub(super) fn read<D: Disk>(
     for &number in segment_numbers {
         let file = SegmentFile::new(number, disk.read(&segment_name(number))?);
 
-        // A crash may have interrupted the creation of the very first segment.
-        let is_only_file = is_new_folder && segment_numbers == [FIRST_SEGMENT];
-        if is_only_file && file.check_unused().is_ok() {
+        // A crash during the creation of the log leaves one segment without batches. Ignore it.
+        if is_new_folder && segment_numbers == [FIRST_SEGMENT] && file.has_no_batches() {
             return Ok(None);
         }
-
-        // The log consists of the first segment and each one that follows a sealed segment. A file
-        // after an unsealed segment was created just before a crash, and never used.
-        if log.expects_next_segment() {
-            log.replay_segment(&file)?;
-        } else {
-            log.record_unused_segment(&file)?;
-        }
+        log.add_segment(&file)?;
     }
+
+    // If the last file ends with a marker that announces another segment, that segment was lost.
     if log.expects_next_segment() {
         return Err(missing_segment(last_number + 1));
     }
-
-    match log.content.entries_after(snapshot)? {
-        LogAfterSnapshot::Entries(entries) => log.entries_after_snapshot = entries,
-        // The node crashed after saving a snapshot and before recording in the log that the
-        // snapshot replaces all entries. The next write records that.
-        LogAfterSnapshot::ReplacedBySnapshot => log.unlogged_snapshot = snapshot,
-    }
+    log.reconcile_with_snapshot(snapshot)?;
     Ok(Some(log))
 }
 
@@ -140,9 +131,33 @@ impl RecoveredLog {
         matches!(self.last_segment_end, SegmentEnd::Torn(_))
     }
 
+    /// Returns the file name of the last segment.
+    pub fn last_segment_name(&self) -> String {
+        let last_segment = self.segments.last().expect("a recovered log has a segment");
+        segment_name(last_segment.number)
+    }
+
+    /// Returns the sector of the last segment at which the next batch must be written.
+    pub fn next_sector(&self) -> u32 {
+        match self.last_segment_end {
+            SegmentEnd::Open(sector) | SegmentEnd::Torn(sector) => sector,
+            SegmentEnd::Sealed => unreachable!("the last segment is never sealed"),
+        }
+    }
+
     /// Returns true before the first segment, and after a segment with an end marker.
     fn expects_next_segment(&self) -> bool {
         self.last_segment_end == SegmentEnd::Sealed
+    }
+
+    /// Processes the next segment file of the folder.
+    fn add_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
+        if self.expects_next_segment() {
+            self.replay_segment(file)
+        } else {
+            // The previous segment has no end marker: a crash interrupted the switch to this file.
+            self.record_unused_segment(file)
+        }
     }
 
     /// Applies the batches of the next segment file to the log.
@@ -187,6 +202,16 @@ impl RecoveredLog {
         }
         file.check_unused()?;
         self.unused_segment = Some(file.number);
+        Ok(())
+    }
+
+    /// Determines which log entries remain valid after the newest snapshot.
+    fn reconcile_with_snapshot(&mut self, snapshot: Option<Position>) -> Result<(), Damage> {
+        match self.content.entries_after(snapshot)? {
+            LogAfterSnapshot::Entries(entries) => self.entries_after_snapshot = entries,
+            // The node crashed after saving the snapshot, and before resetting the log to it.
+            LogAfterSnapshot::ReplacedBySnapshot => self.interrupted_reset = snapshot,
+        }
         Ok(())
     }
 }

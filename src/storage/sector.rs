@@ -46,8 +46,8 @@ pub(super) enum Sector {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchSectors {
     pub number: u64,
-    pub first: u32,
-    pub last: u32,
+    pub first_sector: u32,
+    pub last_sector: u32,
 }
 
 /// Returns the number of sectors for a batch of `bytes` bytes.
@@ -110,12 +110,12 @@ pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector
 
     let batch = BatchSectors {
         number: read_field(sector, BATCH_RANGE),
-        first: read_field(sector, FIRST_INDEX_RANGE) as u32,
-        last: read_field(sector, LAST_INDEX_RANGE) as u32,
+        first_sector: read_field(sector, FIRST_INDEX_RANGE) as u32,
+        last_sector: read_field(sector, LAST_INDEX_RANGE) as u32,
     };
-    let is_within_batch = (batch.first..=batch.last).contains(&index);
+    let is_within_batch = (batch.first_sector..=batch.last_sector).contains(&index);
     // Only the last sector of a batch may be partly filled.
-    let min_payload_len = if index == batch.last { 1 } else { PAYLOAD_BYTES };
+    let min_payload_len = if index == batch.last_sector { 1 } else { PAYLOAD_BYTES };
     let is_length_valid = (min_payload_len..=PAYLOAD_BYTES).contains(&payload_len(sector));
     if !is_within_batch || !is_length_valid || sector[UNUSED_OFFSET] != 0 {
         return Sector::Damaged("its header is inconsistent");

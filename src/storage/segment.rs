@@ -161,6 +161,11 @@ impl SegmentFile {
         Ok(())
     }
 
+    /// Returns true if the segment is undamaged and contains no batch.
+    pub fn has_no_batches(&self) -> bool {
+        self.check_unused().is_ok()
+    }
+
     fn sector_count(&self) -> u32 {
         (self.bytes.len() / SECTOR_BYTES) as u32
     }
@@ -197,12 +202,12 @@ impl SegmentFile {
     fn complete_batch(&self, first: u32) -> Result<Option<CompleteBatch>, StorageError> {
         // A batch is complete if all its sectors name the same batch number and range of sectors.
         let Sector::Batch(batch) = self.check_sector(first)? else { return Ok(None) };
-        if batch.first != first || batch.last >= self.sector_count() {
+        if batch.first_sector != first || batch.last_sector >= self.sector_count() {
             return Ok(None);
         }
 
         let mut bytes = Vec::with_capacity(sector::PAYLOAD_BYTES);
-        for index in first..=batch.last {
+        for index in first..=batch.last_sector {
             if self.check_sector(index)? != Sector::Batch(batch) {
                 return Ok(None);
             }
@@ -276,17 +281,20 @@ pub(super) fn read_batches(
 fn find_torn_batch(
     file: &SegmentFile,
     start_sector: u32,
-    last_complete_number: u64,
+    last_complete_batch_number: u64,
 ) -> Result<Option<BatchSectors>, StorageError> {
     let mut torn_batch: Option<BatchSectors> = None;
     for index in start_sector..file.sector_count() {
         let Sector::Batch(batch) = file.check_sector(index)? else { continue };
 
-        // Each batch is synced before the next is written, so a crash can tear only one batch: the
-        // successor of the last complete batch. Any other batch means that synced data was lost.
-        let is_successor = batch.first == start_sector && batch.number > last_complete_number;
-        let is_second_torn_batch = torn_batch.is_some_and(|found| found != batch);
-        if !is_successor || is_second_torn_batch {
+        // Each batch is synced before the next is written, so a crash can tear only the batch that
+        // directly follows the last complete batch. Batch numbers increase, but may have gaps.
+        let follows_last_complete_batch =
+            batch.first_sector == start_sector && batch.number > last_complete_batch_number;
+        let is_only_batch_found = torn_batch.is_none_or(|found| found == batch);
+
+        // A sector of any other batch means that the disk has lost synced data.
+        if !follows_last_complete_batch || !is_only_batch_found {
             return Err(file.damaged(index, "an earlier batch is missing"));
         }
         torn_batch = Some(batch);

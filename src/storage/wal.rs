@@ -23,7 +23,7 @@ use super::batch::{self, Batch, HardState, Position, StoredEntry};
 use super::disk::{Disk, SECTOR_BYTES};
 use super::recovery::{LastBatch, RecoveredLog, Segment};
 use super::sector;
-use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, SegmentEnd, segment_name};
+use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, segment_name};
 use crate::limits::BATCH_BYTES_MAX;
 
 /// Write-ahead log of an open folder.
@@ -44,10 +44,10 @@ pub(super) struct Wal {
     hard_state: HardState,
     /// Index and term of the last log entry.
     last_entry: Position,
-    /// Last index and term of a snapshot that replaced the whole log just before a crash.
+    /// Last index and term of the snapshot to which the log must still be reset, or None.
     ///
-    /// The next batch records the replacement on disk.
-    unlogged_snapshot: Option<Position>,
+    /// A crash has interrupted this reset, and the next batch completes it.
+    interrupted_reset: Option<Position>,
     /// True if a batch was written and is not durable yet.
     has_unsynced_batch: bool,
     /// True if a file of zeros is ready to become the next segment.
@@ -78,35 +78,19 @@ impl Wal {
             disk.remove(&segment_name(number))?;
             disk.sync_names()?;
         }
-
-        let last_segment = log.segments.last().expect("a recovered log has a segment");
-        let last_segment_name = segment_name(last_segment.number);
-        let next_sector = match log.last_segment_end {
-            SegmentEnd::Open(sector) | SegmentEnd::Torn(sector) => sector,
-            SegmentEnd::Sealed => unreachable!("the last segment is never sealed"),
-        };
-
-        // New batches must be written over zeros, so erase a torn (half-written) batch. Until the
-        // caller removes it, a marker file makes each start repeat the erasing.
-        if log.has_torn_batch() && !has_zeroing_marker {
-            create_zeroing_marker(disk)?;
-        }
-        if log.has_torn_batch() || has_zeroing_marker {
-            write_zeros(disk, &last_segment_name, next_sector..log.last_segment_sectors)?;
-        }
+        erase_torn_batch(disk, log, has_zeroing_marker)?;
         make_tail_durable(disk, log)?;
 
         Ok(Self {
             segment_sectors: sectors_per_segment(segment_bytes),
             segments: log.segments.iter().copied().collect(),
-            last_segment_name,
+            last_segment_name: log.last_segment_name(),
             last_segment_sectors: log.last_segment_sectors,
-            next_sector,
+            next_sector: log.next_sector(),
             next_batch_number: log.max_batch_number + 1,
             hard_state: log.content.hard_state,
             last_entry: log.content.last_entry(),
-            // A snapshot that replaces the log, if a crash kept the log from recording that.
-            unlogged_snapshot: log.unlogged_snapshot,
+            interrupted_reset: log.interrupted_reset,
             ..Self::default()
         })
     }
@@ -125,11 +109,9 @@ impl Wal {
             "a batch is written only when the one before it was synced"
         );
 
-        // An installed snapshot replaces all earlier entries. The batch records its own snapshot,
-        // or else one that was installed just before a crash and is not in the log yet.
-        let snapshot_of_batch = batch.reset.map(|(index, term)| Position { index, term });
-        let installed_snapshot = snapshot_of_batch.or(self.unlogged_snapshot);
-        let log_end = installed_snapshot.unwrap_or(self.last_entry);
+        // A reset drops all entries, so that the log continues after a snapshot.
+        let reset_position = self.reset_position_for(batch);
+        let log_end = reset_position.unwrap_or(self.last_entry);
         let new_log_end = log_end_after_appending(log_end, &batch.entries);
 
         // Every committed entry must be in the log or in a snapshot.
@@ -138,7 +120,7 @@ impl Wal {
         let last_index = new_log_end.index.max(snapshot_index);
         assert!(commit_index <= last_index, "commit {commit_index} is beyond {last_index}");
 
-        let bytes = batch::encode(self.last_entry, hard_state, installed_snapshot, &batch.entries);
+        let bytes = batch::encode(self.last_entry, hard_state, reset_position, &batch.entries);
         assert!(bytes.len() <= BATCH_BYTES_MAX, "the caller keeps batches within their limit");
 
         // Start a new segment file unless the batch and an end marker fit into the current one.
@@ -150,9 +132,18 @@ impl Wal {
 
         self.hard_state = hard_state;
         self.last_entry = new_log_end;
-        self.unlogged_snapshot = None;
+        self.interrupted_reset = None;
         self.has_unsynced_batch = true;
         Ok(())
+    }
+
+    /// Returns the last index and term of the snapshot to which a batch resets the log, or None.
+    fn reset_position_for(&self, batch: &Batch) -> Option<Position> {
+        match batch.reset {
+            Some((index, term)) => Some(Position { index, term }),
+            // If a crash has interrupted an earlier reset of the log, this batch completes it.
+            None => self.interrupted_reset,
+        }
     }
 
     /// Makes the last written batch durable.
@@ -301,6 +292,26 @@ fn log_end_after_appending(log_end: Position, entries: &[StoredEntry]) -> Positi
         assert_eq!(entry.index, expected_index, "the entries of a batch are consecutive");
     }
     Position { index: last.index, term: last.term }
+}
+
+/// Overwrites a torn (half-written) batch with zeros, because new batches need zeroed sectors.
+///
+/// The caller must sync the zeros before [`ZEROING_MARKER`] is removed.
+fn erase_torn_batch<D: Disk>(
+    disk: &mut D,
+    log: &RecoveredLog,
+    has_zeroing_marker: bool,
+) -> Result<(), StorageError> {
+    // A marker file exists until the zeros are durable. If an earlier start has left the marker
+    // behind, write the zeros again, even if no torn batch is visible.
+    if !log.has_torn_batch() && !has_zeroing_marker {
+        return Ok(());
+    }
+    if !has_zeroing_marker {
+        create_zeroing_marker(disk)?;
+    }
+    let rest_of_segment = log.next_sector()..log.last_segment_sectors;
+    write_zeros(disk, &log.last_segment_name(), rest_of_segment)
 }
 
 /// Rewrites the last batch of a recovered log, and syncs the end of the log.
