@@ -51,15 +51,16 @@ impl Node {
         };
 
         let outcome = self.machine.apply(index, timestamp, &command);
-        let log_time = self.machine.log_time();
 
-        // A leader has at most one command in flight that only advances log time. If this is the
-        // one from its own term, it may propose the next.
+        // A time update carries only a timestamp, so that keys expire even without writes.
+        // The leader waits for each time update to be applied before it proposes the next.
         let is_time_update = command.action == Action::Advance;
         if is_time_update {
             self.finish_time_update(term);
         }
 
+        // Log time is the state machine's clock: the highest timestamp that it has applied.
+        let log_time = self.machine.log_time();
         let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
         self.respond_to_command(&applied);
         self.state_changes.push_back(StateChange::Applied(Box::new(applied)));

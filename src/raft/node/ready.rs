@@ -40,6 +40,12 @@ pub(super) struct UnsyncedBatch {
     completed_change: Option<CompletedChange>,
 }
 
+/// Messages of one `Ready`, divided by when they may be sent.
+struct OutgoingMessages {
+    immediate: Vec<Message>,
+    after_sync: Vec<Message>,
+}
+
 /// Membership change that has taken full effect, and whose client waits for a response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CompletedChange {
@@ -72,35 +78,27 @@ impl Node {
 
     /// Processes the next batch of work from raft-rs: persists, sends and applies its content.
     pub(super) fn process_ready(&mut self, now: Now) {
+        // A `Ready` is the work that raft-rs has produced since the last call.
         let mut ready = self.raw_node.ready();
-        let mut immediate_messages = ready.take_messages();
         let confirmed_reads = ready.take_read_states();
         let committed_entries = ready.take_committed_entries();
-        let mut pending = self.start_persisting(&mut ready, &committed_entries);
 
-        // While a new term, vote or membership is not durable, all messages wait for the disk.
-        let must_hold_all = pending.blocks_messages
-            || self.unsynced_batches.iter().any(|earlier| earlier.blocks_messages);
-        if must_hold_all {
-            pending.held_messages.append(&mut immediate_messages);
-        }
-        // Messages such as append acknowledgements always wait for the disk.
-        let mut messages_after_sync = ready.take_persisted_messages();
-        pending.held_messages.append(&mut messages_after_sync);
-        self.enqueue_ready(pending);
+        // Start the disk write, and queue the work that must wait for it.
+        let mut unsynced_batch = self.start_persisting(&mut ready, &committed_entries);
+        let messages = self.take_outgoing_messages(&mut ready, &unsynced_batch);
+        unsynced_batch.held_messages = messages.after_sync;
+        self.enqueue_batch(unsynced_batch);
         self.raw_node.advance_append_async(ready);
 
-        for message in immediate_messages {
+        // Do the work that need not wait for the disk.
+        for message in messages.immediate {
             self.send_raft_message(message, now);
         }
-        for ReadState { index: read_index, request_ctx: batch_id } in confirmed_reads {
-            self.reads.confirm(&batch_id, read_index);
+        for ReadState { index: read_index, request_ctx: read_batch_id } in confirmed_reads {
+            self.reads.confirm(&read_batch_id, read_index);
         }
         self.apply_entries(committed_entries);
-
-        // No further write is durable yet, but a batch without a disk write may be finished.
-        let last_durable_write = None;
-        self.finish_durable_batches(last_durable_write, now);
+        self.finish_batches_without_disk_write(now);
     }
 
     /// Stores the entries, vote and snapshot of a `Ready` in memory, and queues their disk write.
@@ -146,15 +144,40 @@ impl Node {
         }
     }
 
-    fn enqueue_ready(&mut self, ready: UnsyncedBatch) {
+    /// Takes the messages of a `Ready`, and decides which of them wait until `batch` is durable.
+    fn take_outgoing_messages(&self, ready: &mut Ready, batch: &UnsyncedBatch) -> OutgoingMessages {
+        let mut immediate = ready.take_messages();
+        let mut after_sync = Vec::new();
+
+        // While a new term, vote or membership is not durable, all messages wait for the disk.
+        let must_hold_all = batch.blocks_messages
+            || self.unsynced_batches.iter().any(|earlier| earlier.blocks_messages);
+        if must_hold_all {
+            after_sync.append(&mut immediate);
+        }
+
+        // Some messages, such as append acknowledgements, always wait for the disk. raft-rs calls
+        // them "persisted messages".
+        after_sync.extend(ready.take_persisted_messages());
+        OutgoingMessages { immediate, after_sync }
+    }
+
+    fn enqueue_batch(&mut self, batch: UnsyncedBatch) {
         match self.unsynced_batches.back_mut() {
             // Merge neighbors that only hold messages, to keep the queue short on a slow disk.
-            Some(last) if !last.has_disk_write && !ready.has_disk_write => {
-                last.number = ready.number;
-                last.held_messages.extend(ready.held_messages);
+            Some(last) if !last.has_disk_write && !batch.has_disk_write => {
+                last.number = batch.number;
+                last.held_messages.extend(batch.held_messages);
             }
-            _ => self.unsynced_batches.push_back(ready),
+            _ => self.unsynced_batches.push_back(batch),
         }
+    }
+
+    /// Finishes the batches that have no disk write, and do not wait for an earlier one.
+    fn finish_batches_without_disk_write(&mut self, now: Now) {
+        // Without a newly durable write, only the batches before the oldest disk write can finish.
+        let newly_durable_write = None;
+        self.finish_durable_batches(newly_durable_write, now);
     }
 
     /// Does the work that waited for the disk writes up to `last_durable_write`: responds to
