@@ -165,108 +165,124 @@ impl PeerStatus {
 
 impl CrdtStatus {
     pub(super) fn encode_into(&self, writer: &mut Writer) {
-        // The durable and the volatile replica.
-        writer.count(self.spaces.len());
-        for (kind, replica) in &self.spaces {
+        // The public fields keep their older names for compatibility.
+        let Self {
+            spaces: replicas,
+            sights: peers,
+            disputes: durability_conflicts,
+            reserved: UnixMillis(timestamp_limit_ms),
+            clock_refusals: writes_rejected_for_clock_skew,
+            malformed: malformed_messages,
+            lost: dropped_messages,
+        } = self;
+
+        writer.count(replicas.len());
+        for (kind, replica) in replicas {
             replica.encode_into(*kind, writer);
         }
-
-        // The peers that gossip has sighted.
-        writer.count(self.sights.len());
-        for peer in &self.sights {
+        writer.count(peers.len());
+        for peer in peers {
             peer.encode_into(writer);
         }
-
-        // Namespaces that some members have configured as durable, and others as volatile.
-        writer.count(self.disputes.len());
-        for conflict in &self.disputes {
+        writer.count(durability_conflicts.len());
+        for conflict in durability_conflicts {
             write_conflict(writer, conflict);
         }
 
-        // The time up to which timestamps are reserved for this node's writes.
-        writer.unsigned(self.reserved.0);
-        // Number of writes rejected because of clock skew.
-        writer.unsigned(self.clock_refusals);
-        // Numbers of undecodable and of dropped gossip messages.
-        writer.unsigned(self.malformed);
-        writer.unsigned(self.lost);
+        writer.unsigned(*timestamp_limit_ms);
+        writer.unsigned(*writes_rejected_for_clock_skew);
+        writer.unsigned(*malformed_messages);
+        writer.unsigned(*dropped_messages);
     }
 
     pub(super) fn decode_from(reader: &mut Reader) -> Decoded<Self> {
+        let replicas = read_map(
+            reader,
+            REPLICA_BYTES_MIN,
+            "replicas sorted by kind",
+            ReplicaStatus::decode_from,
+        )?;
+        let peers =
+            read_list(reader, PEER_BYTES_MIN, "the number of nodes", PeerStatus::decode_from)?;
+        let durability_conflicts =
+            read_list(reader, CONFLICT_BYTES_MIN, "the number of namespaces", read_conflict)?;
+
+        let timestamp_limit_ms = reader.unsigned("a time")?;
+        let writes_rejected_for_clock_skew = reader.unsigned("a number")?;
+        let malformed_messages = reader.unsigned("a number")?;
+        let dropped_messages = reader.unsigned("a number")?;
+
+        // The public fields keep their older names for compatibility.
         Ok(Self {
-            // The durable and the volatile replica.
-            spaces: read_map(
-                reader,
-                REPLICA_BYTES_MIN,
-                "replicas sorted by kind",
-                ReplicaStatus::decode_from,
-            )?,
-            // The peers that gossip has sighted.
-            sights: read_list(
-                reader,
-                PEER_BYTES_MIN,
-                "the number of nodes",
-                PeerStatus::decode_from,
-            )?,
-            // Namespaces that some members have configured as durable, and others as volatile.
-            disputes: read_list(
-                reader,
-                CONFLICT_BYTES_MIN,
-                "the number of namespaces",
-                read_conflict,
-            )?,
-            // The time up to which timestamps are reserved for the node's writes.
-            reserved: UnixMillis(reader.unsigned("a time")?),
-            // Number of writes rejected because of clock skew.
-            clock_refusals: reader.unsigned("a number")?,
-            // Numbers of undecodable and of dropped gossip messages.
-            malformed: reader.unsigned("a number")?,
-            lost: reader.unsigned("a number")?,
+            spaces: replicas,
+            sights: peers,
+            disputes: durability_conflicts,
+            reserved: UnixMillis(timestamp_limit_ms),
+            clock_refusals: writes_rejected_for_clock_skew,
+            malformed: malformed_messages,
+            lost: dropped_messages,
         })
     }
 }
 
 fn write_replica_state(writer: &mut Writer, status: &Status) {
-    writer.fixed(status.author.member.0);
-    writer.unsigned(status.author.incarnation.0);
-    writer.unsigned(status.epoch);
-    // A replica is whole once it has copied the missing entries of every other member.
-    write_flags(writer, status.has_joined, status.is_whole);
-    // Members that block the garbage collection of tombstones.
-    write_members(writer, status.blocking.iter());
+    // The public fields keep their older names for compatibility.
+    let Status {
+        author: Author { member, incarnation },
+        epoch,
+        has_joined,
+        is_whole: has_exchanged_with_all,
+        blocking: members_blocking_tombstone_removal,
+        registers: key_count,
+        tombstones: tombstone_count,
+        dropped: dropped_tombstone_count,
+        faults: timestamp_collision_count,
+        from_future: future_timestamp_count,
+        divergences: divergence_count,
+    } = status;
 
-    // Numbers of keys (registers), of tombstones, and of garbage-collected tombstones.
-    writer.count(status.registers);
-    writer.count(status.tombstones);
-    writer.unsigned(status.dropped);
+    writer.fixed(member.0);
+    writer.unsigned(incarnation.0);
+    writer.unsigned(*epoch);
+    write_flags(writer, *has_joined, *has_exchanged_with_all);
+    write_members(writer, members_blocking_tombstone_removal.iter());
 
-    // Error counters: timestamp collisions, timestamps too far in the future, diverged values.
-    writer.unsigned(status.faults);
-    writer.unsigned(status.from_future);
-    writer.unsigned(status.divergences);
+    writer.count(*key_count);
+    writer.count(*tombstone_count);
+    writer.unsigned(*dropped_tombstone_count);
+    writer.unsigned(*timestamp_collision_count);
+    writer.unsigned(*future_timestamp_count);
+    writer.unsigned(*divergence_count);
 }
 
 fn read_replica_state(reader: &mut Reader) -> Decoded<Status> {
     let member = read_member(reader)?;
     let incarnation = Incarnation(reader.unsigned("an incarnation")?);
     let epoch = reader.unsigned("an epoch")?;
-    // A replica is whole once it has copied the missing entries of every other member.
-    let (has_joined, is_whole) = read_flags(reader, "flags of a replica")?;
+    let (has_joined, has_exchanged_with_all) = read_flags(reader, "flags of a replica")?;
+    let members_blocking_tombstone_removal =
+        read_list(reader, size_of::<u64>(), "the number of members", read_member)?;
+
+    let key_count = read_count(reader)?;
+    let tombstone_count = read_count(reader)?;
+    let dropped_tombstone_count = reader.unsigned("a number")?;
+    let timestamp_collision_count = reader.unsigned("a number")?;
+    let future_timestamp_count = reader.unsigned("a number")?;
+    let divergence_count = reader.unsigned("a number")?;
+
+    // The public fields keep their older names for compatibility.
     Ok(Status {
         author: Author { member, incarnation },
         epoch,
         has_joined,
-        is_whole,
-        // Members that block the garbage collection of tombstones.
-        blocking: read_list(reader, size_of::<u64>(), "the number of members", read_member)?,
-        // Numbers of keys (registers), of tombstones, and of garbage-collected tombstones.
-        registers: read_count(reader)?,
-        tombstones: read_count(reader)?,
-        dropped: reader.unsigned("a number")?,
-        // Error counters: timestamp collisions, timestamps too far in the future, diverged values.
-        faults: reader.unsigned("a number")?,
-        from_future: reader.unsigned("a number")?,
-        divergences: reader.unsigned("a number")?,
+        is_whole: has_exchanged_with_all,
+        blocking: members_blocking_tombstone_removal,
+        registers: key_count,
+        tombstones: tombstone_count,
+        dropped: dropped_tombstone_count,
+        faults: timestamp_collision_count,
+        from_future: future_timestamp_count,
+        divergences: divergence_count,
     })
 }
 

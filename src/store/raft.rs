@@ -105,28 +105,16 @@ impl RaftStore {
     /// Checks that the caller may retry an action with an unknown outcome.
     ///
     /// Stores share a client session, so the action could come from another store, or from a caller
-    /// with more rights.
-    fn authorize_writes(&self, action: &Action, rights: &Rights) -> Result<()> {
+    /// with more rights. The caller has named the action by the id in an error's `details.operation`.
+    fn authorize_retry(&self, action: &Action, rights: &Rights) -> Result<()> {
         for write in action.writes() {
-            if write.key().keyspace() != self.keyspace.as_str() {
-                // The caller chose this write by its id, which errors carry in `details.operation`.
+            let belongs_to_this_store = write.key().keyspace() == self.keyspace.as_str();
+            if !belongs_to_this_store {
                 return Err(Error::invalid(
                     "details.operation: the write belongs to another store",
                 ));
             }
-
-            let key = write.key().key();
-            let permission = match write {
-                Write::Put { .. } => Permission::KeySet,
-                Write::Delete { .. } => Permission::KeyDelete,
-                Write::Check { .. } => Permission::KeyGet,
-            };
-            rights.check(permission, Subject::Key(key))?;
-
-            // A condition needs the permission to read, because its result reveals the key's state.
-            if write.condition() != Condition::None {
-                rights.check(Permission::KeyGet, Subject::Key(key))?;
-            }
+            check_permissions(write, rights)?;
         }
         Ok(())
     }
@@ -221,13 +209,31 @@ impl Store for RaftStore {
 
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
         if let Some(action) = self.session.unresolved_action(write_id) {
-            self.authorize_writes(&action, rights)?;
+            self.authorize_retry(&action, rights)?;
         }
 
         // Retry the write. The cluster executes it at most once.
         let (action, reply) = self.session.resolve(write_id, TIMEOUT).await?;
         to_resolved_write(&action, reply)
     }
+}
+
+/// Checks that the caller has the permissions that a write needs.
+fn check_permissions(write: &Write, rights: &Rights) -> Result<()> {
+    let qualified_key = write.key();
+    let key_without_keyspace = qualified_key.key();
+    let permission = match write {
+        Write::Put { .. } => Permission::KeySet,
+        Write::Delete { .. } => Permission::KeyDelete,
+        Write::Check { .. } => Permission::KeyGet,
+    };
+    rights.check(permission, Subject::Key(key_without_keyspace))?;
+
+    // A condition needs the permission to read, because its result reveals the key's state.
+    if write.condition() != Condition::None {
+        rights.check(Permission::KeyGet, Subject::Key(key_without_keyspace))?;
+    }
+    Ok(())
 }
 
 /// Converts the reply for a retried action to the result for the caller.

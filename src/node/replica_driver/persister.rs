@@ -155,18 +155,23 @@ impl Persister {
         self.snapshot_bytes = snapshot_bytes;
         self.log_bytes = 0;
 
-        // The new log replaces any log that a disk failure has damaged, so clear the failure flag.
+        // The new log replaces any log that a disk failure has damaged.
+        self.clear_disk_failure_flag();
+
+        let mut replica = self.starting_replica.take().expect("a replica waits for its new log");
+
+        // Timestamps of writes stay below a limit that is saved on disk, so a restart reuses none.
+        // Give the replica the current limit, which may have risen while the replica was waiting.
+        let timestamp_limit = self.durable_metadata.reserved_until;
+        replica.reserve(timestamp_limit);
+        replica
+    }
+
+    fn clear_disk_failure_flag(&mut self) {
         if self.newest_metadata.has_disk_failed {
             self.newest_metadata.has_disk_failed = false;
             self.save_metadata();
         }
-
-        let mut replica = self.starting_replica.take().expect("a replica waits for its new log");
-
-        // Writes may use only timestamps that are reserved on disk. More may have been reserved while
-        // the replica was waiting.
-        replica.reserve(self.durable_metadata.reserved_until);
-        replica
     }
 
     /// Returns true if this node has ever been in a member list.
@@ -182,6 +187,9 @@ impl Persister {
     }
 
     /// Saves a member list if it is newer than the last one.
+    ///
+    /// A node that joins an existing cluster becomes a *newcomer*: it follows the other members in
+    /// deciding which namespaces are durable.
     pub fn save_member_list(&mut self, member_list: &MemberList) {
         let is_newer = member_list.epoch > self.newest_metadata.member_list.epoch;
         if !is_newer {
@@ -192,7 +200,6 @@ impl Persister {
         let is_bootstrap_list = member_list.epoch <= FIRST_INDEX;
         let is_joining_existing_cluster = !self.has_ever_been_member() && !is_bootstrap_list;
         if is_joining_existing_cluster {
-            // A newcomer follows the other members in deciding which namespaces are durable.
             self.newest_metadata.is_newcomer = true;
         }
         self.newest_metadata.member_list = member_list.clone();
