@@ -272,7 +272,7 @@ pub const GOSSIP_PUSHED_BYTES_MAX: usize = 8 << 10;
 
 /// Maximum total size of a node's rumors (recent writes that it still gossips), in bytes.
 ///
-/// Further writes reach the other nodes with the next sync.
+/// The oldest writes are evicted, and reach the other nodes with the next sync.
 pub const GOSSIP_CACHE_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum size of a frame on a connection, in bytes.

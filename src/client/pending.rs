@@ -27,6 +27,8 @@ pub enum ResponseSender {
 #[derive(Debug)]
 pub struct CompletedRequest {
     /// Response of the node, or the reason why the request has failed.
+    ///
+    /// A [`ClientResponse::Failed`] always becomes `Err`.
     pub result: Result<ClientResponse, Failure>,
     /// True if the client has sent the request more than once.
     pub was_repeated: bool,

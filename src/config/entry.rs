@@ -298,7 +298,9 @@ pub(super) const DB_SQL_SQLITE: &str = "db.sql.sqlite";
 pub(super) const DB_SQL_POSTGRES: &str = "db.sql.postgres";
 pub(super) const KV: &str = "kv";
 
-/// All values of an entry's `kind` field that Plimsoll defines, including those that this build lacks.
+/// All values of an entry's `kind` field that Plimsoll defines.
+///
+/// Kinds that this build lacks are included, so that their entries are never skipped as foreign.
 const KINDS: [&str; 8] = [
     STORE_MEMORY,
     STORE_SQL,

@@ -30,7 +30,9 @@ use crate::value::Encoded;
 /// Maximum size in bytes of an encoded entry, not counting its key and value.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 75;
 
-/// Size in bytes above which an entry counts as large. Indexes store large entries without their values.
+/// Size in bytes above which an entry counts as large.
+///
+/// The indexes by key and by deadline store large entries without their values.
 const LARGE_ENTRY_BYTES: usize = 512;
 
 const VALUE_HASH_BYTES: usize = 16;

@@ -29,7 +29,8 @@ use crate::value::Value;
 /// Maximum time to wait for a CRDT replica to receive the data of the other members.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Replicated store that reads from disk, and starts its cluster node only for the first write.
+/// Replicated store that starts its cluster node at the first write, or when the files on disk cannot
+/// answer a read.
 pub(super) struct LazyStore {
     node: WeakNode,
     kind: ReplicatedKind,

@@ -59,7 +59,8 @@ impl<'a> NodeFolders<'a> {
 
     /// Creates and locks the data folders. Waits a few seconds if another process holds the locks.
     ///
-    /// If a server (`plimsoll node`) holds the locks, this fails at once unless `wait_for_server_exit` is set.
+    /// If a server (`plimsoll node`) holds the locks, this fails after a short check, unless
+    /// `wait_for_server_exit` is set.
     pub(super) async fn open(&self, wait_for_server_exit: bool) -> Result<Disks<FsDisk>> {
         let is_new = !self.have_data();
 

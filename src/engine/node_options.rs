@@ -7,13 +7,14 @@ use std::time::Duration;
 use crate::client::ClientOptions;
 use crate::clock::Clock;
 use crate::config::{ClusterOptions, CrdtOptions, EntryKind, RaftOptions, RegistryEntry};
+use crate::crdt;
 use crate::error::{Error, Result};
 use crate::gossip::ReplicaKind;
 use crate::keyspace::Keyspace;
 use crate::node::{NetworkOptions, NodeOptions};
+use crate::raft;
 use crate::store::{RawWallClock, WallClock};
 use crate::transport::Secret;
-use crate::{crdt, raft};
 
 /// Longest Raft tick in milliseconds. A node checks the deadlines of requests once per tick.
 const TICK_MS_MAX: u64 = 100;

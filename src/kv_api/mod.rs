@@ -3,7 +3,7 @@
 //! A namespace has a name and entries with keys; names and keys are any bytes. An entry has a value
 //! (bytes), and may have metadata (JSON text) and an expiration (whole Unix seconds). This module
 //! defines what the calls of the API do. A [`Backend`] stores the entries: [`Memory`] in memory,
-//! `sql::sqlite::SqliteNamespaces` in a file that other programs share, and `store::BoundStore` in
+//! `sql::sqlite::SqliteNamespaces` in a file that other programs share, and `store::StoreBackend` in
 //! a store of the engine.
 //!
 //! Invariants:

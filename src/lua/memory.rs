@@ -25,8 +25,8 @@ pub(super) fn set_limit(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     Ok(())
 }
 
-/// Returns the maximum size of a JSON text in bytes: `default_bytes`, or less if the Lua state has a
-/// small memory limit.
+/// Returns the size limit for the input of `json.decode` or `json.encode`: `default_bytes`, or less
+/// if the Lua state has a small memory limit.
 pub(super) fn json_bytes_max(lua: &Lua, default_bytes: usize) -> usize {
     match lua.app_data_ref::<MemoryLimit>() {
         Some(limit) => default_bytes.min(limit.bytes / MEMORY_PER_JSON_BYTE),

@@ -283,7 +283,7 @@ impl LuaReader {
 
     pub(super) fn read_key(&mut self, key: &LuaValue) -> Result<TableKey, ValueError> {
         match key {
-            // An array position is not stored, so it does not count towards the size limit.
+            // A positive integer may be an array position, which takes no space, so do not count it.
             LuaValue::Integer(position @ 1..) => Ok(TableKey::Integer(*position)),
             LuaValue::Boolean(_)
             | LuaValue::Integer(_)

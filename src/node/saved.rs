@@ -58,7 +58,7 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
     let saved = read_durable_replica(disk, options.clock_bound_ms)?;
     let Some((metadata, saved_state)) = saved else { return Ok(None) };
 
-    // The incarnation numbers the starts of the node. Reading is no start, so keep the number.
+    // Reading the files does not count as a new start, so reuse the start number that was saved.
     let Incarnation(saved_start_number) = saved_state.author().incarnation;
     let start = StartOptions {
         member: metadata.member,

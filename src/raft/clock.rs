@@ -95,7 +95,7 @@ impl Clocks {
     }
 
     /// Returns the median clock of a majority of voters whose clocks are close to each other, or
-    /// None if the clocks are too far apart.
+    /// None if the clocks are too far apart or too few of them are known.
     pub fn agreed_time(
         &self,
         voters: &Voters,

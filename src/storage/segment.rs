@@ -39,7 +39,7 @@ pub(super) const FIRST_BATCH_SECTOR: u32 = HEADER_SECTOR + 1;
 pub(super) struct Header {
     /// Number of sectors in the segment, including the header.
     pub sectors: u32,
-    /// Sequence number for the first batch of log entries in the segment.
+    /// Sequence number that the next batch had when the segment was created.
     pub next_batch_number: u64,
     /// Last log entry before the segment.
     pub previous_entry: Position,

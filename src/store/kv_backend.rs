@@ -194,9 +194,10 @@ fn record_to_table(record: Record) -> Result<Value> {
     // Prefer parsed metadata, which other programs can read. If parsing is lossy, keep the text.
     if let Some(json_bytes) = record.metadata {
         let json_text = json::check(&json_bytes).map_err(|error| error.context("metadata"))?;
-        let parses_losslessly = json::parses_losslessly(json_text);
         match json::parse(&json_bytes) {
-            Ok(Some(parsed)) if parses_losslessly => table.insert(METADATA_FIELD, parsed),
+            Ok(Some(parsed)) if json::parses_losslessly(json_text) => {
+                table.insert(METADATA_FIELD, parsed)
+            }
             _ => table.insert(METADATA_TEXT_FIELD, json_bytes),
         }
     }

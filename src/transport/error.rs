@@ -41,7 +41,7 @@ pub enum TransportError {
     },
     /// The peer closed the connection too early.
     Cut {
-        /// Data that was cut off: "the handshake" or "a frame".
+        /// Data that was cut off, such as "the handshake" or "a frame".
         what: &'static str,
     },
     /// The peer uses another protocol.

@@ -70,9 +70,9 @@ pub fn possible_locals(source: &[u8]) -> Vec<String> {
 /// Skips whitespace and an optional attribute, such as `<const>`.
 fn skip_attribute(text: &str) -> &str {
     let text = text.trim_start();
-    match text.split_once('>') {
-        Some((_, after_attribute)) if text.starts_with('<') => after_attribute.trim_start(),
-        _ => text,
+    match text.strip_prefix('<').and_then(|rest| rest.split_once('>')) {
+        Some((_, after_attribute)) => after_attribute.trim_start(),
+        None => text,
     }
 }
 

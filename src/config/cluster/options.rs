@@ -76,8 +76,8 @@ impl MembershipOptions {
     #[must_use]
     pub fn advertised(&self) -> Option<HostAddress> {
         let bound = self.bind_addr?;
-        let section = || HostAddress { host: bound.to_string(), port: self.bind_port };
-        Some(self.advertise_addr.clone().unwrap_or_else(section))
+        let bound_address = || HostAddress { host: bound.to_string(), port: self.bind_port };
+        Some(self.advertise_addr.clone().unwrap_or_else(bound_address))
     }
 }
 

@@ -16,7 +16,7 @@ impl RunningMember {
         DetailedStatus {
             status,
             clock_offsets_ms: self.node.clock_offsets(now),
-            // The other voters refuse to elect a node whose clock is wrong.
+            // A node with a wrong clock does not become leader.
             is_clock_refused: self.node.is_clock_wrong(now),
             log_bytes: self.node.log().bytes(),
         }

@@ -250,7 +250,8 @@ fn replay(
 
 /// Saves a flag that the disk has failed, so that the next start treats the log as incomplete.
 ///
-/// This is best effort: a failed disk may reject this write too.
+/// This is best effort: a failed disk may reject this write too. The next start then uses all
+/// undamaged records.
 pub(super) fn mark_failed<D: Disk>(
     disk: D,
     options: StorageOptions,

@@ -38,7 +38,7 @@ impl Node {
     }
 
     /// Returns the median clock of a majority of voters whose clocks are close to each other, or
-    /// None if the clocks are too far apart.
+    /// None if the clocks are too far apart or too few of them are known.
     pub(super) fn agreed_time(&self, now: Now) -> Option<UnixMillis> {
         let limits = ClockLimits {
             max_difference_ms: self.options.clock_bound_ms,

@@ -220,6 +220,8 @@ impl Node {
     }
 
     /// Makes a new leader end a joint consensus that its predecessor has left open.
+    ///
+    /// Without a change of leader, raft-rs ends a joint consensus itself.
     pub(super) fn leave_joint_consensus(&mut self) {
         if self.is_leader()
             && self.is_in_joint_consensus()

@@ -188,6 +188,8 @@ impl ErrorCategory {
 }
 
 /// Prefixes of the errors that PgBouncer sends only to clients without a server connection.
+///
+/// The error "query timeout" must not be listed: it concerns a running statement, which may commit.
 const POOLER_WAITING_MESSAGES: [&str; 3] =
     ["client_idle_timeout", "query_wait_timeout", "server login has been failing"];
 
