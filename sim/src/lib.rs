@@ -21,6 +21,7 @@ pub mod client;
 pub mod convergence;
 pub mod coverage;
 pub mod crdt;
+mod fault_parameters;
 pub mod faults;
 pub mod invariants;
 mod names;

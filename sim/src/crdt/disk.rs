@@ -15,7 +15,6 @@ use plimsoll::gossip::ReplicaKind;
 use plimsoll::storage::{Batch, SnapshotMeta, Storage, StorageError, StoredEntry};
 
 use super::events::ProcessEvent;
-use super::fault_parameters::Restart;
 use super::host::{DiskQueue, UnsyncedBatch};
 use super::metadata::ReplicaMetadata;
 use super::{CrdtWorld, REPLICA_KINDS};
@@ -331,7 +330,7 @@ fn log_term(replica: &Replica) -> u64 {
 /// Returns the seed that decides which unsynced data survives a disk fault, or 0 without a fault.
 pub(super) const fn crash_seed_of(disk_fault: Option<Fault>) -> u64 {
     match disk_fault {
-        Some(fault) => Restart::from_fault(fault).crash_seed,
+        Some(fault) => fault.crash_seed(),
         None => 0,
     }
 }

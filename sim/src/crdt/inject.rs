@@ -7,7 +7,6 @@
 use plimsoll::gossip::ReplicaKind;
 
 use super::events::{Event, ProcessEvent};
-use super::fault_parameters::{Restart, fault_fingerprint};
 use super::held_messages::HoldPeriod;
 use super::members::MemberListDelays;
 use super::messages::IMMEDIATELY_US;
@@ -46,7 +45,7 @@ impl CrdtWorld {
             return;
         }
         self.run.coverage.count_fault(fault.kind);
-        self.run.record_and_hash(None, EventKind::Fault(fault), fault_fingerprint(fault));
+        self.run.record_and_hash(None, EventKind::Fault(fault), fault.fingerprint());
     }
 
     fn choose_slot_fault(&mut self, slot_id: Subject) -> Option<Fault> {
@@ -63,7 +62,7 @@ impl CrdtWorld {
         if host_index >= self.hosts.count() {
             return false;
         }
-        let duration_us = fault.for_ms * 1_000;
+        let duration_us = fault.duration_us();
         let host = &mut self.hosts[host_index];
         match fault.kind {
             kind if kind.has_links() => {
@@ -85,14 +84,12 @@ impl CrdtWorld {
                 self.schedule(duration_us, Event::EndFault(fault));
             }
             FaultKind::SlowDisk => {
-                let delay_us = fault.amount.unsigned_abs();
-                host.disk.extra_delay_us += delay_us;
+                host.disk.extra_delay_us += fault.delay_us();
                 self.schedule(duration_us, Event::EndFault(fault));
             }
             FaultKind::ClockStep => self.step_clock(fault),
             FaultKind::ClockDrift => {
-                let drift_ppm = fault.amount;
-                host.clock.set_drift(self.run.now_us, drift_ppm);
+                host.clock.set_drift(self.run.now_us, fault.clock_drift_ppm());
                 self.has_changed_clocks = true;
             }
             FaultKind::Add if self.can_add_member(host_index) => self.add_member(host_index),
@@ -114,8 +111,7 @@ impl CrdtWorld {
         match fault.kind {
             FaultKind::DiskFull => disk.set_full(false),
             FaultKind::SlowDisk => {
-                let delay_us = fault.amount.unsigned_abs();
-                disk.extra_delay_us = disk.extra_delay_us.saturating_sub(delay_us);
+                disk.extra_delay_us = disk.extra_delay_us.saturating_sub(fault.delay_us());
             }
             // The remaining faults affect links, which now deliver their delayed messages.
             _ => {
@@ -128,51 +124,47 @@ impl CrdtWorld {
 
     /// Starts to delay the messages of a node until their receivers restart.
     fn hold_back_messages(&mut self, fault: Fault) {
-        let Fault { node: sender, for_ms: duration_ms, amount: copies_flag, .. } = fault;
-        let until_us = self.run.now_us + duration_ms * 1_000;
-        let period = HoldPeriod { until_us, holds_copies: copies_flag > 0 };
+        let sender = fault.node;
+        let until_us = self.run.now_us + fault.duration_us();
+        let period = HoldPeriod { until_us, holds_copies: fault.holds_copies() };
         self.held_messages.start_holding(sender, period);
     }
 
     /// Crashes and restarts a node. Some faults crash the node again soon after the restart.
     fn crash_once_or_twice(&mut self, fault: Fault) {
         let host_index = fault.node;
-        let Restart { crash_seed, down_ms } = Restart::from_fault(fault);
-        self.crash_and_restart(host_index, crash_seed, down_ms * 1_000);
+        let crash_seed = fault.crash_seed();
+        self.crash_and_restart(host_index, crash_seed, fault.duration_us());
 
-        // Some bugs appear only if a node crashes again soon after its restart. The amount of a
-        // crash fault is the time between the restart and that second crash, or 0 for no second crash.
-        let uptime_before_second_crash_us = fault.amount;
-        if uptime_before_second_crash_us > 0 {
+        // Some bugs appear only if a node crashes again soon after its restart.
+        if let Some(uptime_us) = fault.second_crash_delay_us() {
             let restarted_process = self.hosts[host_index].process_id.next();
-            let delay_us = down_ms * 1_000 + uptime_before_second_crash_us.unsigned_abs();
-            let crash = ProcessEvent::Crash { crash_seed, down_ms };
+            let delay_us = fault.duration_us() + uptime_us;
+            let crash = ProcessEvent::Crash { crash_seed, down_ms: fault.for_ms };
             self.schedule(delay_us, Event::Process(restarted_process, crash));
         }
     }
 
     /// Crashes all nodes at once. They restart at different times.
     fn crash_all(&mut self, fault: Fault) {
-        let Restart { crash_seed: shared_seed, down_ms } = Restart::from_fault(fault);
         for host_index in self.hosts.indexes() {
-            let mut rng = Rng::for_purpose(shared_seed, u64::from(host_index));
+            let mut rng = Rng::for_purpose(fault.crash_seed(), u64::from(host_index));
             let crash_seed = rng.next();
-            let down_us = down_ms * 1_000 + rng.below(RESTART_JITTER_US);
+            let down_us = fault.duration_us() + rng.below(RESTART_JITTER_US);
             self.crash_and_restart(host_index, crash_seed, down_us);
         }
     }
 
     fn restart_from_backup(&mut self, fault: Fault) {
         let host_index = fault.node;
-        let Restart { crash_seed, down_ms } = Restart::from_fault(fault);
         self.hosts[host_index].disk.should_restore_backup = true;
-        self.crash_and_restart(host_index, crash_seed, down_ms * 1_000);
+        self.crash_and_restart(host_index, fault.crash_seed(), fault.duration_us());
     }
 
     /// Restarts a node with an empty disk, as the same member or as a new one.
     fn lose_disk(&mut self, fault: Fault) {
         let host_index = fault.node;
-        let Restart { crash_seed, down_ms } = Restart::from_fault(fault);
+        let crash_seed = fault.crash_seed();
 
         // The crash seed is random, so two of its bits serve as coin tosses for the variant of the fault.
         let should_keep_backup = crash_seed & KEEP_BACKUP_FLAG != 0;
@@ -202,16 +194,17 @@ impl CrdtWorld {
         } else {
             host.disk.erase();
         }
-        self.schedule_start(host_index, down_ms * 1_000);
+        self.schedule_start(host_index, fault.duration_us());
     }
 
     /// Makes a wall clock jump. If the fault has a duration, the clock is corrected afterwards.
     fn step_clock(&mut self, fault: Fault) {
-        let Fault { node: host_index, for_ms: duration_ms, amount: step_ms, .. } = fault;
-        self.hosts[host_index].clock.step(step_ms);
+        let host_index = fault.node;
+        let jump_ms = fault.clock_jump_ms();
+        self.hosts[host_index].clock.step(jump_ms);
         self.has_changed_clocks = true;
-        if duration_ms > 0 {
-            self.schedule(duration_ms * 1_000, Event::CorrectClock { host_index, by_ms: -step_ms });
+        if fault.duration_us() > 0 {
+            self.schedule(fault.duration_us(), Event::CorrectClock { host_index, by_ms: -jump_ms });
         }
     }
 
@@ -237,9 +230,9 @@ impl CrdtWorld {
 
 /// Returns the delays after which the nodes learn that a fault has removed a member.
 const fn list_delays_of_removal(removal: Fault) -> MemberListDelays {
-    let Fault { set: early_node_bits, for_ms: late_ms, .. } = removal;
+    let late_ms = removal.for_ms;
     if late_ms == 0 {
         return MemberListDelays::Random;
     }
-    MemberListDelays::Fixed { early_nodes: NodeSet { bits: early_node_bits }, late_ms }
+    MemberListDelays::Fixed { early_nodes: NodeSet { bits: removal.informed_nodes() }, late_ms }
 }

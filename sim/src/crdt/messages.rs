@@ -9,7 +9,6 @@ use plimsoll::gossip::{ReplicaKind, Transmit};
 
 use super::CrdtWorld;
 use super::events::{Event, ProcessEvent};
-use super::fault_parameters::Restart;
 use super::packet::{EXCHANGE_RESPONSE, PUSHED_WRITES, Packet};
 use super::random_faults::draw_crdt_message_fault;
 use crate::choices::Subject;
@@ -96,10 +95,9 @@ impl CrdtWorld {
         self.run.record_and_hash(Some(sender), trace_event, fault.kind as u64);
 
         // The fault can also ask for a crash of the sender, right after the message has left.
-        let Restart { crash_seed, down_ms } = Restart::from_fault(fault);
-        let should_crash_sender = down_ms > 0;
-        if should_crash_sender {
-            let crash = ProcessEvent::Crash { crash_seed, down_ms };
+        if fault.crashes_sender() {
+            let crash =
+                ProcessEvent::Crash { crash_seed: fault.crash_seed(), down_ms: fault.for_ms };
             self.schedule_for_process(sender, IMMEDIATELY_US, crash);
         }
         Some(fault)

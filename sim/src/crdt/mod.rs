@@ -29,7 +29,6 @@
 //! - `clients`, `requests`, `reads` and `writes` contain the clients and their operations.
 //! - `inject` applies the faults that `random_faults` draws. `shifting_partitions`, `rounds`,
 //!   `scripted_faults` and `held_messages` produce orders of faults that are rare at random.
-//!   `fault_parameters` names the fields of a fault.
 //! - `checks` and `clocks` check a node after each event, and `situations` counts rare situations.
 //! - `heal` ends all faults and makes the final checks.
 
@@ -40,7 +39,6 @@ mod crash;
 mod disk;
 mod drive;
 mod events;
-mod fault_parameters;
 mod heal;
 mod held_messages;
 mod host;

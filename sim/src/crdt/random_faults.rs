@@ -3,7 +3,6 @@
 //! The faults are those of [`crate::world`], but some are more severe: CRDT replicas work without a
 //! majority of the nodes, so they must tolerate especially long partitions, pauses and delays.
 
-use super::fault_parameters::Restart;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 use crate::world;
@@ -38,7 +37,7 @@ const CLOCK_CORRECTION_MS_MAX: u64 = 8_000;
 /// Chance per million that a delayed or duplicated message arrives especially late.
 const LONG_DELAY_PER_MILLION: u32 = 100_000;
 /// Multipliers that turn the usual delay of a late message into a very long delay.
-const LONG_DELAY_FACTORS: [i64; 3] = [20, 60, 600];
+const LONG_DELAY_FACTORS: [u64; 3] = [20, 60, 600];
 /// Chance per million that the sender of a delayed message crashes right after sending.
 const SENDER_CRASH_PER_MILLION: u32 = 20_000;
 /// Downtimes from which one is picked for a sender that crashes right after sending, in milliseconds.
@@ -75,12 +74,13 @@ pub(super) fn draw_raft_cluster_fault(
 
 /// Enlarges a clock jump at random, and in most cases adds a correction after a few seconds.
 pub(super) fn vary_clock_jump(jump: Fault, rng: &mut Rng) -> Fault {
-    let Fault { amount: mut jump_ms, for_ms: mut corrected_after_ms, .. } = jump;
-    jump_ms *= rng.pick(&CLOCK_JUMP_FACTORS);
-    if rng.chance(CLOCK_CORRECTION_PER_MILLION) {
-        corrected_after_ms = rng.between(CLOCK_CORRECTION_MS_MIN, CLOCK_CORRECTION_MS_MAX);
+    let factor = rng.pick(&CLOCK_JUMP_FACTORS);
+    let jump = jump.with_clock_jump_ms(jump.clock_jump_ms() * factor);
+    if !rng.chance(CLOCK_CORRECTION_PER_MILLION) {
+        return jump;
     }
-    Fault { amount: jump_ms, for_ms: corrected_after_ms, ..jump }
+    let corrected_after_ms = rng.between(CLOCK_CORRECTION_MS_MIN, CLOCK_CORRECTION_MS_MAX);
+    jump.lasting(corrected_after_ms)
 }
 
 /// Draws a fault that drops, duplicates or delays one message, or None.
@@ -95,21 +95,19 @@ pub(super) fn draw_crdt_message_fault(
     // Start from a fault for a Raft message: a drop, a duplicate, or a delay that reorders messages.
     let mut fault = world::draw_message_fault(rates, NORMAL_RATE_FACTOR, rng)?;
 
-    // Delay some messages until the receiver has long forgotten their context.
+    // Make a few late messages arrive very late.
     let is_very_late = fault.kind != FaultKind::Drop && rng.chance(LONG_DELAY_PER_MILLION);
     let delay_factor = rng.pick(&LONG_DELAY_FACTORS);
     if is_very_late {
-        let usual_delay_us = fault.amount;
-        let long_delay_us = (usual_delay_us * delay_factor).min(delay_max_us.cast_signed());
-        fault = fault.with_amount(long_delay_us);
+        let long_delay_us = (fault.delay_us() * delay_factor).min(delay_max_us);
+        fault = fault.with_delay_us(long_delay_us);
     }
 
-    // Sometimes crash the sender while its delayed message is still in transit.
-    let is_delayed = fault.kind == FaultKind::Reorder;
-    if is_delayed && rng.chance(SENDER_CRASH_PER_MILLION) {
+    // Sometimes crash the sender while a reordered message is still in transit.
+    if fault.kind == FaultKind::Reorder && rng.chance(SENDER_CRASH_PER_MILLION) {
         let crash_seed = rng.next();
         let down_ms = rng.pick(&SENDER_DOWNTIMES_MS);
-        return Some(Restart { crash_seed, down_ms }.store_in(fault));
+        fault = fault.with_sender_crash(crash_seed, down_ms);
     }
     Some(fault)
 }

@@ -11,7 +11,6 @@
 
 use std::collections::BTreeSet;
 
-use super::fault_parameters::{Restart, staggered_removal};
 use super::node_set::NodeSet;
 use super::random_faults::{NEW_MEMBER_FLAG, RESTART_KINDS};
 use super::rounds::RoundTime;
@@ -23,8 +22,6 @@ use Role::{A, B, C};
 pub(super) const SCRIPT_MEMBERS: usize = 3;
 /// Chance per million that the simulator follows a fault script instead of drawing random faults.
 const SCRIPT_PER_MILLION: u32 = 500_000;
-/// Value of [`Fault::amount`] that delays a copy of each message instead of the message itself.
-const DELAY_COPIES_FLAG: i64 = 1;
 /// Number of rounds for which some nodes do not learn that a member was removed.
 const LATE_MEMBER_LIST_ROUNDS: u64 = 2;
 /// Downtimes from which one is picked for a restarting member, in milliseconds.
@@ -162,14 +159,13 @@ impl Script {
         let isolated = NodeSet::from_iter([self.host_with_role(role)]);
         let others = NodeSet::from_iter(self.shuffled_members.iter().copied()).without(isolated);
         let cut_links = isolated.links_to(others) | others.links_to(isolated);
-        Fault::new(FaultKind::Partition).on(cut_links).lasting(duration_ms)
+        Fault::new(FaultKind::Partition).with_links(cut_links).lasting(duration_ms)
     }
 
     /// Returns a fault that delivers each message of a sender again after the receiver's restart.
     fn message_replay_fault(&self, sender_role: Role, duration_ms: u64) -> Fault {
         let sender = self.host_with_role(sender_role);
-        let late_messages = Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms);
-        Fault { amount: DELAY_COPIES_FLAG, ..late_messages }
+        Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms).with_held_copies()
     }
 
     /// Returns a fault that removes a member, while some nodes learn of the removal only much later.
@@ -179,7 +175,10 @@ impl Script {
         let informed_at_once: NodeSet =
             removal.informed.iter().map(|role| self.host_with_role(*role)).collect();
         let others_informed_after_ms = LATE_MEMBER_LIST_ROUNDS * round_ms;
-        staggered_removal(removed_host, informed_at_once, others_informed_after_ms)
+        Fault::new(FaultKind::Remove)
+            .at(removed_host)
+            .with_informed_nodes(informed_at_once.bits)
+            .lasting(others_informed_after_ms)
     }
 
     /// Returns a fault that restarts the member with this role.
@@ -192,8 +191,7 @@ impl Script {
         // One bit of the crash seed decides whether a node that loses its disk returns as a new
         // member. Clear that bit, because the script needs the same member back.
         let crash_seed = rng.next() & !NEW_MEMBER_FLAG;
-        let fault = Fault::new(kind).at(self.host_with_role(role));
-        Restart { crash_seed, down_ms }.store_in(fault)
+        Fault::new(kind).at(self.host_with_role(role)).with_crash_seed(crash_seed).lasting(down_ms)
     }
 }
 
@@ -249,7 +247,7 @@ mod tests {
         for script in draw_scripts(&MEMBERS) {
             let fault = script.fault_at(script_start, &mut Rng::new(1));
 
-            let Fault { set: cut_link_bits, .. } = fault.expect("the script begins with a fault");
+            let cut_link_bits = fault.expect("the script begins with a fault").links();
             assert_eq!(cut_link_bits.count_ones(), 2 * other_member_count, "both directions");
         }
     }

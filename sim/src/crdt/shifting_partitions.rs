@@ -13,7 +13,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::CrdtWorld;
-use super::fault_parameters::Restart;
 use super::members::MEMBERS_MIN;
 use super::node_set::NodeSet;
 use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, vary_clock_jump};
@@ -122,7 +121,7 @@ impl FaultChooser<'_> {
                 let cut_links = links_to_cut(&members, self.time.round);
                 Some(
                     Fault::new(FaultKind::Partition)
-                        .on(cut_links)
+                        .with_links(cut_links)
                         .lasting(self.partition_duration_ms),
                 )
             }
@@ -163,7 +162,7 @@ impl FaultChooser<'_> {
         let restarting = candidates.get(coin_toss).or(candidates.first())?;
 
         let crash_seed = rng.next();
-        Some(Restart { crash_seed, down_ms }.store_in(Fault::new(kind).at(*restarting)))
+        Some(Fault::new(kind).at(*restarting).with_crash_seed(crash_seed).lasting(down_ms))
     }
 
     /// Draws a fault that delays the messages of a sender until their receivers restart, or None.

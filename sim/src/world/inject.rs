@@ -92,13 +92,9 @@ impl World {
                 self.hosts[index].disk_faults.delay_us += fault.delay_us();
                 self.schedule_after(fault.duration_us(), Event::EndFault(fault));
             }
-            FaultKind::ClockStep => {
-                let jump_ms = fault.amount;
-                self.jump_clock(index, jump_ms);
-            }
+            FaultKind::ClockStep => self.jump_clock(index, fault.clock_jump_ms()),
             FaultKind::ClockDrift => {
-                let drift_ppm = fault.amount;
-                self.hosts[index].clock.set_drift(self.run.now_us, drift_ppm);
+                self.hosts[index].clock.set_drift(self.run.now_us, fault.clock_drift_ppm());
             }
             _ => return Ok(Injection::Skipped),
         }

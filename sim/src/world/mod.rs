@@ -32,7 +32,6 @@ mod disk;
 mod disk_faults;
 mod events;
 mod expiry;
-mod fault_parameters;
 mod heal;
 mod host;
 mod inject;

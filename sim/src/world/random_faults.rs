@@ -150,8 +150,8 @@ fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
         FaultKind::SlowDisk => {
             fault.with_delay_us(rng.between(5_000, 200_000)).lasting(rng.between(500, 5_000))
         }
-        FaultKind::ClockStep => fault.with_amount(draw_clock_jump_ms(rng)),
-        FaultKind::ClockDrift => fault.with_amount(draw_clock_drift_ppm(rng)),
+        FaultKind::ClockStep => fault.with_clock_jump_ms(draw_clock_jump_ms(rng)),
+        FaultKind::ClockDrift => fault.with_clock_drift_ppm(draw_clock_drift_ppm(rng)),
         _ => fault,
     }
 }

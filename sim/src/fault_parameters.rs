@@ -1,0 +1,134 @@
+//! Names for the parameters of a [`Fault`].
+//!
+//! A schedule file stores the same few fields for each kind of fault, so the meaning of `set` and
+//! `amount` depends on the kind. These methods name the meanings.
+
+use crate::faults::Fault;
+
+impl Fault {
+    /// Returns the seed that decides which unsynced data survives a crash.
+    pub(crate) const fn crash_seed(self) -> u64 {
+        self.set
+    }
+
+    pub(crate) const fn with_crash_seed(self, crash_seed: u64) -> Self {
+        Self { set: crash_seed, ..self }
+    }
+
+    /// Returns the links that a network fault affects, as a bit set.
+    pub(crate) const fn links(self) -> u64 {
+        self.set
+    }
+
+    pub(crate) const fn with_links(self, links: u64) -> Self {
+        Self { set: links, ..self }
+    }
+
+    /// Returns the nodes that learn of a member's removal at once, as a bit set. All other nodes
+    /// learn of the removal when the fault ends.
+    pub(crate) const fn informed_nodes(self) -> u64 {
+        self.set
+    }
+
+    pub(crate) const fn with_informed_nodes(self, node_bits: u64) -> Self {
+        Self { set: node_bits, ..self }
+    }
+
+    /// Returns the delay of a message, of a disk operation or of a crash, in microseconds.
+    pub(crate) const fn delay_us(self) -> u64 {
+        self.amount.unsigned_abs()
+    }
+
+    pub(crate) const fn with_delay_us(self, delay_us: u64) -> Self {
+        Self { amount: delay_us.cast_signed(), ..self }
+    }
+
+    /// Returns how long after its restart a crashed node crashes again, in microseconds, or None if
+    /// the node crashes only once.
+    pub(crate) const fn second_crash_delay_us(self) -> Option<u64> {
+        if self.amount > 0 { Some(self.delay_us()) } else { None }
+    }
+
+    pub(crate) const fn with_second_crash(self, delay_us: u64) -> Self {
+        self.with_delay_us(delay_us)
+    }
+
+    pub(crate) const fn without_second_crash(self) -> Self {
+        self.with_amount(0)
+    }
+
+    /// Returns the number of file operations that succeed before the power fails.
+    pub(crate) const fn operations_until_crash(self) -> u64 {
+        self.amount.unsigned_abs()
+    }
+
+    pub(crate) const fn with_operations_until_crash(self, operation_count: u64) -> Self {
+        self.with_amount(operation_count.cast_signed())
+    }
+
+    /// Returns the number of the sector in which a misdirected write lands.
+    pub(crate) const fn wrong_sector(self) -> u64 {
+        self.amount.unsigned_abs()
+    }
+
+    pub(crate) const fn with_wrong_sector(self, sector: u64) -> Self {
+        self.with_amount(sector.cast_signed())
+    }
+
+    /// Returns true if the loss of a majority of disks is to occur during the next election.
+    pub(crate) const fn waits_for_election(self) -> bool {
+        self.amount > 0
+    }
+
+    pub(crate) const fn with_wait_for_election(self, waits_for_election: bool) -> Self {
+        self.with_amount(if waits_for_election { 1 } else { 0 })
+    }
+
+    /// Returns true if messages arrive normally, and only their copies are held back.
+    pub(crate) const fn holds_copies(self) -> bool {
+        self.amount > 0
+    }
+
+    pub(crate) const fn with_held_copies(self) -> Self {
+        self.with_amount(1)
+    }
+
+    /// Returns how far a wall clock jumps, in milliseconds. A negative jump goes backwards.
+    pub(crate) const fn clock_jump_ms(self) -> i64 {
+        self.amount
+    }
+
+    pub(crate) const fn with_clock_jump_ms(self, jump_ms: i64) -> Self {
+        self.with_amount(jump_ms)
+    }
+
+    /// Returns how much too fast a clock runs, in parts per million. A negative drift is too slow.
+    pub(crate) const fn clock_drift_ppm(self) -> i64 {
+        self.amount
+    }
+
+    pub(crate) const fn with_clock_drift_ppm(self, drift_ppm: i64) -> Self {
+        self.with_amount(drift_ppm)
+    }
+
+    /// Makes a message fault also crash the sender, which restarts after `down_ms` milliseconds.
+    pub(crate) const fn with_sender_crash(self, crash_seed: u64, down_ms: u64) -> Self {
+        self.with_crash_seed(crash_seed).lasting(down_ms)
+    }
+
+    /// Returns true if a message fault also crashes the sender.
+    pub(crate) const fn crashes_sender(self) -> bool {
+        self.for_ms > 0
+    }
+
+    /// Returns a digest of the fault's parameters, for the hash that compares two runs.
+    pub(crate) const fn fingerprint(self) -> u64 {
+        let Self { set: links_or_seed, for_ms: duration_ms, .. } = self;
+        links_or_seed ^ duration_ms
+    }
+
+    /// Returns how long the fault lasts, or how long a crashed node stays down, in microseconds.
+    pub(crate) const fn duration_us(self) -> u64 {
+        self.for_ms * 1_000
+    }
+}
