@@ -99,8 +99,8 @@ impl Scenario {
         let mut plan = self.draw_default_plan(requested_nodes, &mut rng);
         (self.override_defaults)(&mut plan, &mut rng);
 
-        // Restore the requested number of nodes if the scenario has changed it. A cluster that is
-        // too small to tolerate a failure keeps the size that the scenario has chosen.
+        // The requested number of nodes overrides the scenario's choice, unless too few nodes were
+        // requested to tolerate a failure.
         if let Some(nodes) = requested_nodes
             && nodes >= FAULT_TOLERANT_NODES_MIN
         {

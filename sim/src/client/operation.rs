@@ -271,15 +271,16 @@ impl OperationGenerator<'_> {
         let step_count = self.plan.keys.min(rng.between(2, 3));
         let key_count = usize::try_from(self.plan.keys).expect("the key count fits in usize");
 
-        // The checker reads `steps`, and the cluster executes the equivalent `writes`.
-        let mut steps = Vec::new();
-        let mut writes = Vec::new();
+        // Build the same transaction twice: for the linearizability checker, and for the cluster.
+        let mut checker_steps = Vec::new();
+        let mut cluster_writes = Vec::new();
         for index in 0..step_count {
-            // The first step already has its condition. Draw anyway: without this draw, known seeds
-            // would no longer reproduce their runs.
-            let later_condition_kind = self.draw_rare_condition_kind(rng);
-            let condition_kind =
-                if index == 0 { first_condition_kind } else { later_condition_kind };
+            // Only the first step is likely to have a condition.
+            let mut condition_kind = self.draw_mostly_unconditional_kind(rng);
+            if index == 0 {
+                // Override the draw instead of skipping it, so that known seeds keep their runs.
+                condition_kind = first_condition_kind;
+            }
 
             // Use consecutive keys, so that no key occurs twice.
             let offset = usize::try_from(index).expect("a transaction is short");
@@ -288,16 +289,16 @@ impl OperationGenerator<'_> {
             // Each step writes a unique value, so that a read shows which write it returns.
             let unique_number = self.unique_number() + index.cast_signed();
             let step = self.draw_transaction_step(key_id, condition_kind, unique_number, rng);
-            writes.push(to_write(&step, self.keys.qualified(key_id).clone()));
-            steps.push(step);
+            cluster_writes.push(to_write(&step, self.keys.qualified(key_id).clone()));
+            checker_steps.push(step);
         }
 
         GeneratedOperation {
             method: Method::Transact,
             variant: first_condition_kind.coverage_variant(),
             keyspace: first_key.keyspace,
-            request: Request::transact(steps),
-            action: Some(transaction_action(writes)),
+            request: Request::transact(checker_steps),
+            action: Some(transaction_action(cluster_writes)),
         }
     }
 
@@ -343,7 +344,7 @@ impl OperationGenerator<'_> {
     }
 
     /// Draws the kind of condition for a later step of a transaction. Most have no condition.
-    fn draw_rare_condition_kind(&self, rng: &mut Rng) -> ConditionKind {
+    fn draw_mostly_unconditional_kind(&self, rng: &mut Rng) -> ConditionKind {
         if !rng.chance(FURTHER_CONDITIONS_PER_MILLION) {
             return ConditionKind::Unconditional;
         }

@@ -26,12 +26,13 @@ use crate::trace::SimTime;
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteOperation {
     /// Request id under which traces and failure reports show the operation.
-    pub number: u64,
+    pub request_id: RequestId,
     pub keyspace: Keyspace,
+    /// Operation in the form that the linearizability checker reads.
     pub request: Request,
-    /// Command of a write; None for a read.
-    pub action: Option<Action>,
-    progress: OpenOperation,
+    /// Command that the cluster executes for a write; None for a read.
+    pub write_action: Option<Action>,
+    open_operation: OpenOperation,
 }
 
 /// Subscription to changes of keys, for a client in its own simulated process.
@@ -63,7 +64,7 @@ impl RemoteWatch {
 impl RemoteOperation {
     /// Returns the index of the operation in the list of recorded calls.
     pub const fn call_index(&self) -> u32 {
-        self.progress.call_index
+        self.open_operation.call_index
     }
 }
 
@@ -99,23 +100,21 @@ impl Clients {
         choices: &mut Choices,
         request_id: RequestId,
     ) -> RemoteOperation {
-        let operation_id = self.next_operation_id(client_index);
-        let mut rng = choices.rng_for(operation_id);
+        let mut rng = choices.rng_for(self.next_operation_id(client_index));
         let generated = self.generate_operation(client_index, plan, &mut rng);
-
-        // The checker reads the request. For a write, the cluster executes the equivalent action.
-        let request = generated.request.clone();
-        let action = generated.action.clone();
         let keyspace = self.keys.keyspaces[generated.keyspace].clone();
+        let request = generated.request.clone();
+        let write_action = generated.action.clone();
 
-        // The node is unknown here, because the remote client chooses the node itself.
-        let progress = self.record_start(client_index, UNKNOWN_NODE, generated);
-        self.recording
-            .record_request(request_id, Purpose::Call { call_index: progress.call_index });
+        // Add a call to the history for the linearizability check. The client picks its node later.
+        let open_operation = self.record_start(client_index, UNKNOWN_NODE, generated);
+
+        // Link the request id to that call, so that failure reports can name the request.
+        let call_index = open_operation.call_index;
+        self.recording.record_request(request_id, Purpose::Call { call_index });
+
         self.remote_pending_count += 1;
-
-        // Traces and reports number each operation by its request id.
-        RemoteOperation { number: request_id.0, keyspace, request, action, progress }
+        RemoteOperation { request_id, keyspace, request, write_action, open_operation }
     }
 
     /// Records the stamp (session id and sequence number) of a remote client's write.
@@ -127,8 +126,8 @@ impl Clients {
         stamp: SessionStamp,
     ) {
         // A retry may report a stamp again. Record only the stamp of the first attempt.
-        if operation.progress.session_stamp.is_none() {
-            operation.progress.session_stamp = Some(stamp);
+        if operation.open_operation.session_stamp.is_none() {
+            operation.open_operation.session_stamp = Some(stamp);
             self.recording.record_stamp(operation.call_index(), stamp);
         }
     }
@@ -154,7 +153,7 @@ impl Clients {
         if result != CallResult::Unknown {
             self.known_outcome_count += 1;
         }
-        self.remember_result(&operation.progress, &result);
+        self.remember_result(&operation.open_operation, &result);
         self.recording.end_call_at(operation.call_index(), result, log_position);
     }
 
@@ -175,7 +174,7 @@ impl Clients {
             executed_at.map_or("not at all".to_owned(), |position| format!("at {position}"));
         Err(REPORTED_POSITION_IS_RIGHT.broken(format!(
             "request {} ({}): the response names {reported}, but the state machines executed it {where_executed}",
-            operation.number, operation.request
+            operation.request_id.0, operation.request
         )))
     }
 

@@ -262,13 +262,15 @@ impl Recording {
         // The word is a time only if it is a number, and an event occurred at that nanosecond.
         let time_ns: u64 = word.parse().ok()?;
         let event_index = self.find_event_at(time_ns)?;
-        let time = self.event_times[event_index];
+        let SimTime { at_us, step } = self.event_times[event_index];
+        let seconds = Seconds(at_us);
 
+        // A failure report finds related events by the request or the simulation step that a text
+        // names. A change that a watch delivers has no request, so name its step.
         if self.is_watch_delivery(event_index) {
-            // Include the simulation step, so that the report lists the other events of that step.
-            return Some(time.to_string());
+            return Some(format!("{seconds} (step {step})"));
         }
-        Some(Seconds(time.at_us).to_string())
+        Some(seconds.to_string())
     }
 
     /// Returns true if the event with this index is a watch's delivery of a change.

@@ -48,18 +48,21 @@ impl CrdtWorld {
         };
 
         // Compare the replica with the writes that clients have made.
+        let highest_since_write_arrival =
+            host.highest_clock_reading_since_write_arrival[replica_kind];
         let members_and_clocks = MembersAndClocks {
             listed_nodes: &self.member_hosts,
             epoch: self.member_list.epoch,
             wall: host.now(self.run.now_us).wall,
-            // Clocks can jump back, so the check also needs the latest times that they have shown.
-            latest_since_write_arrival: host.highest_clock_reading_since_idle[replica_kind],
-            latest_on_node: host.highest_clock_reading,
-            latest_on_any_node: self.highest_clock_reading,
+            // Clocks can jump back, so the check also needs their highest readings.
+            highest_since_write_arrival,
+            highest_on_node: host.highest_clock_reading,
+            highest_on_any_node: self.highest_clock_reading,
         };
         let write_log = &mut self.write_logs[replica_kind];
         let changes = write_log.check_replica(host_index, replica, &members_and_clocks)?;
         if changes.has_changed {
+            // Hash the new contents, to detect if two runs of the same seed differ.
             self.run.hash = mix(self.run.hash ^ contents_hash(replica));
         }
 

@@ -41,7 +41,7 @@ pub(super) struct ClockReports {
     /// Messages that the replica may have ignored are included.
     delayed_arrivals_us: BTreeMap<MemberId, u64>,
     /// Greatest time by which a reported clock was ahead of the true time, in milliseconds.
-    greatest_clock_lead_ms: u64,
+    fastest_clock_ahead_ms: u64,
 }
 
 impl ClockReports {
@@ -81,7 +81,7 @@ impl CrdtWorld {
         self.highest_clock_reading = self.highest_clock_reading.max(now.wall);
         host.highest_clock_reading = host.highest_clock_reading.max(now.wall);
         for replica_kind in REPLICA_KINDS {
-            let highest = &mut host.highest_clock_reading_since_idle[replica_kind];
+            let highest = &mut host.highest_clock_reading_since_write_arrival[replica_kind];
             *highest = now.wall.max(*highest);
         }
         now
@@ -95,42 +95,42 @@ impl CrdtWorld {
     ) {
         let host = &mut self.hosts[host_index];
         if host.is_replica_idle(replica_kind) {
-            host.highest_clock_reading_since_idle[replica_kind] = UnixMillis(0);
+            host.highest_clock_reading_since_write_arrival[replica_kind] = UnixMillis(0);
         }
     }
 
     /// Records that an arriving message reports the time of its sender to the receiving replica.
     pub(super) fn record_clock_report(&mut self, packet: &Packet) {
-        // Each message between replicas carries its sender's time. Track which of these reports
-        // the receiver has, to judge later whether it had a reason to doubt its clock.
+        // Each message from a replica reports the time of the sender's clock.
         let Some(sender) = packet.author else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
-        let is_certainly_accepted = self.is_certainly_accepted(packet);
-
+        let may_be_ignored = self.may_be_ignored_as_outdated(packet);
         let receiver = &mut self.hosts[packet.receiver()];
         let reports = &mut receiver.observed.clock_reports[packet.replica_kind()];
-        reports.greatest_clock_lead_ms =
-            reports.greatest_clock_lead_ms.max(packet.sender_clock_lead_ms);
 
-        // A delayed report makes the sender's clock seem slow. A timely report corrects that, but
-        // only if the receiver does not discard the message.
+        // The fastest reported clock limits how early the receiver may expire values.
+        reports.fastest_clock_ahead_ms =
+            reports.fastest_clock_ahead_ms.max(packet.sender_clock_ahead_ms);
+
+        // A delayed report makes the sender's clock seem slow, until a timely report corrects that.
         if is_delayed {
             reports.delayed_arrivals_us.insert(sender.member, now_us);
-        } else if is_certainly_accepted {
+        } else if !may_be_ignored {
             reports.timely_arrivals_us.insert(sender.member, now_us);
         }
     }
 
-    /// Returns true if the receiving replica has no reason to ignore a message as outdated.
-    fn is_certainly_accepted(&self, packet: &Packet) -> bool {
+    /// Returns true if the sender of a message has ended, or used another member list than the
+    /// receiver.
+    fn may_be_ignored_as_outdated(&self, packet: &Packet) -> bool {
         let running_sender = self.hosts[packet.sender()].replica(packet.replica_kind());
         let is_sender_still_running =
             running_sender.is_some_and(|replica| Some(replica.author()) == packet.author);
 
         let sender_epoch = packet.header.member_list_epoch;
         let receiver_epoch = self.hosts[packet.receiver()].disk.metadata.member_list.epoch;
-        is_sender_still_running && sender_epoch == receiver_epoch
+        !is_sender_still_running || sender_epoch != receiver_epoch
     }
 
     /// Returns true if a node's clock cannot seem to differ from the clocks of other members.
@@ -179,18 +179,18 @@ impl CrdtWorld {
         let host = &self.hosts[host_index];
         let node = host.node.as_ref().expect("the node is up");
 
-        // The limit for write timestamps rises only once the node has saved the new limit on disk.
+        // A node reserves timestamps for its writes by saving a higher timestamp limit on disk.
         let needs_higher_limit = node.wanted_reservation(now).is_some();
         let disk_queue = &host.disk.queue;
         let is_waiting_for_disk = disk_queue.metadata.is_some() || disk_queue.is_stopped_by_error;
 
-        // A node has two replicas. One that knows no peer's clock relies on the other to raise the
-        // limit, which that replica refuses to do while the node's clock seems wrong.
+        // The node may refuse to raise the limit if its clock seems wrong, and this replica has no
+        // peer's clock to compare with.
         let knows_no_peer_clock =
             node.replica(replica_kind).is_some_and(|replica| !replica.can_check_clock(now));
-        let is_raise_refused = knows_no_peer_clock && !self.trusts_own_clock(host_index);
+        let may_refuse_higher_limit = knows_no_peer_clock && !self.trusts_own_clock(host_index);
 
-        needs_higher_limit || is_waiting_for_disk || is_raise_refused
+        needs_higher_limit || is_waiting_for_disk || may_refuse_higher_limit
     }
 
     /// Checks that a node with a fast clock does not expire values too early.
@@ -206,7 +206,7 @@ impl CrdtWorld {
 
         // The node may be ahead of the fastest other clock by the tolerated skew, plus some drift.
         let reports = &host.observed.clock_reports.volatile;
-        let fastest_other_clock = self.true_wall_time().after(reports.greatest_clock_lead_ms);
+        let fastest_other_clock = self.true_wall_time().after(reports.fastest_clock_ahead_ms);
         let latest_allowed = fastest_other_clock.after(self.run.plan.clock_bound_ms + DRIFT_MS_MAX);
 
         // Blame the node only for an advance that it made while it knew another member's clock.

@@ -61,20 +61,21 @@ impl CrdtWorld {
     fn trace_crash(&mut self, host_index: u8, is_power_lost: bool, unfinished: &DiskQueue) {
         let Some(last_surviving_index) = self.last_log_index_on_disk(host_index) else {
             let text = "ends, and its disk cannot be opened";
-            return self.run.record(Some(host_index), EventKind::Word(text));
+            return self.run.record_unhashed_text(host_index, text);
         };
         let disk = &self.hosts[host_index].disk;
         let last_unsynced_index =
             unfinished.unsynced.map_or(0, |records| disk.log_index(records.last_record_number));
         let last_queued_index =
             unfinished.records.back().map_or(0, |(number, _)| disk.log_index(*number));
+        let last_written_index = last_unsynced_index.max(last_surviving_index);
 
-        // Report the last log index that was written, that the disk has kept, and that was in memory.
+        // The trace shows how far the log had come at each of three stages.
         let crash = Crash {
             is_power_lost,
-            written: last_unsynced_index.max(last_surviving_index),
-            kept: last_surviving_index,
             in_memory: last_queued_index,
+            written: last_written_index,
+            kept: last_surviving_index,
         };
         self.run.record(Some(host_index), EventKind::Crash(crash));
     }

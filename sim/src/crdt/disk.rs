@@ -18,7 +18,6 @@ use super::events::ProcessEvent;
 use super::host::{DiskQueue, UnsyncedBatch};
 use super::metadata::ReplicaMetadata;
 use super::{CrdtWorld, REPLICA_KINDS};
-use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::Violation;
@@ -78,7 +77,10 @@ impl CrdtWorld {
         }
         match disk.queue.metadata.take() {
             Some(metadata) => self.save_metadata(host_index, metadata, fault),
-            None => self.write_records(host_index, operation_id, fault),
+            None => {
+                let sync_duration_us = self.run.disk_duration_us(operation_id);
+                self.write_records(host_index, sync_duration_us, fault)
+            }
         }
     }
 
@@ -98,18 +100,13 @@ impl CrdtWorld {
         let has_member_list_changed = disk.metadata.member_list != metadata.member_list;
         disk.metadata = metadata.clone();
 
-        // Test that the node ignores messages that were sent before the member list changed.
         if has_member_list_changed {
-            self.run.coverage.count_situation(Situation::ListTaken);
-            let shared_seed = self.rng_for_member_list(metadata.member_list.epoch).next();
-            let host_seed = shared_seed ^ u64::from(host_index);
-            self.deliver_held_messages(host_index, host_seed);
+            self.handle_new_member_list(host_index, metadata.member_list.epoch);
         }
-
         self.trace_saved_metadata(host_index, &metadata);
 
-        // A crash can no longer undo the change. The node may now stamp its writes with times up to
-        // the new limit, and use the new member list.
+        // The metadata is durable, so the node may now use the new member list, and reserve the
+        // timestamps up to the new limit for its writes.
         self.call_node(host_index, |node, now| {
             node.reserve(metadata.timestamp_limit);
             node.set_list(&metadata.member_list, now);
@@ -118,6 +115,17 @@ impl CrdtWorld {
             self.check_fully_replicated_writes(host_index, replica_kind)?;
         }
         Ok(())
+    }
+
+    /// Counts a newly saved member list, and delivers messages that were sent under an older list.
+    fn handle_new_member_list(&mut self, host_index: u8, epoch: u64) {
+        // Note for the coverage report that a replica has received a newer member list.
+        self.run.coverage.count_situation(Situation::ListTaken);
+
+        // Outdated messages must not confuse the node. Each host draws its own delays for them.
+        let shared_seed = self.rng_for_member_list(epoch).next();
+        let host_seed = shared_seed ^ u64::from(host_index);
+        self.deliver_held_messages(host_index, host_seed);
     }
 
     fn trace_saved_metadata(&mut self, host_index: u8, metadata: &ReplicaMetadata) {
@@ -130,11 +138,11 @@ impl CrdtWorld {
     fn write_records(
         &mut self,
         host_index: u8,
-        operation_id: Subject,
+        sync_duration_us: u64,
         fault: Option<Fault>,
     ) -> Result<(), Violation> {
         let host = &mut self.hosts[host_index];
-        let term = host.replica(ReplicaKind::Durable).map_or(0, log_term);
+        let incarnation = host.replica(ReplicaKind::Durable).map_or(0, incarnation_number);
         let disk = &mut host.disk;
         let records = std::mem::take(&mut disk.queue.records);
         let Some(&(last_record_number, _)) = records.back() else {
@@ -142,14 +150,15 @@ impl CrdtWorld {
             return Ok(());
         };
 
-        // The storage is a Raft log, so each record becomes a log entry.
+        // The storage is a Raft log, so each record becomes a log entry. The replica's incarnation,
+        // which grows whenever the replica loses data, serves as the term.
         let mut entries = Vec::with_capacity(records.len());
         for (number, data) in records {
             disk.queue.bytes_since_snapshot += data.len() as u64;
             let index = disk.log_index(number);
             entries.push(StoredEntry {
                 index,
-                term,
+                term: incarnation,
                 kind: UNUSED_ENTRY_KIND,
                 context: Bytes::new(),
                 data,
@@ -162,12 +171,11 @@ impl CrdtWorld {
         disk.queue.unsynced = Some(UnsyncedBatch { last_record_number, fault });
 
         let last_log_index = disk.log_index(last_record_number);
-        let sync_delay_us = disk.extra_delay_us + self.run.disk_duration_us(operation_id);
+        let sync_delay_us = sync_duration_us + disk.extra_delay_us;
         self.schedule_for_process(host_index, sync_delay_us, ProcessEvent::DiskSync);
 
-        // The trace shows both the number and the log index of the last record.
-        let written = EventKind::Write { number: last_record_number, last: last_log_index };
-        self.run.record_and_hash(Some(host_index), written, last_record_number);
+        let event = EventKind::disk_write(last_record_number, last_log_index);
+        self.run.record_and_hash(Some(host_index), event, last_record_number);
         Ok(())
     }
 
@@ -318,11 +326,11 @@ impl CrdtWorld {
 pub(super) fn encode_snapshot(replica: &Replica, log_index_offset: u64) -> (SnapshotMeta, Bytes) {
     let (last_record_number, bytes) = replica.snapshot();
     let index = log_index_offset + last_record_number;
-    (SnapshotMeta { index, term: log_term(replica) }, bytes)
+    (SnapshotMeta { index, term: incarnation_number(replica) }, bytes)
 }
 
-/// Returns the term under which a replica's records are saved in the log.
-fn log_term(replica: &Replica) -> u64 {
+/// Returns the incarnation of a replica, which is the term of its records in the log.
+fn incarnation_number(replica: &Replica) -> u64 {
     // Like a Raft term, the incarnation only grows: it changes when the replica has lost data.
     replica.author().incarnation.0
 }

@@ -92,11 +92,12 @@ pub(super) struct Host {
     pub clock: HostClock,
     /// Latest time that the wall clock has shown.
     pub highest_clock_reading: UnixMillis,
-    /// Highest wall clock reading since each replica last had no unfinished writes.
+    /// Highest wall clock reading since a write arrived at each replica. The reading is reset
+    /// whenever the replica has no unfinished writes.
     ///
     /// A replica compares the timestamp of a write with the clock on arrival, but may accept the
     /// write later. The simulator checks that the timestamp is not far ahead of this reading.
-    pub highest_clock_reading_since_idle: PerReplica<UnixMillis>,
+    pub highest_clock_reading_since_write_arrival: PerReplica<UnixMillis>,
     pub observed: ObservedNode,
 }
 
@@ -188,7 +189,7 @@ impl Host {
             first_member_list: None,
             clock: HostClock::accurate(),
             highest_clock_reading: UnixMillis(0),
-            highest_clock_reading_since_idle: PerReplica::default(),
+            highest_clock_reading_since_write_arrival: PerReplica::default(),
             observed: ObservedNode::default(),
         }
     }

@@ -47,7 +47,7 @@ pub(super) struct Packet {
     /// Time at which the message was sent, in microseconds.
     pub sent_us: u64,
     /// Time by which the sender's wall clock was ahead of the true time, in milliseconds.
-    pub sender_clock_lead_ms: u64,
+    pub sender_clock_ahead_ms: u64,
     /// Replica that sent the message, or None if the message does not name a replica.
     pub author: Option<Author>,
     /// True if the message answers a request for data, and its sender has joined the cluster.
@@ -64,7 +64,7 @@ impl Packet {
         sender: u8,
         transmit: Transmit,
         sent_us: u64,
-        sender_clock_lead_ms: u64,
+        sender_clock_ahead_ms: u64,
     ) -> Option<Self> {
         let Transmit { to: receiver_id, address, bytes } = transmit;
         let receiver = match receiver_id {
@@ -81,7 +81,7 @@ impl Packet {
             receiver_id,
             bytes,
             sent_us,
-            sender_clock_lead_ms,
+            sender_clock_ahead_ms,
             author: None,
             is_response_from_joined_replica: false,
             requests_key_hashes: false,

@@ -113,20 +113,16 @@ impl CrdtWorld {
         replica: &Replica,
         now: UnixMillis,
     ) -> ClockReadings {
-        // An expired value stays expired when a fault sets the clock back. So find the latest time
-        // at which this node may have expired values.
-        let latest_on_node = match replica_kind {
-            ReplicaKind::Volatile => {
-                let expired_until = replica.map().expiry_clock();
-                now.max(expired_until)
-            }
-            // The expiry clock of a durable replica lags until the next sync, so it is of no use here.
+        // An expired value stays expired, even if a fault sets the clock back afterwards.
+        let expired_until = match replica_kind {
+            // A volatile replica knows up to which time it has expired values.
+            ReplicaKind::Volatile => now.max(replica.map().expiry_clock()),
+            // A durable replica knows that only after its next sync, so assume the worst case.
             ReplicaKind::Durable => self.hosts[host_index].highest_clock_reading,
         };
 
-        // A node with a faster clock may already have removed the value from all replicas.
-        let latest_on_any_node = self.highest_clock_reading;
-        ClockReadings { now, latest_on_node, latest_on_any_node }
+        // A node with a faster clock may already have removed a value from all replicas.
+        ClockReadings { now, expired_until, highest_on_any_node: self.highest_clock_reading }
     }
 }
 

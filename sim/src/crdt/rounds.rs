@@ -20,6 +20,11 @@ pub(super) const fn has_shifting_partitions(plan: &Plan) -> bool {
     plan.shift_ms > 0
 }
 
+/// Returns the time between two changes of the network partitions, in milliseconds.
+pub(super) const fn partition_duration_ms(plan: &Plan) -> u64 {
+    plan.shift_ms
+}
+
 /// Point in time of a run that is divided into rounds, each with its own network partitions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RoundTime {
@@ -33,7 +38,7 @@ pub(super) struct RoundTime {
 impl RoundTime {
     /// Splits the number of slots since the start of the run into a round and a slot in that round.
     pub fn new(plan: &Plan, elapsed_slots: u32) -> Self {
-        let round_ms = plan.shift_ms;
+        let round_ms = partition_duration_ms(plan);
         let slots_per_round = round_ms * 1_000 / SLOT_US;
         let elapsed_slots = u64::from(elapsed_slots);
         Self {
@@ -50,7 +55,7 @@ impl RoundTime {
 
     /// Returns how many rounds with partitions directly precede this one, or None if all members are
     /// connected in this round.
-    pub const fn partitioned_round(self) -> Option<usize> {
+    pub const fn rounds_since_partitions_began(self) -> Option<usize> {
         self.round_in_cycle().checked_sub(1)
     }
 

@@ -127,22 +127,22 @@ impl Script {
 
     /// Returns the fault that the script prescribes for this point in time, or None.
     pub fn fault_at(&self, time: RoundTime, rng: &mut Rng) -> Option<Fault> {
-        // A script has one entry for each successive round (of a few seconds) with partitions.
-        let round_index = time.partitioned_round()?;
+        // The script lists the faults of each round, from the first round with a partition.
+        let round_index = time.rounds_since_partitions_began()?;
         let round = self.rounds.get(round_index)?;
         let round_ms = time.round_ms();
-        let removal_slot = time.slots_per_round / 2;
 
-        // A round is divided into time slots. Each kind of fault begins in a slot of its own, if
-        // the script prescribes that fault for this round.
+        // A round is divided into time slots, and at most one fault begins in each slot.
+        let is_middle_of_round = time.slot == time.slots_per_round / 2;
         match time.slot {
             ISOLATION_SLOT => Some(self.isolation_fault(round.isolated, round_ms)),
             MESSAGE_REPLAY_SLOT => {
                 round.replayed_sender.map(|sender| self.message_replay_fault(sender, round_ms))
             }
-            slot if slot == removal_slot => {
+            _ if is_middle_of_round => {
                 round.removal.as_ref().map(|removal| self.removal_fault(removal, round_ms))
             }
+            // The listed members restart one after the other, in consecutive slots.
             slot => {
                 let position = usize::try_from(slot - FIRST_RESTART_SLOT).expect("fits in usize");
                 round.restarting.get(position).map(|member| self.restart_fault(*member, round, rng))

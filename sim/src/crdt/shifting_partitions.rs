@@ -16,7 +16,7 @@ use super::CrdtWorld;
 use super::members::MEMBERS_MIN;
 use super::node_set::NodeSet;
 use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, vary_clock_jump};
-use super::rounds::{ROUNDS_PER_CYCLE, RoundTime};
+use super::rounds::{ROUNDS_PER_CYCLE, RoundTime, partition_duration_ms};
 use super::scripted_faults::{SCRIPT_MEMBERS, Script};
 use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind, Rates};
@@ -62,23 +62,29 @@ impl CrdtWorld {
         let time = RoundTime::new(&self.run.plan, self.run.slots);
 
         // When the partitions begin, decide whether the next rounds follow a predefined script.
-        let do_partitions_begin = time.partitioned_round() == Some(0) && time.slot == 0;
+        let do_partitions_begin = time.rounds_since_partitions_began() == Some(0) && time.slot == 0;
         if do_partitions_begin {
-            // Use the seed of the run's natural (fault-free) behavior, with a salt for each round.
-            let round_salt = SCRIPT_SALT ^ time.round as u64;
-            let mut rng = Rng::for_purpose(self.run.plan.natural, round_salt);
-            self.fault_script = Script::draw(&self.member_hosts, &mut rng);
+            self.fault_script = self.draw_script(time.round);
         }
 
         let chooser = FaultChooser {
             time,
-            partition_duration_ms: self.run.plan.shift_ms,
+            partition_duration_ms: partition_duration_ms(&self.run.plan),
             rates: &self.run.rates,
             script: self.fault_script.as_ref(),
             member_hosts: &self.member_hosts,
             host_count: self.hosts.count(),
         };
+        // A new run draws the fault. A replay looks the fault up by the id of the time slot.
         self.run.choices.choose_fault(slot_id, |rng| chooser.draw(rng))
+    }
+
+    /// Draws the fault script that begins in this round, or None if the faults are to be random.
+    fn draw_script(&self, first_round: usize) -> Option<Script> {
+        // Mix the round into the seed, so that a run does not draw the same script each time.
+        let salt = SCRIPT_SALT ^ first_round as u64;
+        let mut rng = Rng::for_purpose(self.run.plan.fault_free_seed(), salt);
+        Script::draw(&self.member_hosts, &mut rng)
     }
 }
 
@@ -96,13 +102,14 @@ struct FaultChooser<'a> {
 
 impl FaultChooser<'_> {
     fn draw(&self, rng: &mut Rng) -> Option<Fault> {
-        self.draw_main_fault(rng).or_else(|| self.draw_background_fault(rng))
+        self.draw_round_fault(rng).or_else(|| self.draw_background_fault(rng))
     }
 
     /// Draws a partition, a restart, late messages or a membership change, or None.
-    fn draw_main_fault(&self, rng: &mut Rng) -> Option<Fault> {
-        // In rounds with partitions, a script (a predefined sequence of faults) replaces random faults.
-        let is_partitioned = self.time.partitioned_round().is_some();
+    fn draw_round_fault(&self, rng: &mut Rng) -> Option<Fault> {
+        // A run consists of rounds of a few seconds, most of them with a network partition. In
+        // those rounds, a script (a predefined sequence of faults) may replace the random faults.
+        let is_partitioned = self.time.rounds_since_partitions_began().is_some();
         if is_partitioned && let Some(script) = self.script {
             return script.fault_at(self.time, rng);
         }
@@ -113,7 +120,7 @@ impl FaultChooser<'_> {
             return self.draw_addition(rng);
         }
 
-        // Each kind of fault may begin only in its own time slot at the start of a round.
+        // A round is divided into time slots. Each kind of fault may begin only in its own slot.
         let members: Vec<_> = self.member_hosts.iter().copied().collect();
         let random_member = rng.pick(&members);
         match self.time.slot {
@@ -125,10 +132,7 @@ impl FaultChooser<'_> {
                         .lasting(self.partition_duration_ms),
                 )
             }
-            RESTART_SLOT => {
-                let coin_toss = usize::from(random_member % 2);
-                self.draw_restart(&members, coin_toss, rng)
-            }
+            RESTART_SLOT => self.draw_restart(&members, random_member, rng),
             LATE_MESSAGES_SLOT => self.draw_late_messages(random_member, rng),
             MEMBERSHIP_CHANGE_SLOT => self.draw_membership_change(random_member, rng),
             _ => None,
@@ -146,9 +150,7 @@ impl FaultChooser<'_> {
     }
 
     /// Draws the restart of a member that can now reach a different member than before, or None.
-    ///
-    /// `coin_toss` is 0 or 1, and selects one of the first two such members.
-    fn draw_restart(&self, members: &[u8], coin_toss: usize, rng: &mut Rng) -> Option<Fault> {
+    fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
         let should_restart = rng.chance(RESTART_PER_MILLION[self.time.round_in_cycle()]);
         if !should_restart {
             return None;
@@ -156,13 +158,20 @@ impl FaultChooser<'_> {
         let kind = rng.pick(&RESTART_KINDS);
         let down_ms = rng.pick(&DOWNTIMES_MS);
 
-        // The partitions split the members into pairs. Restart a member whose partner has just
-        // changed: the member must then fetch data from a partner that may have missed deletes.
+        // The partitions let each member reach only one partner. Restart a member with a new
+        // partner, so that it fetches its data from a node that may have missed deletes.
         let candidates = members_with_new_partners(members, self.time.round);
-        let restarting = candidates.get(coin_toss).or(candidates.first())?;
+
+        // Choose between the first two candidates by whether a random host index is even or odd.
+        let is_odd = random_member % 2 == 1;
+        let restarting = match candidates[..] {
+            [] => return None,
+            [_, second, ..] if is_odd => second,
+            [first, ..] => first,
+        };
 
         let crash_seed = rng.next();
-        Some(Fault::new(kind).at(*restarting).with_crash_seed(crash_seed).lasting(down_ms))
+        Some(Fault::new(kind).at(restarting).with_crash_seed(crash_seed).lasting(down_ms))
     }
 
     /// Draws a fault that delays the messages of a sender until their receivers restart, or None.

@@ -26,6 +26,15 @@ pub(super) struct ReplicaProgress {
     exchange_number: u64,
 }
 
+impl ReplicaProgress {
+    /// Copies the counters from the current status of the replica.
+    const fn update(&mut self, status: &Status) {
+        self.has_joined = status.has_joined;
+        self.dropped_tombstones = status.dropped;
+        self.rejected_future_writes = status.from_future;
+    }
+}
+
 impl CrdtWorld {
     /// Counts a message for the coverage report if sender and receiver use different member lists.
     pub(super) fn count_member_list_mismatch(&mut self, packet: &Packet) {
@@ -58,24 +67,29 @@ impl CrdtWorld {
     ///
     /// `before` contains the counters of the replica before it handled the answer.
     pub(super) fn count_exchange_situations(&mut self, answer: &Packet, before: ReplicaProgress) {
-        // In an exchange, a replica fetches the writes that it lacks. Compare the replica's counters
-        // before and after one answer.
+        // In an exchange, a replica copies the writes that it lacks from a peer. Compare its
+        // counters before and after one answer, and count rare cases for the coverage report.
         let after = self.hosts[answer.receiver()].observed.progress[answer.replica_kind()];
         let coverage = &mut self.run.coverage;
 
-        // A replica joins with the data of one joined replica, or else with that of all members.
+        // A new replica joins (begins to serve clients) once it has copied enough data.
         let has_just_joined = after.has_joined && !before.has_joined;
         if has_just_joined && answer.is_response_from_joined_replica {
+            // The data of one peer is enough if that peer has already joined.
             coverage.count_situation(Situation::JoinedThroughOne);
         } else if has_just_joined {
+            // Otherwise the replica has needed the data of every peer.
             coverage.count_situation(Situation::JoinedWithEveryone);
         }
-        if after.dropped_tombstones > before.dropped_tombstones {
+
+        // The answer may show that the peer has already dropped the tombstone of a deleted key.
+        let has_dropped_tombstone = after.dropped_tombstones > before.dropped_tombstones;
+        if has_dropped_tombstone {
             coverage.count_situation(Situation::DroppedInExchange);
         }
 
-        // An answer can force a replica to restart its exchange. Count only joined replicas, because
-        // a joining replica normally goes on to an exchange with the next member.
+        // The answer may force the replica to begin again. Ignore a replica that is still joining,
+        // for which a new exchange with the next peer is normal.
         let had_exchange = before.exchange_number > 0;
         let has_begun_new_exchange = after.exchange_number > before.exchange_number;
         if before.has_joined && had_exchange && has_begun_new_exchange {
@@ -98,16 +112,16 @@ impl CrdtWorld {
         // Count the rare situations that the run has reached, for the coverage report.
         let host = &mut self.hosts[host_index];
         let progress = &mut host.observed.progress[replica_kind];
-        let rejected_future_writes = status.from_future;
-        if rejected_future_writes > progress.rejected_future_writes {
+        let before = *progress;
+        progress.update(status);
+
+        // A replica rejects a write whose timestamp is too far in the future.
+        if progress.rejected_future_writes > before.rejected_future_writes {
             self.run.coverage.count_situation(Situation::FutureRefused);
         }
-        progress.has_joined = status.has_joined;
-        progress.dropped_tombstones = status.dropped;
-        progress.rejected_future_writes = rejected_future_writes;
 
-        let has_dropped_tombstone = changes.has_dropped;
-        if !has_dropped_tombstone {
+        // The remaining situations concern the garbage collection of tombstones.
+        if !changes.has_dropped_tombstone {
             return;
         }
         self.run.coverage.count_situation(Situation::Collected);
@@ -115,7 +129,8 @@ impl CrdtWorld {
         if has_restarted {
             self.run.coverage.count_situation(Situation::CollectedAfterRestart);
         }
-        if status.epoch > FIRST_MEMBER_LIST_EPOCH {
+        let has_new_member_list = status.epoch > FIRST_MEMBER_LIST_EPOCH;
+        if has_new_member_list {
             self.run.coverage.count_situation(Situation::CollectedInNewList);
         }
     }

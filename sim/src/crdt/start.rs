@@ -118,11 +118,11 @@ impl CrdtWorld {
             return Err(disk_does_not_open(host_index, error));
         }
 
-        // The failed open has consumed the files. Repeat the open on the copy of the files, so that
-        // the next start finds the same partial writes.
+        // An interrupted open may leave partial writes, which the next start must cope with.
         let options = self.run.plan.storage_options();
-        let files_after = disk_after_failed_open(copy_before_open, options, crash_seed);
-        self.retry_start(host_index, files_after);
+        let files_with_partial_writes =
+            disk_after_failed_open(copy_before_open, options, crash_seed);
+        self.retry_start(host_index, files_with_partial_writes);
         Ok(())
     }
 
@@ -151,19 +151,22 @@ impl CrdtWorld {
         mut storage: Storage<MemDisk>,
         mut recovered: Recovered,
     ) -> Result<(), Violation> {
-        let mut metadata = self.recover_metadata(host_index, recovered.identity.take())?;
+        // The storage is made for Raft. A CRDT node saves its metadata as the Raft identity.
+        let metadata_bytes = recovered.identity.take();
+        let mut metadata = self.recover_metadata(host_index, metadata_bytes)?;
         let mut log = self.recover_log(host_index, recovered)?;
         let source = self.data_source(host_index, &metadata, &log);
         let replicas = self.create_replicas(host_index, &metadata, source, log.saved_state);
 
-        // Without an intact disk, the replica begins a new log and numbers its records from 0 again.
-        // Log indexes must keep growing, so the new log begins after the last old index.
+        // Without an intact disk, the replica begins a new log, after the last old log index.
         let log_result = if source == DataSource::IntactDisk {
             Ok(())
         } else {
             log.index_offset = log.last_index + 1;
             begin_log(&mut storage, &replicas.durable, log.index_offset)
         };
+
+        // The new replica will fetch any missing data from its peers, so clear the disk's warning.
         metadata.may_lack_data = false;
         let save_result = log_result.and_then(|()| metadata.save(&mut storage));
         if save_result.is_err() {
@@ -359,7 +362,7 @@ impl CrdtWorld {
     fn trace_start(&mut self, host_index: u8, node_seed: u64, last_log_index: u64) {
         // The trace shows how often the node has started, and the last log index on its disk.
         let start_count = self.hosts[host_index].start_count;
-        let trace_event = EventKind::Start { start: start_count, last: last_log_index };
+        let trace_event = EventKind::node_start(start_count, last_log_index);
 
         // XOR combines both values into one input for the hash that compares two runs.
         let fingerprint = node_seed ^ last_log_index;

@@ -44,9 +44,9 @@ pub(crate) struct BootstrapChecker {
 }
 
 impl BootstrapChecker {
-    /// Records the identity on a node's disk, and checks that its bootstrap agreement never
-    /// changes.
-    pub fn record_identity(&mut self, identity: &Identity) -> Result<(), Violation> {
+    /// Checks that a node has neither lost nor changed the pledge on its disk, and records a new
+    /// pledge.
+    pub fn check_and_record_pledge(&mut self, identity: &Identity) -> Result<(), Violation> {
         // A pledge is a node's agreement to start one particular cluster with certain founders.
         let previous_agreement = self.agreements.get(&identity.id);
         let current_agreement = identity.pledge.as_ref();
@@ -190,7 +190,7 @@ mod tests {
 
         // A node stores its agreement in its identity, as its pledge.
         let identity = Identity { pledge: Some(agreement), ..Identity::new(node) };
-        checker.record_identity(&identity).unwrap();
+        checker.check_and_record_pledge(&identity).unwrap();
     }
 
     #[test]

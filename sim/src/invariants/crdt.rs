@@ -102,11 +102,11 @@ pub(crate) struct MembersAndClocks<'a> {
     /// Highest reading of the node's clock between the arrival of a write and this check.
     ///
     /// A replica may accept a write some time after its arrival, and the clock may jump meanwhile.
-    pub latest_since_write_arrival: UnixMillis,
-    /// Latest time that the node's clock has ever shown.
-    pub latest_on_node: UnixMillis,
-    /// Latest time that any clock has ever shown.
-    pub latest_on_any_node: UnixMillis,
+    pub highest_since_write_arrival: UnixMillis,
+    /// Highest time that the node's clock has ever shown.
+    pub highest_on_node: UnixMillis,
+    /// Highest time that any clock has ever shown.
+    pub highest_on_any_node: UnixMillis,
 }
 
 /// Newest list of the cluster's members.
@@ -123,10 +123,10 @@ struct MemberList<'a> {
 pub(crate) struct ClockReadings {
     /// Current time of the node's clock.
     pub now: UnixMillis,
-    /// Latest time that the node's clock has ever shown.
-    pub latest_on_node: UnixMillis,
-    /// Latest time that any clock has ever shown.
-    pub latest_on_any_node: UnixMillis,
+    /// Time up to which the replica may have expired values, even if its clock has jumped back.
+    pub expired_until: UnixMillis,
+    /// Highest time that any clock has ever shown.
+    pub highest_on_any_node: UnixMillis,
 }
 
 /// Changes in a replica since its previous check. The simulator counts them.
@@ -135,7 +135,7 @@ pub(crate) struct ReplicaChanges {
     /// True if the replica has changed since the last check.
     pub has_changed: bool,
     /// True if the replica has dropped a tombstone since the last check.
-    pub has_dropped: bool,
+    pub has_dropped_tombstone: bool,
     /// True if the replica has joined the cluster since the last check, and now serves clients.
     pub has_joined: bool,
 }
@@ -320,13 +320,13 @@ impl WriteLog {
         let newly_received = self.record_received_writes(node, replica.received_writes())?;
         if is_new_author {
             // A new author starts with writes that may have arrived at any earlier time.
-            self.check_no_future_write(node, &newly_received, conditions.latest_on_node)?;
+            self.check_no_future_write(node, &newly_received, conditions.highest_on_node)?;
             self.check_acknowledged(node, &self.observed[usize::from(node)].acknowledged)?;
         } else {
             self.check_no_future_write(
                 node,
                 &newly_received,
-                conditions.latest_since_write_arrival,
+                conditions.highest_since_write_arrival,
             )?;
         }
 
@@ -338,17 +338,17 @@ impl WriteLog {
         // Check the entries only after the replica has joined. Before that, no client can read
         // them.
         if has_joined {
-            self.check_entries(node, replica, conditions.latest_on_any_node)?;
+            self.check_entries(node, replica, conditions.highest_on_any_node)?;
             if has_just_joined {
                 self.check_newly_joined(node, members.nodes)?;
             }
-            self.raise_oldest_readable_writes(node, &newly_received, &dropped, members);
+            self.record_fully_replicated_writes(node, &newly_received, &dropped, members);
             self.check_dropped_tombstones(node, &dropped, members.nodes)?;
             self.check_no_older_value(node, replica, members.nodes, conditions.wall)?;
             self.check_equal_values(node, members.nodes)?;
         }
-        let has_dropped = !dropped.is_empty();
-        Ok(ReplicaChanges { has_changed: true, has_dropped, has_joined: has_just_joined })
+        let has_dropped_tombstone = !dropped.is_empty();
+        Ok(ReplicaChanges { has_changed: true, has_dropped_tombstone, has_joined: has_just_joined })
     }
 
     /// Records which writes a replica has received. Returns those that are new since the last call.
@@ -396,15 +396,19 @@ impl WriteLog {
 
     /// Returns true if a write is a delete, or has expired so long ago that it counts as a delete.
     fn is_delete_or_long_expired(&self, write: &Write, fastest_clock_time: UnixMillis) -> bool {
-        // The fastest clock must have passed the deadline by the tolerated clock difference.
-        let has_passed =
-            |deadline: UnixMillis| deadline.after(self.clock_bound_ms) <= fastest_clock_time;
+        let has_passed = |deadline| self.earliest_removal_time(deadline) <= fastest_clock_time;
         write.value.is_none() || write.deadline.is_some_and(has_passed)
+    }
+
+    /// Returns the clock time from which a node may remove an expired value from all replicas.
+    fn earliest_removal_time(&self, deadline: UnixMillis) -> UnixMillis {
+        // The node's clock must have passed the deadline by the tolerated clock difference.
+        deadline.after(self.clock_bound_ms)
     }
 
     /// Records the writes that have now reached all members, so that older values must not
     /// reappear.
-    fn raise_oldest_readable_writes(
+    fn record_fully_replicated_writes(
         &mut self,
         node: u8,
         newly_received: &[WriteId],
@@ -414,7 +418,7 @@ impl WriteLog {
         // Once all members have received a write, no replica may return an older value of its key.
         for id in newly_received {
             if self.have_all_members_received(*id, members) {
-                self.make_oldest_readable(*id);
+                self.forbid_values_older_than(*id);
             }
         }
 
@@ -422,7 +426,7 @@ impl WriteLog {
         if members.nodes.contains(&node) {
             for (key, stamp) in dropped_tombstones {
                 if let Some(delete_id) = self.find_write_id(key, *stamp) {
-                    self.make_oldest_readable(delete_id);
+                    self.forbid_values_older_than(delete_id);
                 }
             }
         }
@@ -438,7 +442,7 @@ impl WriteLog {
     }
 
     /// Makes a write the lower bound of its key: no replica may return an older value from now on.
-    fn make_oldest_readable(&mut self, id: WriteId) {
+    fn forbid_values_older_than(&mut self, id: WriteId) {
         let Write { key, stamp, .. } = &self.writes[&id];
         let oldest = self.oldest_readable_writes.entry(key.clone()).or_insert((*stamp, id));
         *oldest = (*oldest).max((*stamp, id));

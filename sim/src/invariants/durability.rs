@@ -124,12 +124,12 @@ impl DurableState {
     /// Checks that a node has recovered all state that it had synced before a crash.
     ///
     /// An unsynced write may survive the crash and overwrite the end of the log. In that case,
-    /// `overwritten_after` is the index of the last entry that the write leaves intact.
+    /// `last_intact_index` is the index of the last entry that the write leaves intact.
     pub fn check_recovered(
         &self,
         node: u8,
         recovered: &Recovered,
-        overwritten_after: Option<u64>,
+        last_intact_index: Option<u64>,
     ) -> Result<(), Violation> {
         let synced = self;
         let after_crash = Self::from_recovered(recovered);
@@ -143,8 +143,8 @@ impl DurableState {
             || after_crash.term > synced.term;
 
         // Entries that the node was overwriting during the crash may be missing.
-        let required_index = match overwritten_after {
-            Some(last_intact_index) => synced.last_index.min(last_intact_index),
+        let required_index = match last_intact_index {
+            Some(index) => synced.last_index.min(index),
             None => synced.last_index,
         };
         let log_survived = after_crash.last_index >= required_index.max(synced.snapshot);

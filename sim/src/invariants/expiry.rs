@@ -90,15 +90,14 @@ pub(crate) struct ExpiryConditions {
     pub proposed_us: u64,
     /// Term in which the command was proposed.
     pub term: u64,
-    /// Largest error of the starting time (*anchor*) that a new leader takes from the voters'
-    /// clocks.
+    /// Largest error of the time that a new leader takes from the voters' clocks.
     ///
     /// In microseconds. None if so many clocks have been wrong that the error is unbounded.
-    pub anchor_error_us: Option<u64>,
-    /// Number of leaders so far that had no reliable time, because the voters' clocks disagreed.
-    pub leaders_without_clock: u64,
+    pub leader_clock_error_max_us: Option<u64>,
+    /// Number of elections so far in which no majority of clocks agreed on the current time.
+    pub elections_without_agreed_time: u64,
     /// How far the command's timestamp may lag behind simulator time, in microseconds.
-    pub lag_us: u64,
+    pub timestamp_lag_us: u64,
 }
 
 impl ExpiryChecker {
@@ -157,7 +156,7 @@ impl ExpiryChecker {
 
     /// Returns how far a new leader's timestamps may lag if the voters' clocks disagree, in
     /// microseconds.
-    pub const fn lag_us(&self, previous_term_lag_us: u64, now_us: u64) -> u64 {
+    pub const fn tolerated_lag_us(&self, previous_term_lag_us: u64, now_us: u64) -> u64 {
         // The leader continues from the timestamp of the last command, so the time since then is
         // lost.
         let since_last_command_us = now_us - self.last_command_us;
@@ -200,7 +199,9 @@ impl ExpiryChecker {
         conditions: ExpiryConditions,
     ) -> Result<(), Violation> {
         // If too many clocks are wrong, the error is unbounded and nothing can be checked.
-        let Some(leader_clock_error_us) = conditions.anchor_error_us else { return Ok(()) };
+        let Some(leader_clock_error_us) = conditions.leader_clock_error_max_us else {
+            return Ok(());
+        };
 
         // Two leaders affect an entry: one writes it, and one removes it.
         let two_leaders_error_us = 2 * leader_clock_error_us;
@@ -233,7 +234,7 @@ impl ExpiryChecker {
         let allowed_late_us = two_leaders_error_us
             + drift_us
             + (self.total_leaderless_us - entry.leaderless_before_write_us)
-            + conditions.leaders_without_clock * CLOCK_DISAGREEMENT_DELAY_US
+            + conditions.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
             + LATE_TOLERANCE_US;
         if lifetime_us > entry.ttl_us + allowed_late_us {
             return Err(NOT_LATE.broken(violation_text(allowed_late_us)));
@@ -263,7 +264,7 @@ impl ExpiryChecker {
             written_at_us: conditions.now_us,
             write_term: conditions.term,
             leaderless_before_write_us: self.total_leaderless_us,
-            timestamp_lag_us: conditions.lag_us,
+            timestamp_lag_us: conditions.timestamp_lag_us,
         };
         self.entries.insert(event.key.clone(), entry);
     }

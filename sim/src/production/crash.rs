@@ -71,20 +71,22 @@ impl SharedState {
 
 /// Applies a crash to the Raft disk and the replica disk of a host.
 fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
-    let DataLoss::Random { crash_seed } = data_loss else {
-        disks.into_iter().for_each(HostDisk::lose_unsynced);
-        return CrashKind::PowerFailure;
-    };
+    match data_loss {
+        DataLoss::AllUnsynced => {
+            disks.into_iter().for_each(HostDisk::lose_power_and_all_unsynced_data);
+            CrashKind::PowerFailure
+        }
+        DataLoss::Random { crash_seed } => {
+            let crash_kinds = disks.map(|disk| disk.crash_and_maybe_lose_power(crash_seed));
+            if !crash_kinds.contains(&CrashKind::PowerFailure) {
+                return CrashKind::ProcessOnly;
+            }
 
-    // The seed and the state of each disk decide whether the power fails with the process.
-    let crash_kinds = disks.map(|disk| disk.crash(crash_seed));
-    if !crash_kinds.contains(&CrashKind::PowerFailure) {
-        return CrashKind::ProcessOnly;
+            // Perhaps only one disk has lost power so far, but both belong to the same computer.
+            disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
+            CrashKind::PowerFailure
+        }
     }
-
-    // Both disks belong to one computer, so a power failure affects both.
-    disks.into_iter().for_each(|disk| disk.lose_power(crash_seed));
-    CrashKind::PowerFailure
 }
 
 /// Reads the last index of a host's Raft log and replica log. An unreadable log counts as 0.

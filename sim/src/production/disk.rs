@@ -30,7 +30,7 @@ impl HostDisk {
     /// Simulates a crash of the process that uses the disk.
     ///
     /// The random `crash_seed` decides whether the power fails too.
-    pub fn crash(&self, crash_seed: u64) -> CrashKind {
+    pub fn crash_and_maybe_lose_power(&self, crash_seed: u64) -> CrashKind {
         let is_power_lost = crash_and_maybe_lose_power(&mut self.lock(), crash_seed);
         if is_power_lost { CrashKind::PowerFailure } else { CrashKind::ProcessOnly }
     }
@@ -41,7 +41,7 @@ impl HostDisk {
     }
 
     /// Simulates a power failure in which all unsynced data is lost.
-    pub fn lose_unsynced(&self) {
+    pub fn lose_power_and_all_unsynced_data(&self) {
         self.lock().lose_unsynced();
     }
 

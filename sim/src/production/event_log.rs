@@ -107,7 +107,7 @@ impl EventLog {
 
     /// Builds the failure report for a violation that happened at `end_us`.
     ///
-    /// `replacements` maps node ids to readable names. `is_from_final_history_check` is true if the
+    /// `replacements` maps node ids to readable names. `is_found_at_end_of_run` is true if the
     /// linearizability check at the end of the run has found the violation.
     pub fn failure_report(
         &self,
@@ -115,7 +115,7 @@ impl EventLog {
         end_us: u64,
         replacements: &Replacements,
         node_descriptions: Vec<String>,
-        is_from_final_history_check: bool,
+        is_found_at_end_of_run: bool,
     ) -> Failure {
         let time = SimTime { step: self.last_step, at_us: end_us };
         let events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
@@ -129,12 +129,12 @@ impl EventLog {
             event_line(event.time, *node, &replacements.apply(text))
         };
 
-        // The final check runs long after the cause, so its report omits the latest events.
+        // Select the events that explain the violation, and add the state of each node.
         Failure::new(
             time,
             &events,
             &mentioned,
-            is_from_final_history_check,
+            is_found_at_end_of_run,
             format_event,
             node_descriptions,
         )

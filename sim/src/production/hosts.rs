@@ -30,7 +30,7 @@ use super::event_log::EventKind;
 use super::observer::HostObserver;
 use super::proxy::{client_listen_address, member_listen_address, member_proxy_address};
 use super::run::MembershipRules;
-use super::state::{RunState, SharedState, create_process, now_us, spawn_in, workload_seed};
+use super::state::{RunState, SharedState, create_process, now_us, spawn_in};
 use crate::invariants::{NO_UNEXPECTED_STOP, start_violation};
 use crate::names::NodeName;
 use crate::rng::Rng;
@@ -213,8 +213,8 @@ impl Host {
         self.clock.now()
     }
 
-    /// Returns the latest time that the wall clock has ever shown.
-    pub fn latest_wall_time(&self) -> UnixMillis {
+    /// Returns the highest time that the wall clock has ever shown.
+    pub fn highest_clock_reading(&self) -> UnixMillis {
         UnixMillis(self.clock.highest_reading_unix_ms.load(Ordering::Relaxed))
     }
 
@@ -344,7 +344,7 @@ impl SharedState {
     /// Starts a node on a host, unless the host is a spare or its process already runs.
     pub fn start_node(&self, host_index: u8) {
         let mut state = self.lock();
-        let base_seed = workload_seed(&state.plan);
+        let base_seed = state.plan.fault_free_seed();
         let RunState { hosts, plan, event_log, membership_rules, node_hosts, .. } = &mut *state;
         let expected_members = hosts.iter().filter(|host| host.role.should_be_member());
         let member_addresses = expected_members.map(Host::address).collect();

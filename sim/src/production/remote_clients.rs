@@ -24,7 +24,7 @@ use plimsoll::kv::{Action, CommandResult, QualifiedKey, SessionId, SessionStamp}
 use super::event_log::EventKind;
 use super::hosts::secret;
 use super::proxy::{Endpoint, FIRST_RAFT_CLIENT, client_proxy_address};
-use super::state::{RunState, SharedState, create_process, spawn_in, workload_seed};
+use super::state::{RunState, SharedState, create_process, spawn_in};
 use crate::client::outside::RemoteOperation;
 use crate::invariants::Promise;
 use crate::rng::Rng;
@@ -133,7 +133,7 @@ impl RemoteClient {
             burst_max: state.plan.burst_max,
             burst_period_ms: state.plan.burst_period_ms,
             timeout_max_ms: state.client_timeout_ms(),
-            seed: workload_seed(&state.plan) ^ SEED_SALT ^ u64::from(index),
+            seed: state.plan.fault_free_seed() ^ SEED_SALT ^ u64::from(index),
         }
     }
 
@@ -155,7 +155,7 @@ impl RemoteClient {
     /// Performs a random operation, and waits until its outcome is known.
     async fn perform_operation(self: Arc<Self>) {
         let operation = self.start_operation();
-        match operation.action.clone() {
+        match operation.write_action.clone() {
             None => self.read(&operation).await,
             Some(action) => self.write(operation, action).await,
         }
@@ -258,7 +258,7 @@ impl RemoteClient {
         let salt = u64::from(operation.call_index());
         let mut rng = Rng::for_purpose(self.seed, salt);
         let timeout = self.timeout_for(&operation);
-        let description = format!("asking for the outcome of request {}", operation.number);
+        let description = format!("asking for the outcome of request {}", operation.request_id.0);
         loop {
             sleep(self.draw_resolve_backoff(&mut rng)).await;
 
@@ -303,7 +303,7 @@ impl RemoteClient {
         }
         let details = format!(
             "client {} asked for the unknown outcome of request {} ({}) and received: {error}",
-            self.index, operation.number, operation.request
+            self.index, operation.request_id.0, operation.request
         );
         self.shared.lock().record_violation(STAYS_UNKNOWN.broken(details));
     }
@@ -337,7 +337,7 @@ impl RemoteClient {
     /// Records that the client does not know yet whether the cluster has executed a write.
     fn record_unknown_outcome(&self, operation: &mut RemoteOperation, operation_id: &str) {
         let mut state = self.shared.lock();
-        let number = operation.number;
+        let number = operation.request_id.0;
         let text =
             format_args!("the outcome of request {number} is unknown to client {}", self.index);
         state.event_log.add(None, EventKind::Request(number), text);
@@ -359,7 +359,7 @@ impl RemoteClient {
     /// Records an operation that has failed without an effect, and checks its error.
     fn handle_failure(&self, operation: &RemoteOperation, error: &Error) {
         // Faults justify only temporary errors, and a failed write must be known to have no effect.
-        let is_write = operation.action.is_some();
+        let is_write = operation.write_action.is_some();
         let may_have_effect = is_write && error.outcome() == Some(Outcome::Unknown);
         if may_have_effect || !is_temporary(error) {
             self.record_invalid_response(operation, &format!("{error:?}"));
@@ -369,7 +369,8 @@ impl RemoteClient {
 
     /// Records the violation for a response that does not match its request.
     fn record_invalid_response(&self, operation: &RemoteOperation, response: &str) {
-        let RemoteOperation { number, request, .. } = operation;
+        let RemoteOperation { request_id, request, .. } = operation;
+        let number = request_id.0;
         let details = format!(
             "client {} sent request {number} ({request}) and received: {response}",
             self.index
@@ -387,7 +388,7 @@ impl RemoteClient {
         read_position: Option<LogPosition>,
     ) {
         let mut state = self.shared.lock();
-        let number = operation.number;
+        let number = operation.request_id.0;
         let description = state.clients.describe_result(operation, &result);
         let text = format_args!(
             "client {} receives the result of request {number}: {description}",
@@ -433,7 +434,7 @@ pub(super) fn draw_burst_pause(rng: &mut Rng, average_ms: u64) -> Duration {
 }
 
 fn describe(operation: &RemoteOperation) -> String {
-    format!("request {} ({})", operation.number, operation.request)
+    format!("request {} ({})", operation.request_id.0, operation.request)
 }
 
 /// Returns the id with which a client can ask for the outcome of a failed write.

@@ -303,42 +303,42 @@ impl RunState {
         member_list: Option<&MemberList>,
         replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
-        // Update the members first: a write that only removed members had may be lost.
+        // Update the member list first. Otherwise the checks would still expect writes that have
+        // left the cluster together with a former member.
         self.replica_checker.member_hosts.insert(member, host_index);
         if let Some(member_list) = member_list {
             self.replica_checker.update_current_members(member, member_list);
         }
 
-        let highest_clock_reading = self.latest_wall_time();
+        let highest_on_any_node = self.highest_clock_reading();
         for (replica_kind, replica) in replicas {
-            self.check_replica(host_index, *replica_kind, replica, highest_clock_reading);
+            self.check_replica(host_index, *replica_kind, replica, highest_on_any_node);
         }
     }
 
     /// Checks one replica of a node against all recorded writes.
     ///
-    /// `highest_clock_reading` is the highest time that any wall clock has shown.
+    /// `highest_on_any_node` is the highest time that any wall clock has shown.
     fn check_replica(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
         replica: &Replica,
-        highest_clock_reading: UnixMillis,
+        highest_on_any_node: UnixMillis,
     ) {
-        // Faults can set clocks back, so the checks need the highest reading besides the current.
+        // Faults can set clocks back, so the checks also need the highest clock readings so far.
         let wall_time = self.host(host_index).wall_time();
-        let highest_local_reading = self.host(host_index).latest_wall_time();
+        let highest_on_node = self.host(host_index).highest_clock_reading();
         let ReplicaChecker { write_logs, current_hosts, list_epoch, counts, .. } =
             &mut self.replica_checker;
         let conditions = MembersAndClocks {
             listed_nodes: current_hosts,
             epoch: *list_epoch,
             wall: wall_time,
-            latest_on_node: highest_local_reading,
-            latest_on_any_node: highest_clock_reading,
-            // A replica must reject writes far ahead of this time. It is unknown when a write
-            // arrived, so take the highest reading of the whole run, which raises no false alarm.
-            latest_since_write_arrival: highest_local_reading,
+            highest_on_node,
+            highest_on_any_node,
+            // The arrival times of writes are unknown here, so use this safe upper bound.
+            highest_since_write_arrival: highest_on_node,
         };
 
         // Check the contents, and then the writes that the replica believes every member to have.
@@ -352,7 +352,7 @@ impl RunState {
         }
 
         if changes.has_changed {
-            counts.tombstone_collections += u64::from(changes.has_dropped);
+            counts.tombstone_collections += u64::from(changes.has_dropped_tombstone);
             self.log_replica_hash(host_index, replica_kind, replica);
             self.check_no_inconsistency(host_index, replica_kind, replica);
         }
@@ -467,7 +467,7 @@ impl RunState {
 
         // The value must come from a recorded write that is no older than the one seen before.
         // A key may be absent if its value has expired by the highest reading of any clock.
-        let highest_clock_reading = self.latest_wall_time();
+        let highest_clock_reading = self.highest_clock_reading();
         let write_log = self.replica_checker.write_log(session.replica_kind);
         let result = write_log.check_read(key, value, previous_stamp, highest_clock_reading);
         self.record_any_violation(result);
@@ -483,9 +483,9 @@ impl RunState {
             .for_source(source)
     }
 
-    /// Returns the latest time that the clock of any host has ever shown.
-    pub fn latest_wall_time(&self) -> UnixMillis {
-        self.hosts.iter().map(Host::latest_wall_time).max().unwrap_or(UnixMillis(0))
+    /// Returns the highest time that the clock of any host has ever shown.
+    pub fn highest_clock_reading(&self) -> UnixMillis {
+        self.hosts.iter().map(Host::highest_clock_reading).max().unwrap_or(UnixMillis(0))
     }
 
     /// Records the violation if a check has failed.

@@ -111,7 +111,7 @@ impl SharedState {
         trace_filter: Option<Filter>,
     ) -> Self {
         // `choices` generates the clients' random operations. The run draws its faults elsewhere.
-        let seed = workload_seed(&plan);
+        let seed = plan.fault_free_seed();
         let unused_fault_seed = seed;
         let choices = Choices::random(seed, unused_fault_seed);
         let replica_checker = ReplicaChecker::new(hosts.len(), CRDT_CLOCK_BOUND_MS_DEFAULT);
@@ -403,12 +403,6 @@ impl Nodes for ClusterView<'_> {
     fn leads(&self, node: u8) -> bool {
         self.leader == Some(node)
     }
-}
-
-/// Returns the seed for all random choices other than faults, such as keys and disk latencies.
-pub(super) const fn workload_seed(plan: &Plan) -> u64 {
-    // The plan calls all randomness other than faults "natural".
-    plan.natural
 }
 
 /// Describes the result of a request to a node.

@@ -133,6 +133,11 @@ plan! {
 }
 
 impl Plan {
+    /// Returns the seed of all random choices except faults, such as message delays and keys.
+    pub(crate) const fn fault_free_seed(&self) -> u64 {
+        self.natural
+    }
+
     /// Parses the settings of a run from the lines of a schedule file.
     pub(crate) fn parse(lines: &[&str]) -> Result<Self, String> {
         let mut plan = Self::zeroed(String::new());

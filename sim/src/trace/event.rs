@@ -137,23 +137,32 @@ pub(crate) enum Importance {
 }
 
 impl EventKind {
+    /// Returns the event of a node's start. `last_log_index` is 0 if the node has no log.
+    pub(crate) const fn node_start(start_number: u64, last_log_index: u64) -> Self {
+        Self::Start { start: start_number, last: last_log_index }
+    }
+
+    /// Returns the event of a disk write that is not synced yet.
+    pub(crate) const fn disk_write(write_number: u64, last_log_index: u64) -> Self {
+        Self::Write { number: write_number, last: last_log_index }
+    }
+
     pub(crate) fn importance(&self) -> Importance {
         match self {
             Self::Tick => Importance::Routine,
+            // A Raft node receives or sends a message.
             Self::Receive(message) | Self::Send(message) | Self::SendLost(message) => {
                 if message.is_routine() { Importance::Routine } else { Importance::Minor }
             }
-            EventKind::Hear(message) | EventKind::Say(message) | EventKind::SayLost(message) => {
-                if message.is_routine() {
-                    Importance::Routine
-                } else {
-                    Importance::Minor
-                }
+            // A CRDT node receives or sends a message.
+            Self::Hear(message) | Self::Say(message) | Self::SayLost(message) => {
+                if message.is_routine() { Importance::Routine } else { Importance::Minor }
             }
-            // A network fault has no effect if its bit set of affected links is empty.
-            Self::Fault(Fault { kind, set: links, .. }) | Self::FaultEnds { kind, links }
-                if kind.has_links() && Links(*links).is_empty() =>
-            {
+            // A network fault that affects no link has no effect.
+            Self::Fault(fault) if fault.kind.has_links() && Links(fault.links()).is_empty() => {
+                Importance::Routine
+            }
+            Self::FaultEnds { kind, links } if kind.has_links() && Links(*links).is_empty() => {
                 Importance::Routine
             }
             Self::Install { .. }
@@ -161,8 +170,9 @@ impl EventKind {
             | Self::Start { .. }
             | Self::Crash(_)
             | Self::Fault(_)
-            | Self::FaultEnds { .. }
-            | EventKind::Word(_) => Importance::Major,
+            | Self::FaultEnds { .. } => Importance::Major,
+            // Any other important event is recorded as free text.
+            Self::Word(_text) => Importance::Major,
             _ => Importance::Normal,
         }
     }

@@ -71,7 +71,7 @@ impl World {
         identity: Identity,
     ) -> Result<(), Violation> {
         // A restarted node may have saved a pledge: its final promise to start a certain cluster.
-        self.checker.bootstraps.record_identity(&identity)?;
+        self.checker.bootstraps.check_and_record_pledge(&identity)?;
         let has_pledge = identity.pledge.is_some();
         if has_pledge {
             self.run.coverage.count_situation(Situation::PledgedStart);
@@ -85,11 +85,12 @@ impl World {
         let bootstrap = self.new_bootstrap(index, identity);
         self.hosts[index].bootstrap_node = Some(BootstrapNode::new(bootstrap));
 
-        // The node has no log yet, and no start counter on its disk. Trace the process id instead.
-        let process_id = self.hosts[index].current_process().generation;
+        // Trace the start. The generation of a process tells the starts on one host apart.
+        let generation = self.hosts[index].current_process().generation;
         let last_log_index = 0;
-        let event = EventKind::Start { start: u64::from(process_id), last: last_log_index };
-        self.run.record_and_hash(Some(index), event, u64::from(has_pledge));
+        let event = EventKind::node_start(u64::from(generation), last_log_index);
+        let fingerprint = u64::from(has_pledge);
+        self.run.record_and_hash(Some(index), event, fingerprint);
         self.process_bootstrap_outputs(index)
     }
 
@@ -181,7 +182,7 @@ impl World {
         match state {
             // The node has saved its promise to start a cluster, and now waits for its peers.
             BootstrapState::PledgedToBootstrap(identity) => {
-                self.checker.bootstraps.record_identity(&identity)?;
+                self.checker.bootstraps.check_and_record_pledge(&identity)?;
                 let fingerprint = identity.pledge.map_or(0, |pledge| pledge.cluster.0);
                 self.run.record_text(Some(index), "has saved its pledge", fingerprint);
                 self.call_bootstrap_node(index, Bootstrap::handle_saved)
@@ -254,10 +255,11 @@ impl World {
         let (_, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
         let identity = self.recover_identity(index, &recovered)?;
 
-        // Only data that has survived a power failure is certain to be durable.
-        if is_power_lost && identity.cluster.is_none() {
-            // Fails if the node has lost or changed its promise to start a certain cluster.
-            self.checker.bootstraps.record_identity(&identity)?;
+        // Until a node belongs to a cluster, it must keep its pledge (its choice of the cluster to
+        // start). Check only after a power failure, which leaves nothing but durable data.
+        let is_still_bootstrapping = identity.cluster.is_none();
+        if is_power_lost && is_still_bootstrapping {
+            self.checker.bootstraps.check_and_record_pledge(&identity)?;
         }
         Ok(identity)
     }
@@ -341,6 +343,7 @@ impl World {
 
     /// Restarts a bootstrapping node with an empty disk, so that the node forgets its pledge.
     fn wipe_conflicting_node(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // Note for the coverage report that the founding nodes disagree on the cluster to start.
         self.run.coverage.count_situation(Situation::FoundersSplit);
 
         // With an empty disk, the node forgets which cluster it had promised to start.
@@ -348,8 +351,8 @@ impl World {
         let host = &mut self.hosts[index];
         host.should_be_member = true;
 
-        // Bootstrap again, unless other nodes have started a cluster meanwhile.
         if self.checker.bootstraps.has_cluster() {
+            // Other nodes have started a cluster meanwhile, so the operator must add this node.
             self.operator.start_maintenance();
         } else {
             host.should_bootstrap = true;

@@ -35,11 +35,12 @@ impl BootstrapNode {
 
     /// Returns the next state that the node must save, or None if there is nothing new to save.
     pub fn poll_state_to_save(&mut self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
-        // The protocol hands out the node's promise to start a cluster only once, so take it first.
+        // A node that has just pledged to start a cluster must save the pledge in its identity.
         if let Some(identity) = self.bootstrap.poll_save() {
             return Some(BootstrapState::PledgedToBootstrap(identity));
         }
-        // Wait until the previous save has finished.
+
+        // The states below appear on every poll, so skip them while a save is in progress.
         if self.pending_save.is_some() {
             return None;
         }
@@ -49,7 +50,7 @@ impl BootstrapNode {
             return Some(BootstrapState::InExistingCluster(identity));
         }
 
-        // Return None until all members have promised to start the same cluster.
+        // Return None until all members have pledged to start the same cluster.
         let (identity, snapshot_meta, snapshot_bytes) = self.bootstrap.initial_state()?;
         Some(BootstrapState::InNewCluster(identity, snapshot_meta, snapshot_bytes))
     }

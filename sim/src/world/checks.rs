@@ -119,16 +119,19 @@ impl World {
         host.leader_since_us = self.run.now_us;
         let term = host.last_term_as_leader();
 
-        // An election is an excuse for failed reads.
+        // Reads must succeed only in a stable cluster, and the election has disturbed it until now.
         self.stability.mark_unstable_until(self.run.now_us);
-        // The leader's timestamps may be behind the true time, so that keys expire late.
-        self.record_timestamp_lag(leader, term);
-        self.count_rare_election(leader);
+
+        // Keys may expire late if the new leader's timestamps lag behind the true time.
+        self.record_max_timestamp_lag(leader, term);
+
+        // Add the election to the coverage report and to the trace.
+        self.count_election_situations(leader);
         self.run.record_and_hash(Some(leader), EventKind::Lead { term }, term);
     }
 
     /// Notes for the coverage report whether an election was one of several rare cases.
-    fn count_rare_election(&mut self, new_leader: HostIndex) {
+    fn count_election_situations(&mut self, new_leader: HostIndex) {
         let short_term_us = self.run.plan.election_us() / 2;
         let was_replaced_soon = |host: &Host| {
             let is_former_leader = host.index != new_leader && host.last_term_as_leader() > 0;

@@ -194,35 +194,34 @@ impl World {
         let recovered =
             disk.recovered.as_ref().map_err(|error| disk_does_not_open(index, error))?;
 
-        // An unsynced batch may have overwritten the end of the log. Earlier entries must remain.
-        // If no batch changes the log, there is no such index, and all entries must remain.
+        // All synced log entries must remain, except those that an unsynced batch may overwrite.
         let unsynced_batch = disk.unsynced_batch.as_ref();
-        let overwritten_after = unsynced_batch.and_then(index_before_batch);
+        let last_intact_index = unsynced_batch.and_then(index_before_batch);
         let host = &mut self.hosts[index];
-        host.durable.check_recovered(index, recovered, overwritten_after)?;
+        let durable_before = host.durable;
+        durable_before.check_recovered(index, recovered, last_intact_index)?;
 
         // Remember what is durable now, for the check after the next crash.
-        if disk.is_power_lost {
-            let durable_now = DurableState::from_recovered(recovered);
-            if let Some(batch) = unsynced_batch {
-                let has_survived = has_batch_survived(batch, host.durable, durable_now);
-                let mark = if has_survived {
-                    Situation::UnsyncedSurvived
-                } else {
-                    Situation::UnsyncedLost
-                };
-                self.run.coverage.count_situation(mark);
-            }
-            host.durable = durable_now;
+        host.durable = if disk.is_power_lost {
+            DurableState::from_recovered(recovered)
         } else {
-            // The batch is still in the page cache, so neither it nor the entries that it
-            // overwrites are certain to survive a later power failure.
-            host.durable = host.durable.without_entries_after(overwritten_after);
-            if unsynced_batch.is_some() {
-                self.run.coverage.count_situation(Situation::UnsyncedLeft);
-            }
-        }
+            // The batch is still in the page cache, so a later power failure may yet destroy both
+            // the batch and the entries that it overwrites.
+            durable_before.without_entries_after(last_intact_index)
+        };
         host.received_entries = ReceivedEntries::default();
+
+        // Note for the coverage report what has become of the unsynced batch.
+        if let Some(batch) = unsynced_batch {
+            let situation = if !disk.is_power_lost {
+                Situation::UnsyncedLeft // Left in the page cache.
+            } else if has_batch_survived(batch, durable_before, host.durable) {
+                Situation::UnsyncedSurvived
+            } else {
+                Situation::UnsyncedLost
+            };
+            self.run.coverage.count_situation(situation);
+        }
         Ok(())
     }
 }

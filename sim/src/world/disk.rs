@@ -37,12 +37,13 @@ impl World {
     pub(super) fn enqueue_disk_write(&mut self, index: HostIndex, write: DiskWrite) {
         let host = &mut self.hosts[index];
         if host.would_overwrite_entries(&write.batch) {
+            // Note for the coverage report that a new leader has truncated the node's log.
             self.run.coverage.count_situation(Situation::LogCut);
         }
 
-        // The expiry check needs the earliest time at which the entries can have been proposed.
-        // That is now, unless a full disk queue has made the node hold the entries back.
-        let earliest_proposal_us = host.disk_queue.filled_at_us.unwrap_or(self.run.now_us);
+        // Record when the entries were proposed, to check later that no key expires too early. If
+        // the disk queue is full, the entries may have been waiting since it became full.
+        let earliest_proposal_us = host.disk_queue.full_since_us.unwrap_or(self.run.now_us);
         let node = host.node.as_ref().expect("only a running node writes");
         let entries = self.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
         host.disk_queue.push(write, entries, self.run.now_us);
@@ -82,7 +83,7 @@ impl World {
         let sync_duration_us = host.disk_faults.delay_us + self.run.disk_duration_us(operation);
         self.schedule_for_process(index, sync_duration_us, ProcessEvent::SyncBatch);
 
-        let event = EventKind::Write { number: write_number, last: last_index };
+        let event = EventKind::disk_write(write_number, last_index);
         self.run.record_and_hash(Some(index), event, write_fingerprint(write_number, last_index));
         Ok(())
     }

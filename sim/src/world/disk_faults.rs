@@ -57,6 +57,12 @@ pub(crate) fn arm_disk_fault(disk: &mut MemDisk, fault: Fault) {
     }
 }
 
+/// Cancels a power failure that [`arm_disk_fault`] has prepared.
+pub(super) fn disarm_power_failure(disk: &mut MemDisk) {
+    let unlimited_operations = u64::MAX;
+    disk.stop_after(unlimited_operations);
+}
+
 pub(super) fn is_power_failure(disk_fault: Option<Fault>) -> bool {
     disk_fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite)
 }

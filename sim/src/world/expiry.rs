@@ -76,24 +76,24 @@ impl World {
     }
 
     /// Records how far the timestamps of a new leader may lag behind the true time.
-    pub(super) fn record_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
+    pub(super) fn record_max_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
         let node = self.hosts[leader].node().expect("the leader is running");
         let lag_us_by_term = &mut self.clock_errors.timestamp_lag_us_by_term;
 
-        // A new leader takes the time for its log timestamps from a majority of agreeing clocks.
-        let do_clocks_disagree = node.status().clock_unresolved;
-        let lag_us = if do_clocks_disagree {
-            self.clock_errors.elections_without_agreed_time += 1;
-            self.run.coverage.count_situation(Situation::ClockUnresolved);
+        // A new leader takes its time from a majority of agreeing clocks, and then has no lag.
+        let do_clocks_agree = !node.status().clock_unresolved;
+        if do_clocks_agree {
+            lag_us_by_term.insert(term, 0);
+            return;
+        }
+        self.clock_errors.elections_without_agreed_time += 1;
+        self.run.coverage.count_situation(Situation::ClockUnresolved);
 
-            // The leader continues from the last timestamp in the log instead. Its timestamps are
-            // behind the true time by the previous leader's lag, plus the time since that entry.
-            let previous_term = lag_us_by_term.range(..term).next_back();
-            let previous_lag_us = previous_term.map_or(0, |(_, lag_us)| *lag_us);
-            self.checker.expiry.lag_us(previous_lag_us, self.run.now_us)
-        } else {
-            0
-        };
+        // Without such a majority, the leader continues from the last timestamp in the log. So it
+        // inherits the previous leader's lag, and the expiry checker must tolerate even more.
+        let previous_term = lag_us_by_term.range(..term).next_back();
+        let previous_lag_us = previous_term.map_or(0, |(_, lag_us)| *lag_us);
+        let lag_us = self.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
         lag_us_by_term.insert(term, lag_us);
     }
 
@@ -104,19 +104,22 @@ impl World {
             self.clock_errors.has_lost_correct_majority = true;
         }
         let errors = &self.clock_errors;
-        let is_error_limited = !errors.has_lost_correct_majority;
+        let leader_clock_error_max_us = if errors.has_lost_correct_majority {
+            None
+        } else {
+            Some(self.leader_clock_error_max_us())
+        };
 
+        // From these values, the checker calculates how early or late the command may expire keys.
         let proposed_us = self.checker.raft.proposed_us(applied.index, applied.term);
         let timestamp_lag_us = errors.timestamp_lag_us_by_term.get(&applied.term).copied();
         ExpiryConditions {
             now_us: self.run.now_us,
             proposed_us: proposed_us.unwrap_or(self.run.now_us),
             term: applied.term,
-            // A new leader anchors its log timestamps to the time on which most clocks agree.
-            anchor_error_us: is_error_limited.then(|| self.leader_clock_error_max_us()),
-            // If the clocks disagree, the leader has no such time, and its timestamps lag behind.
-            leaders_without_clock: errors.elections_without_agreed_time,
-            lag_us: timestamp_lag_us.unwrap_or(UNLIMITED_LAG_US),
+            leader_clock_error_max_us,
+            elections_without_agreed_time: errors.elections_without_agreed_time,
+            timestamp_lag_us: timestamp_lag_us.unwrap_or(UNLIMITED_LAG_US),
         }
     }
 

@@ -141,7 +141,7 @@ pub(super) struct DiskQueue {
     pub entries_to_check: VecDeque<(u64, Vec<EntryFingerprint>)>,
     /// Time at which the queue last became full, in microseconds, or None if the newest write left
     /// room in the queue.
-    pub filled_at_us: Option<u64>,
+    pub full_since_us: Option<u64>,
 }
 
 impl DiskQueue {
@@ -153,7 +153,7 @@ impl DiskQueue {
         // At this limit, the node hands out no further write until a sync has made room.
         let unsynced_write_count = self.entries_to_check.len();
         let is_full = unsynced_write_count >= RAFT_UNSYNCED_WRITES_MAX;
-        self.filled_at_us = is_full.then_some(now_us);
+        self.full_since_us = is_full.then_some(now_us);
     }
 }
 

@@ -82,7 +82,6 @@ use events::{Event, HostIndex, ProcessEvent, ProcessId, SentRequest};
 use expiry::ClockErrors;
 use host::Hosts;
 use operator::{OPERATOR_INTERVAL_US, Operator};
-use run::fault_free_seed;
 use stability::Stability;
 
 /// Length of a time slot in microseconds. At most one fault begins in each slot.
@@ -136,7 +135,7 @@ impl World {
     ) -> Result<Self, Violation> {
         // Spare hosts stay idle until a new node joins the cluster.
         let host_count = u8::try_from(plan.nodes + plan.spares).expect("a world has few hosts");
-        let seed = fault_free_seed(&plan);
+        let seed = plan.fault_free_seed();
         let mut world = Self {
             run: Run::new(plan, fault_source, print_filter),
             queue: Queue::default(),

@@ -111,8 +111,10 @@ pub(crate) fn draw_slot_fault(
             let peer = draw_node(node_count, rng);
             let delay_us = rng.between(5_000, 300_000);
             let duration_ms = rng.between(200, 3_000);
-            // The second link is the way back, or leads elsewhere if the leader was picked above.
-            let links = link(node, peer) | link(peer, random_node);
+            // Affect one link into the peer, and one link out of the peer.
+            let link_to_peer = link(node, peer);
+            let link_from_peer = link(peer, random_node);
+            let links = link_to_peer | link_from_peer;
             fault.with_links(links).with_delay_us(delay_us).lasting(duration_ms)
         }
         _ => draw_host_fault_parameters(fault, rng),

@@ -91,7 +91,7 @@ impl Run {
     /// Creates the state at the start of a run. Events that match the filter are printed as they
     /// occur.
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
-        let seed = fault_free_seed(&plan);
+        let seed = plan.fault_free_seed();
         let (choices, rates) = match fault_source {
             FaultSource::Drawn(fault_seed, rates) => (Choices::random(seed, fault_seed), rates),
             // A replay injects only the recorded faults, and no random ones.
@@ -260,9 +260,4 @@ impl Run {
         let operation = self.next_disk_operation(node);
         self.draw_disk_fault(node, operation, rate_factor)
     }
-}
-
-/// Returns the seed of all random choices except faults, such as message delays and keys.
-pub(super) const fn fault_free_seed(plan: &Plan) -> u64 {
-    plan.natural
 }

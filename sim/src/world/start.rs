@@ -6,7 +6,9 @@
 use plimsoll::raft::{Identity, Node};
 use plimsoll::storage::{MemDisk, Recovered, Storage, StorageError};
 
-use super::disk_faults::{RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open};
+use super::disk_faults::{
+    RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disarm_power_failure, disk_after_failed_open,
+};
 use super::host::DiskQueue;
 use super::{HashedEvent, HostIndex, ProcessEvent, World};
 use crate::choices::Subject;
@@ -20,8 +22,6 @@ use crate::trace::EventKind;
 
 /// Time until a failed start is repeated, in microseconds.
 const RETRY_DELAY_US: u64 = 500_000;
-/// Limit of operations for a simulated disk that never fails.
-const UNLIMITED_OPERATIONS: u64 = u64::MAX;
 
 impl World {
     /// Schedules the start of a node after `delay_us` microseconds.
@@ -36,8 +36,10 @@ impl World {
             return Ok(());
         }
         let Some(mut disk) = host.disk.take() else { return Ok(()) };
-        let capacity = host.disk_faults.is_full.then_some(0);
-        disk.set_capacity(capacity);
+        let capacity_bytes = if host.disk_faults.is_full { Some(0) } else { None };
+        disk.set_capacity(capacity_bytes);
+
+        // Sometimes arm a fault, which makes one of the next operations on the disk fail.
         let fault = self.maybe_arm_open_fault(index, &mut disk);
 
         // Open a copy, because a failed open does not return the disk.
@@ -49,8 +51,8 @@ impl World {
                 Err(undetected_damage(index, damaged_part))
             }
             Ok((mut storage, recovered)) => {
-                // Disarm a power failure that the open has not reached.
-                storage.disk_mut().stop_after(UNLIMITED_OPERATIONS);
+                // The open has ended before any armed power failure, which must not strike later.
+                disarm_power_failure(storage.disk_mut());
                 self.start_with_storage(index, storage, recovered)
             }
         }
@@ -193,7 +195,7 @@ impl World {
         if starts_on_this_disk == 1 && self.hosts[index].has_replacement_disk() {
             self.run.record_unhashed_text(index, "has a new, empty disk");
         }
-        let event = EventKind::Start { start: starts_on_this_disk, last: last_log_index };
+        let event = EventKind::node_start(starts_on_this_disk, last_log_index);
         let fingerprint = seed ^ last_log_index;
         self.run.record_and_hash(Some(index), event, fingerprint);
         self.process_outputs(index)

@@ -51,21 +51,25 @@ impl WriteLog {
         members: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
         for key in self.writes_by_key.keys() {
-            // The replicas must contain the newest write that they have received. By the end of a
-            // run, a delete or a value with a deadline has left no entry.
             let newest_received =
                 self.find_newest_write(key, |id| converged.received_writes().contains(*id));
-            let expected_stamp =
-                newest_received.filter(|write| write.is_permanent_value()).map(|write| write.stamp);
+
+            // The newest received write must win. If that write is a delete or has a time to live,
+            // the key must be gone by the end of the run.
+            let expected_stamp = match newest_received {
+                Some(write) if write.is_permanent_value() => Some(write.stamp),
+                _ => None,
+            };
             let actual_stamp = converged.map().entry(key).map(|entry| entry.stamp());
             let has_wrong_entry = actual_stamp != expected_stamp;
 
-            // A write has survived the faults if its node is still a member and has not lost it.
-            // No such write may be newer than all writes that the replicas have received.
+            // The replicas must have received the newest write that has survived the faults.
             let newest_survivor = self.find_newest_write(key, |id| self.has_survived(id, members));
-            let has_lost_write = newest_survivor.is_some_and(|survivor| {
-                newest_received.is_none_or(|received| received.stamp < survivor.stamp)
-            });
+            let has_lost_write = match (newest_survivor, newest_received) {
+                (Some(survivor), Some(received)) => survivor.stamp > received.stamp,
+                (Some(_), None) => true,
+                (None, _) => false,
+            };
 
             if has_wrong_entry || has_lost_write {
                 return Err(REPLICAS_CONVERGE.broken(format!(

@@ -120,20 +120,17 @@ impl WriteLog {
 
     /// Returns true if a replica may treat the value of a write as expired.
     fn has_expired(&self, write: &Write, replica: &Replica, clocks: ClockReadings) -> bool {
-        let is_delete = write.value.is_none();
-        if is_delete {
-            return false;
-        }
+        // Only a value with a deadline can expire.
+        let (Some(_value), Some(deadline)) = (&write.value, write.deadline) else { return false };
 
-        // Clocks may jump back, so compare with the latest time that the node's clock has shown.
-        if write.deadline.is_some_and(|deadline| deadline <= clocks.latest_on_node) {
+        // The replica may have expired the value by its own clock.
+        if deadline <= clocks.expired_until {
             return true;
         }
 
-        // A node with a faster clock may have turned the value into a tombstone on all replicas.
+        // Or a node with a faster clock may have removed the value from all replicas.
         let entry = replica.map().entry(&write.key);
         let is_removed = entry.is_none_or(|entry| entry.value().is_none());
-        let fastest_clock_time = clocks.latest_on_any_node;
-        is_removed && self.is_delete_or_long_expired(write, fastest_clock_time)
+        is_removed && self.earliest_removal_time(deadline) <= clocks.highest_on_any_node
     }
 }

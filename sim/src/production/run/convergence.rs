@@ -76,7 +76,7 @@ impl Run {
     fn advance_clocks_past_all_writes(&self) {
         let mut state = self.shared.lock();
         let latest_time_in_writes = state.replica_checker.latest_time_in_writes();
-        let latest_time = state.latest_wall_time().max(latest_time_in_writes);
+        let latest_time = state.highest_clock_reading().max(latest_time_in_writes);
 
         // A replica reserves timestamps ahead of its clock, and continues after the reserved range
         // when it restarts. Skip that range too.

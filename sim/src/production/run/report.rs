@@ -170,13 +170,13 @@ impl RunState {
             let nodes = host_texts.map(|text| replacements.apply(&text)).collect();
             let end_us =
                 u64::try_from(end.as_micros()).expect("the simulated time fits into 64 bits");
-            let is_from_final_history_check = self.is_checking_history;
+            let is_found_at_end_of_run = self.is_checking_history;
             self.event_log.failure_report(
                 violation,
                 end_us,
                 &replacements,
                 nodes,
-                is_from_final_history_check,
+                is_found_at_end_of_run,
             )
         });
         Report {
