@@ -1,8 +1,7 @@
 //! All models, with their bounds and their expected number of states.
 
 use crate::collection::bounds::{Bounds, OMIT_ALL_BUT_FULL_STATES, OMIT_RARE_MESSAGES};
-use crate::exchange::bounds::Bounds as ExchangeBounds;
-use crate::lww_map::bounds::Bounds as LwwMapBounds;
+use crate::{exchange, lww_map};
 
 pub use crate::old_names::catalogue::*;
 
@@ -221,16 +220,20 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
 ];
 
 /// Models that check the exchange protocol, which copies the state of a replica in many messages.
-pub const EXCHANGE: &[NamedModel<ExchangeBounds>] = &[
+pub const EXCHANGE: &[NamedModel<exchange::bounds::Bounds>] = &[
     NamedModel {
         name: "exchange",
         about: "one replica requests the state of another in many messages, while both change",
         standard: SearchScope {
-            bounds: ExchangeBounds { authors: 2, ..EXCHANGE_BOUNDS },
+            bounds: exchange::bounds::Bounds { authors: 2, ..EXCHANGE_BOUNDS },
             unique_states: 580_216,
         },
         deep: SearchScope {
-            bounds: ExchangeBounds { deletes: 2, snapshot_restarts: 0, ..EXCHANGE_BOUNDS },
+            bounds: exchange::bounds::Bounds {
+                deletes: 2,
+                snapshot_restarts: 0,
+                ..EXCHANGE_BOUNDS
+            },
             unique_states: 8_780_930,
         },
     },
@@ -238,27 +241,31 @@ pub const EXCHANGE: &[NamedModel<ExchangeBounds>] = &[
         name: "exchange-anew",
         about: "the same; the server restarts empty",
         standard: SearchScope {
-            bounds: ExchangeBounds { empty_server_restarts: 1, ..EXCHANGE_BOUNDS },
+            bounds: exchange::bounds::Bounds { server_data_losses: 1, ..EXCHANGE_BOUNDS },
             unique_states: 960_920,
         },
         deep: SearchScope {
-            bounds: ExchangeBounds { authors: 2, empty_server_restarts: 1, ..EXCHANGE_BOUNDS },
+            bounds: exchange::bounds::Bounds {
+                authors: 2,
+                server_data_losses: 1,
+                ..EXCHANGE_BOUNDS
+            },
             unique_states: 3_430_200,
         },
     },
 ];
 
 /// Models that check the production code of the last-writer-wins map.
-pub const LWW_MAP: &[NamedModel<LwwMapBounds>] = &[
+pub const LWW_MAP: &[NamedModel<lww_map::bounds::Bounds>] = &[
     NamedModel {
         name: "lww-map",
         about: "the engine's map on two replicas, which restart empty or from a snapshot",
         standard: SearchScope {
-            bounds: LwwMapBounds { snapshot_restarts: 1, ..LWW_MAP_BOUNDS },
+            bounds: lww_map::bounds::Bounds { snapshot_restarts: 1, ..LWW_MAP_BOUNDS },
             unique_states: 432_768,
         },
         deep: SearchScope {
-            bounds: LwwMapBounds { keys: 2, snapshot_restarts: 1, ..LWW_MAP_BOUNDS },
+            bounds: lww_map::bounds::Bounds { keys: 2, snapshot_restarts: 1, ..LWW_MAP_BOUNDS },
             unique_states: 3_724_416,
         },
     },
@@ -266,11 +273,11 @@ pub const LWW_MAP: &[NamedModel<LwwMapBounds>] = &[
         name: "lww-map-three",
         about: "the same with three replicas, without snapshots",
         standard: SearchScope {
-            bounds: LwwMapBounds { replicas: 3, puts: 1, ..LWW_MAP_BOUNDS },
+            bounds: lww_map::bounds::Bounds { replicas: 3, puts: 1, ..LWW_MAP_BOUNDS },
             unique_states: 55_152,
         },
         deep: SearchScope {
-            bounds: LwwMapBounds { replicas: 3, ..LWW_MAP_BOUNDS },
+            bounds: lww_map::bounds::Bounds { replicas: 3, ..LWW_MAP_BOUNDS },
             unique_states: 853_200,
         },
     },
@@ -278,11 +285,15 @@ pub const LWW_MAP: &[NamedModel<LwwMapBounds>] = &[
         name: "lww-map-faults",
         about: "like lww-map; two writes have the same stamp, which is a fault",
         standard: SearchScope {
-            bounds: LwwMapBounds { snapshot_restarts: 1, equal_stamps: 1, ..LWW_MAP_BOUNDS },
+            bounds: lww_map::bounds::Bounds {
+                snapshot_restarts: 1,
+                equal_stamps: 1,
+                ..LWW_MAP_BOUNDS
+            },
             unique_states: 194_048,
         },
         deep: SearchScope {
-            bounds: LwwMapBounds {
+            bounds: lww_map::bounds::Bounds {
                 deletes: 2,
                 snapshot_restarts: 1,
                 equal_stamps: 1,
@@ -297,9 +308,17 @@ pub const LWW_MAP: &[NamedModel<LwwMapBounds>] = &[
 const TOMBSTONE_BOUNDS: Bounds = Bounds { puts: 1, deletes: 1, ..Bounds::NO_EVENTS };
 
 /// Default bounds for the exchange models: two puts, one delete and one restart from a snapshot.
-const EXCHANGE_BOUNDS: ExchangeBounds =
-    ExchangeBounds { puts: 2, deletes: 1, snapshot_restarts: 1, ..ExchangeBounds::NO_EVENTS };
+const EXCHANGE_BOUNDS: exchange::bounds::Bounds = exchange::bounds::Bounds {
+    puts: 2,
+    deletes: 1,
+    snapshot_restarts: 1,
+    ..exchange::bounds::Bounds::NO_EVENTS
+};
 
 /// Default bounds for the last-writer-wins models: two puts, one expiring put and one delete.
-const LWW_MAP_BOUNDS: LwwMapBounds =
-    LwwMapBounds { puts: 2, expiring_puts: 1, deletes: 1, ..LwwMapBounds::NO_WRITES };
+const LWW_MAP_BOUNDS: lww_map::bounds::Bounds = lww_map::bounds::Bounds {
+    puts: 2,
+    expiring_puts: 1,
+    deletes: 1,
+    ..lww_map::bounds::Bounds::NO_WRITES
+};

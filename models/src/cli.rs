@@ -276,7 +276,9 @@ fn print_list<G: ModelGroup>() {
     }
     println!("mutants");
     for test in G::MODELS.iter().flat_map(mutant_tests::<G>) {
-        println!("  {:<57}model {}, weakens {}", test.name, test.model, test.weakens);
+        // A mutant is a deliberate bug that weakens one rule of the protocol.
+        let weakened_rule = test.weakens;
+        println!("  {:<57}model {}, weakens {weakened_rule}", test.name, test.model);
     }
 }
 

@@ -61,6 +61,13 @@ pub struct Violation<S> {
     pub states: Vec<S>,
 }
 
+impl<S> Violation<S> {
+    fn event_count(&self) -> usize {
+        // Each state follows from one event, except the initial state.
+        self.states.len() - 1
+    }
+}
+
 /// How a model is run: checked automatically, or explored by hand.
 #[derive(Clone, Debug)]
 pub enum RunMode {
@@ -79,12 +86,12 @@ impl RunMode {
         Self::Search(Arc::default())
     }
 
-    /// Returns true if an invariant holds, or if the search has already reported a violation.
+    /// Returns false if the checker must report a violation of an invariant.
     ///
-    /// The checker runs on briefly after a violation, and would overwrite the first counterexample with a
-    /// longer one.
+    /// A search reports only its first violation. The checker runs on briefly after that violation, and would
+    /// otherwise overwrite the first counterexample with a longer one.
     #[must_use]
-    pub fn holds_or_already_failed(&self, invariant_holds: bool) -> bool {
+    pub fn check_invariant(&self, invariant_holds: bool) -> bool {
         if invariant_holds {
             return true;
         }
@@ -106,9 +113,10 @@ where
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static,
     M::Action: Clone + Debug + PartialEq,
 {
-    // Search breadth-first, so that counterexamples are as short as possible.
     let properties = model.properties();
     let started_at = Instant::now();
+
+    // Search breadth-first, so that counterexamples are as short as possible.
     let checker = model
         .checker()
         .threads(options.threads)
@@ -119,19 +127,28 @@ where
 
     let paths = checker.discoveries();
     let violation = shortest_violation(&properties, &paths);
-    let (states_on_path, unreached_situations) = match &violation {
-        // A violation stops the search early, so it is unknown which situations are unreachable.
-        Some(violation) => (violation.states.len(), Vec::new()),
-        None => (checker.max_depth(), unreached_situations(&properties, &paths)),
+    let depth = match &violation {
+        Some(violation) => violation.event_count(),
+        None => events_on_longest_path(&checker),
     };
-    let steps_on_path = states_on_path - 1;
+    let unreached_situations = match &violation {
+        // A violation stops the search early, so it is unknown which situations are unreachable.
+        Some(_) => Vec::new(),
+        None => unreached_situations(&properties, &paths),
+    };
     SearchResult {
         unique_states: checker.unique_state_count(),
-        depth: steps_on_path,
+        depth,
         duration: started_at.elapsed(),
         violation,
         unreached_situations,
     }
+}
+
+fn events_on_longest_path<M: Model>(checker: &impl Checker<M>) -> usize {
+    // Each state follows from one event, except the initial state.
+    let states_on_longest_path = checker.max_depth();
+    states_on_longest_path - 1
 }
 
 /// Returns the violation with the shortest counterexample, or None if all invariants hold.
@@ -182,7 +199,7 @@ fn wait_with_progress<M: Model>(
         let state_count = checker.unique_state_count();
         let new_states = u32::try_from(state_count - last_state_count).unwrap_or(u32::MAX);
         let rate = f64::from(new_states) / last_printed_at.elapsed().as_secs_f64();
-        let depth = checker.max_depth() - 1;
+        let depth = events_on_longest_path(checker);
         let seconds = started_at.elapsed().as_secs();
         replace_progress_line(&format!(
             "{state_count} states, {rate:.0} a second, depth {depth}, {seconds} s"

@@ -46,7 +46,7 @@ const QUICK_MUTANTS: &[Mutant] = &[
     Mutant::LateWritesRejected,
     Mutant::JoinWithoutData,
     Mutant::JoinNeedsJoinedMember,
-    Mutant::DigestsStopAtGaps,
+    Mutant::ReportsStopAtGaps,
     Mutant::CoverageBeforeEntries,
     Mutant::DroppedAfterOneReport,
     Mutant::DroppedWithoutPeerReports,

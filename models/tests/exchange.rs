@@ -26,7 +26,7 @@ fn sync_in_many_messages_equals_a_sync_in_one_step() {
 /// Deliberate bugs that the model checker finds within a second; `cargo models --all` runs the others.
 const QUICK_MUTANTS: &[Mutant] = &[
     Mutant::ChunksUnordered,
-    Mutant::LateAnswersAccepted,
+    Mutant::StaleAnswersAccepted,
     Mutant::ServerCoverageIgnored,
     Mutant::KeysNotCompared,
     Mutant::DroppedBeforeEnd,
@@ -76,7 +76,7 @@ fn counterexample_is_printed_as_one_run() {
 fn invalid_search_bounds_are_rejected() {
     let parsed: Bounds = bounds("puts=2,anew=1");
     assert_eq!(
-        (parsed.puts, parsed.deletes, parsed.authors, parsed.empty_server_restarts),
+        (parsed.puts, parsed.deletes, parsed.authors, parsed.server_data_losses),
         (2, 0, 1, 1)
     );
     assert_bounds_are_rejected::<Bounds>(&[

@@ -74,21 +74,16 @@ impl Bounds {
 
     /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
-        // Unless noted otherwise, an option sets the maximum number of events of one kind.
         Some(match name {
-            // The initial cluster size.
             "members" => &mut self.members,
-            // 1 begins with the cluster's first start, and 0 with a running cluster.
-            "first" => &mut self.starts_as_new_cluster,
-            // 0 models all kinds of messages. 1 and 2 make the protocol plainer, with fewer kinds.
-            "plain" => &mut self.message_omission_level,
+            NEW_CLUSTER_OPTION => &mut self.starts_as_new_cluster,
+            MESSAGE_OMISSION_OPTION => &mut self.message_omission_level,
             "puts" => &mut self.puts,
-            "leases" => &mut self.expiring_puts,
+            EXPIRING_PUTS_OPTION => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
-            // These restarts keep all data, no data, or only an older snapshot.
             "durable" => &mut self.durable_restarts,
             "empty" => &mut self.empty_restarts,
-            "older" => &mut self.snapshot_restarts,
+            SNAPSHOT_RESTARTS_OPTION => &mut self.snapshot_restarts,
             "delayed" => &mut self.delayed_messages,
             "removals" => &mut self.removals,
             "additions" => &mut self.additions,
@@ -99,7 +94,9 @@ impl Bounds {
     /// Checks that the writes and the delayed messages fit into the model's fixed-size arrays.
     fn validate_capacity(&self) -> Result<(), String> {
         if self.expiring_puts > 1 {
-            return Err("too many expiring puts; set their option `leases` to 0 or 1".to_owned());
+            return Err(format!(
+                "too many expiring puts; set their option `{EXPIRING_PUTS_OPTION}` to 0 or 1"
+            ));
         }
         if usize::from(self.puts + self.expiring_puts + self.deletes) > WRITES_MAX {
             return Err(format!("at most {WRITES_MAX} writes"));
@@ -120,7 +117,8 @@ impl Bounds {
         if usize::from(self.removals + self.additions) > MEMBERSHIP_CHANGES_MAX {
             return Err(format!("use at most {MEMBERSHIP_CHANGES_MAX} removals and additions"));
         }
-        // The clock of an added member could lag behind, which would revive an expired value.
+        // A value counts as deleted once all clocks have passed its deadline.
+        // An added member starts with a clock before the deadline. The value would then be live again.
         if self.expiring_puts > 0 && self.additions > 0 {
             return Err(
                 "expiring puts cannot be combined with additions; set additions=0".to_owned()
@@ -162,5 +160,11 @@ pub const DELAYED_MAX: usize = 2;
 pub const LISTS_MAX: usize = 1 + MEMBERSHIP_CHANGES_MAX;
 
 const MEMBERSHIP_CHANGES_MAX: usize = 2;
+
+// Names in the option `--bounds` that differ from the names of their fields.
+const NEW_CLUSTER_OPTION: &str = "first";
+const MESSAGE_OMISSION_OPTION: &str = "plain";
+const EXPIRING_PUTS_OPTION: &str = "leases";
+const SNAPSHOT_RESTARTS_OPTION: &str = "older";
 
 const OPTION_NAMES: &str = "members, first, plain, puts, leases, deletes, durable, empty, older, delayed, removals or additions";

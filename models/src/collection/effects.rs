@@ -7,9 +7,9 @@ use super::events::{Event, RestartData};
 use super::late_writes;
 use super::mutants::Mutant;
 use super::rule::{has_exchanged_with_all, restart_with_latest_state};
-use super::state::{Message, Snapshot, State, Write, WriteKind, member_byte};
+use super::state::{Message, Snapshot, State, Write, WriteKind, index_as_u8};
 use super::types::{
-    EpochSet, MemberList, MemberSet, Payload, Replica, Request, SenderState, Stamp, WriteSet,
+    MemberList, MemberSet, Payload, Replica, Request, SenderState, Stamp, WriteSet,
 };
 use super::weakened_rules::Rules;
 
@@ -20,7 +20,7 @@ pub use crate::old_names::collection_effects::*;
 pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     let mut next = state.clone();
     apply_event(&mut next, rules, event);
-    update_fully_replicated_delete(&mut next);
+    update_replicated_delete_stamp(&mut next);
     next.normalize();
     next
 }
@@ -48,7 +48,7 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
         Event::Exchange { from, to } => exchange(state, rules, from, to),
         Event::PartialExchange { from, to } => {
             let answer = answer_state_request(state, rules, from, to);
-            rules.merge_partial_state(&mut state.replicas[to], to, &answer.sender);
+            rules.merge_partial_state(&mut state.replicas[to], to, &answer.sender_state);
         }
 
         // Delayed messages.
@@ -79,15 +79,7 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
 
 /// Creates a new write and stores it at the given member. Its peers receive the write in later events.
 fn accept_write(state: &mut State, member: usize, kind: WriteKind, stamp: Stamp) {
-    // Tag the write with the member's incarnation and epoch, so that peers can detect a stale push.
-    let author = &state.replicas[member];
-    let write = Write {
-        member: member_byte(member),
-        incarnation: author.incarnations[member],
-        kind,
-        // The set grows if the author resends the write after a membership change.
-        epochs: EpochSet::single(author.list.epoch),
-    };
+    let write = Write::new(&state.replicas[member], member, kind);
     state.insert_write(stamp, write);
 
     // The model has a single key, so the write replaces the author's only entry.
@@ -96,9 +88,9 @@ fn accept_write(state: &mut State, member: usize, kind: WriteKind, stamp: Stamp)
     author.mark_received(WriteSet::single(stamp));
 
     match kind {
-        WriteKind::Put => state.remaining_events.puts -= 1,
-        WriteKind::ExpiringPut => state.remaining_events.expiring_puts -= 1,
-        WriteKind::Delete => state.remaining_events.deletes -= 1,
+        WriteKind::Put => state.remaining_budget.puts -= 1,
+        WriteKind::ExpiringPut => state.remaining_budget.expiring_puts -= 1,
+        WriteKind::Delete => state.remaining_budget.deletes -= 1,
         // Only the writes of clients are limited.
         WriteKind::ExpiryDelete => {}
     }
@@ -107,7 +99,7 @@ fn accept_write(state: &mut State, member: usize, kind: WriteKind, stamp: Stamp)
 /// Drops a member's tombstone. From then on, no member may serve a value that is older than the tombstone.
 pub fn drop_tombstone(state: &mut State, member: usize) {
     let tombstone = state.replicas[member].entry.take();
-    state.fully_replicated_delete = state.fully_replicated_delete.max(tombstone);
+    state.replicated_delete_stamp = state.replicated_delete_stamp.max(tombstone);
 }
 
 /// Copies the full state of member `from` to member `to`, with one request and its answer.
@@ -123,47 +115,45 @@ fn answer_state_request(
     server: usize,
     requester: usize,
 ) -> Message {
-    let requester_replica = state.replicas[requester];
-    let request = Request::new(&requester_replica, requester);
+    let request = Request::new(&state.replicas[requester], requester);
+    let request_epoch = state.replicas[requester].membership_epoch();
 
-    // The requester may be rejoining the cluster after a data loss. The server records such a joiner
-    // before it answers, to stop relying on the writes that the joiner had before.
+    // The requester may be rejoining after a data loss. The answer must already reflect that loss.
     rules.record_joiner(&mut state.replicas[server], requester, request.incarnation);
 
-    let epoch =
-        rules.answer_epoch(&state.replicas[server], requester, requester_replica.list.epoch);
-    let sender = SenderState { epoch, ..sender_state(state, rules, server) };
-    Message { sender, request: Some(request) }
+    let mut sender_state = copy_sender_state(state, rules, server);
+    // Only a deliberate bug makes this epoch differ from the server's own epoch.
+    sender_state.epoch = rules.answer_epoch(&state.replicas[server], requester, request_epoch);
+    Message { sender_state, answered_request: Some(request) }
 }
 
 /// Builds a message that a member sends on its own initiative, not as an answer.
 fn unrequested_message(state: &State, rules: Rules, from: usize) -> Message {
-    Message { sender: sender_state(state, rules, from), request: None }
+    Message { sender_state: copy_sender_state(state, rules, from), answered_request: None }
 }
 
 /// Copies the parts of a member's state that go into an outgoing message.
-fn sender_state(state: &State, rules: Rules, from: usize) -> SenderState {
+fn copy_sender_state(state: &State, rules: Rules, from: usize) -> SenderState {
     let replica = &state.replicas[from];
-
-    // A message lists the sender's writes twice: its coverage belongs to a copy of the full state, and its
-    // report lets peers drop tombstones. Without a bug, both contain all received writes.
-    let received_writes = replica.received_writes();
-    let reported_writes = if rules.has_injected_bug(Mutant::DigestsStopAtGaps) {
-        // Bug: omit all writes that follow a missing write.
-        writes_before_first_gap(state, received_writes)
-    } else {
-        received_writes
-    };
     SenderState {
-        member: member_byte(from),
-        epoch: replica.list.epoch,
+        member: index_as_u8(from),
+        epoch: replica.membership_epoch(),
         entry: replica.entry,
-        coverage: received_writes,
-        reported_writes,
+        coverage: replica.coverage,
+        reported_writes: writes_to_report(state, rules, replica),
         incarnations: replica.incarnations,
         has_joined: replica.has_joined,
         has_exchanged_with_all: has_exchanged_with_all(replica, from),
     }
+}
+
+/// Returns the writes that a member reports to its peers as received.
+fn writes_to_report(state: &State, rules: Rules, replica: &Replica) -> WriteSet {
+    // Deliberate bug: omit all writes that follow a missing write.
+    if rules.has_injected_bug(Mutant::ReportsStopAtGaps) {
+        return writes_before_first_gap(state, replica.received_writes());
+    }
+    replica.received_writes()
 }
 
 /// Returns the received writes of each author, up to that author's first missing write.
@@ -186,44 +176,44 @@ fn writes_before_first_gap(state: &State, received_writes: WriteSet) -> WriteSet
 fn delay_message(state: &mut State, message: Message) {
     let free_slot = state.delayed_messages.iter_mut().find(|slot| slot.is_none());
     *free_slot.expect("the bounds limit the number of delayed messages") = Some(message);
-    state.remaining_events.delayed_messages -= 1;
+    state.remaining_budget.delayed_messages -= 1;
 }
 
 /// Delivers a message of the kind `payload` to member `to`.
 fn receive_message(state: &mut State, rules: Rules, to: usize, payload: Payload, message: Message) {
-    let sender = message.sender;
-    let receiver = &mut state.replicas[to];
     match payload {
-        // The message contains a single write.
-        Payload::Push => {
-            rules.record_incarnation(receiver, sender.index(), sender.incarnation());
-            if let Some(write) = sender.entry {
-                merge_write(state, rules, to, write);
-            }
-        }
-        // The message reports which writes the sender has received.
-        Payload::Digest => {
-            rules.record_incarnations(receiver, to, &sender);
-            rules.record_reported_writes(receiver, &sender);
-        }
-        // The message contains the sender's full state.
+        Payload::Push => receive_forwarded_write(state, rules, to, &message.sender_state),
+        Payload::Digest => receive_digest(state, rules, to, &message.sender_state),
         Payload::Sync => receive_full_state(state, rules, to, message),
     }
 }
 
-fn receive_full_state(state: &mut State, rules: Rules, to: usize, message: Message) {
-    // Each restart with data loss begins a new incarnation. An answer to an earlier incarnation's request
-    // counts as unrequested.
-    let current_incarnation = state.current_incarnation(to);
-    let request = message.request.filter(|request| request.incarnation == current_incarnation);
+fn receive_forwarded_write(state: &mut State, rules: Rules, to: usize, sender_state: &SenderState) {
+    let receiver = &mut state.replicas[to];
+    rules.record_incarnation(receiver, sender_state.index(), sender_state.incarnation());
 
-    let mut sender = message.sender;
-    if rules.has_injected_bug(Mutant::LateWritesRejected) {
-        // Bug: ignore the writes of authors that have since restarted with data loss.
-        let rejected_writes = late_writes::missing_writes_of_restarted_authors(state, to);
-        late_writes::remove_from_message(&mut sender, rejected_writes);
+    // The sender forwards the write that it stores, if any.
+    if let Some(write) = sender_state.entry {
+        merge_write(state, rules, to, write);
     }
-    rules.receive_sync(&mut state.replicas[to], to, &sender, request);
+}
+
+fn receive_digest(state: &mut State, rules: Rules, to: usize, sender_state: &SenderState) {
+    let receiver = &mut state.replicas[to];
+    rules.record_data_losses(receiver, to, sender_state);
+
+    // A digest reports which writes the sender has received.
+    rules.record_reported_writes(receiver, sender_state);
+}
+
+fn receive_full_state(state: &mut State, rules: Rules, to: usize, message: Message) {
+    // A data loss gives the receiver a new incarnation number, and cancels its earlier requests.
+    let is_still_valid = |request: &Request| request.incarnation == state.current_incarnation(to);
+    let answered_request = message.answered_request.filter(is_still_valid);
+
+    let mut sender_state = message.sender_state;
+    late_writes::remove_if_bug_injected(state, rules, to, &mut sender_state);
+    rules.receive_sync(&mut state.replicas[to], to, &sender_state, answered_request);
 }
 
 fn receive_write_from_author(state: &mut State, rules: Rules, to: usize, stamp: Stamp) {
@@ -233,10 +223,10 @@ fn receive_write_from_author(state: &mut State, rules: Rules, to: usize, stamp: 
 }
 
 fn merge_write(state: &mut State, rules: Rules, to: usize, write: Stamp) {
+    // Deliberate bug: ignore a write whose author has since lost its data.
     if rules.has_injected_bug(Mutant::LateWritesRejected)
         && late_writes::missing_writes_of_restarted_authors(state, to).contains(write)
     {
-        // Bug: ignore the write because its author has since lost its data.
         return;
     }
     rules.merge_entry(&mut state.replicas[to], write);
@@ -244,32 +234,39 @@ fn merge_write(state: &mut State, rules: Rules, to: usize, write: Stamp) {
 
 /// Takes a snapshot of a member, from which the member can restart later.
 fn take_snapshot(state: &mut State, rules: Rules, member: usize) {
-    // Clear the fields that a restart ignores, so that the model checker has fewer distinct states.
-    let mut replica = state.replicas[member];
-    replica.reported_writes = Default::default();
-    replica.list = MemberList::default();
+    let replica = &state.replicas[member];
 
-    // A correct restart forgets with which peers the member has exchanged state. A restart that hides
-    // the data loss restores this set from the snapshot, so keep the set only for that bug.
-    if !rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
-        replica.exchanged_with = MemberSet::default();
+    // Omit the fields that a restart never restores. This reduces the number of states to check.
+    let saved_replica = Replica {
+        reported_writes: Default::default(),
+        list: MemberList::default(),
+        exchanged_with: copied_peers_to_save(rules, replica),
+        ..*replica
+    };
+    state.snapshot = Some(Snapshot { member: index_as_u8(member), replica: saved_replica });
+}
+
+fn copied_peers_to_save(rules: Rules, replica: &Replica) -> MemberSet {
+    // Deliberate bug: remember across a data loss which peers the member has copied.
+    if rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
+        return replica.exchanged_with;
     }
-    state.snapshot = Some(Snapshot { member: member_byte(member), replica });
+    MemberSet::default()
 }
 
 /// Restarts a member with all of its data, with none, or from a snapshot.
 fn restart(state: &mut State, rules: Rules, member: usize, surviving_data: RestartData) {
     match surviving_data {
         RestartData::Latest => {
-            state.remaining_events.durable_restarts -= 1;
+            state.remaining_budget.durable_restarts -= 1;
             state.replicas[member] = restart_with_latest_state(&state.replicas[member]);
         }
         RestartData::Nothing => {
-            state.remaining_events.empty_restarts -= 1;
+            state.remaining_budget.empty_restarts -= 1;
             restart_with_data_loss(state, rules, member, &Replica::default());
         }
         RestartData::Snapshot => {
-            state.remaining_events.snapshot_restarts -= 1;
+            state.remaining_budget.snapshot_restarts -= 1;
             let snapshot = state.snapshot.expect("the member has a snapshot");
             restart_with_data_loss(state, rules, member, &snapshot.replica);
         }
@@ -277,13 +274,13 @@ fn restart(state: &mut State, rules: Rules, member: usize, surviving_data: Resta
 }
 
 fn restart_with_data_loss(state: &mut State, rules: Rules, member: usize, snapshot: &Replica) {
-    let before_restart = state.replicas[member];
+    // Deliberate bug: fall back to an outdated member list.
     let member_list = if rules.has_injected_bug(Mutant::OldListRestored) {
-        // Bug: fall back to an outdated member list.
         oldest_list_containing(state, member)
     } else {
-        before_restart.list
+        state.replicas[member].list
     };
+    let before_restart = state.replicas[member];
     state.replicas[member] = rules.new_incarnation(&before_restart, snapshot, member, member_list);
 }
 
@@ -293,14 +290,14 @@ fn oldest_list_containing(state: &State, member: usize) -> MemberList {
 }
 
 fn remove_member(state: &mut State, member: usize) {
-    state.remaining_events.removals -= 1;
+    state.remaining_budget.removals -= 1;
     let mut members = state.latest_list().members;
     members.remove(member);
     commit_member_list(state, members);
 }
 
 fn add_member(state: &mut State, member: usize) {
-    state.remaining_events.additions -= 1;
+    state.remaining_budget.additions -= 1;
     let mut members = state.latest_list().members;
     members.insert(member);
     commit_member_list(state, members);
@@ -315,29 +312,34 @@ fn commit_member_list(state: &mut State, members: MemberSet) {
 
 /// Switches a member to a newer version of the member list.
 pub fn adopt_list(state: &mut State, rules: Rules, member: usize, list: MemberList) {
-    rules.set_list(&mut state.replicas[member], member, list);
+    rules.set_member_list(&mut state.replicas[member], member, list);
 
-    // The member can resend its own writes in the new epoch, except those from before a data loss.
+    // Peers reject messages that were sent under the old list. So the member resends its own writes.
     let current_incarnation = state.current_incarnation(member);
     for write in state.writes.iter_mut().flatten() {
-        if write.author() == member && write.incarnation == current_incarnation {
-            write.allow_resending_in(list.epoch);
+        let is_own_write = write.author() == member;
+        let is_from_before_data_loss = write.incarnation != current_incarnation;
+        if is_own_write && !is_from_before_data_loss {
+            write.record_resend_in_epoch(list.epoch);
         }
     }
 }
 
-/// Advances [`State::fully_replicated_delete`] to the newest delete that all members have received.
-fn update_fully_replicated_delete(state: &mut State) {
-    // Wait until all members have caught up, because a lagging member may still receive an older value.
-    let has_caught_up = |replica: &Replica| replica.has_joined && replica.list.epoch == state.epoch;
-    if !state.current_replicas().all(has_caught_up) {
+/// Advances [`State::replicated_delete_stamp`] to the newest delete that all members have received.
+fn update_replicated_delete_stamp(state: &mut State) {
+    // A member that is still joining may yet copy a deleted value from a peer.
+    if state.current_replicas().any(|replica| !replica.has_joined) {
+        return;
+    }
+    // A member with an old member list still accepts old messages, which may carry a deleted value.
+    if state.current_replicas().any(|replica| replica.membership_epoch() != state.epoch) {
         return;
     }
 
     let is_received_by_all =
         |stamp: Stamp| state.current_replicas().all(|replica| replica.has_received(stamp));
     let stamps = state.stamped_writes().map(|(stamp, _)| stamp);
-    let newest_delete =
+    let newest_delete_stamp =
         stamps.filter(|stamp| state.is_tombstone(*stamp) && is_received_by_all(*stamp)).max();
-    state.fully_replicated_delete = state.fully_replicated_delete.max(newest_delete);
+    state.replicated_delete_stamp = state.replicated_delete_stamp.max(newest_delete_stamp);
 }

@@ -9,8 +9,8 @@
 //! message thus stands for all messages that the sender could have sent at that moment.
 
 use super::mutants::Mutant;
-use super::state::{State, WriteKind};
-use super::types::{EpochSet, Payload, Stamp};
+use super::state::{State, Write, WriteKind};
+use super::types::{EpochSet, Incarnation, Payload, Replica, SenderState, Stamp};
 use super::weakened_rules::Rules;
 
 /// An event in the modelled cluster. Members are identified by their index.
@@ -76,12 +76,14 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
         add_possible_arrivals_of_delayed_messages(state, rules, member, events);
         for peer in members.iter().filter(|peer| *peer != member) {
             add_possible_immediate_messages(state, rules, peer, member, events);
-            add_possible_sending_of_delayed_answer(state, rules, peer, member, events);
+            add_possible_delayed_answer(state, rules, peer, member, events);
         }
         add_possible_value_expiry(state, member, events);
-        add_possible_sending_of_delayed_broadcast(state, member, events);
-        add_possible_tombstone_events(state, rules, member, events);
+        add_possible_delayed_broadcast(state, member, events);
+        add_possible_tombstone_drop(state, rules, member, events);
+        add_possible_deletes_of_expired_value(state, rules, member, events);
         add_possible_restarts(state, member, events);
+        add_possible_snapshot_events(state, member, events);
         add_possible_member_list_updates(state, member, events);
     }
     add_possible_membership_changes(state, events);
@@ -94,7 +96,7 @@ fn add_possible_client_writes(state: &State, member: usize, events: &mut Vec<Eve
         return;
     }
 
-    let remaining = &state.remaining_events;
+    let remaining = &state.remaining_budget;
     for (kind, remaining_count) in [
         (WriteKind::Put, remaining.puts),
         (WriteKind::ExpiringPut, remaining.expiring_puts),
@@ -125,11 +127,8 @@ fn add_possible_arrivals_of_writes(
     // Any earlier write can still be in transit. Skip the writes that the receiver would reject.
     let receiver = &state.replicas[to];
     for (stamp, write) in state.stamped_writes() {
-        let author = write.author();
-        let is_accepted =
-            rules.accepts_sender(receiver, author, write.epochs_when_sent(), Payload::Push)
-                && rules.accepts_message(receiver, author, write.incarnation, Payload::Push);
-        if author != to && is_accepted {
+        let header = MessageHeader::for_write(write);
+        if write.author() != to && header.is_accepted_by(receiver, rules, Payload::Push) {
             events.push(Event::Push { stamp, to });
         }
     }
@@ -149,14 +148,10 @@ fn add_possible_arrivals_of_delayed_messages(
             continue;
         }
 
-        // To save states, a stored message has no kind yet, only a copy of its sender's state. Try it as a
-        // single write (push), a full state (sync) and a report of received writes (digest).
-        let sender = &message.sender;
-        let epochs = EpochSet::single(sender.epoch);
+        // One stored copy of the sender's state stands for every kind of message. Try each kind.
+        let header = MessageHeader::for_delayed_message(&message.sender_state);
         for payload in [Payload::Push, Payload::Sync, Payload::Digest] {
-            if rules.accepts_sender(receiver, sender.index(), epochs, payload)
-                && rules.accepts_message(receiver, sender.index(), sender.incarnation(), payload)
-            {
+            if header.is_accepted_by(receiver, rules, payload) {
                 events.push(Event::ReceiveDelayed { message: index, to, payload });
             }
         }
@@ -171,54 +166,68 @@ fn add_possible_immediate_messages(
     to: usize,
     events: &mut Vec<Event>,
 ) {
-    let sender = &state.replicas[from];
-    let receiver = &state.replicas[to];
-    // Each message names an epoch (version of the member list), which must match the receiver's epoch.
-    let receiver_accepts = |message_epoch: u8, payload: Payload| {
-        rules.accepts_sender(receiver, from, EpochSet::single(message_epoch), payload)
-    };
-
-    // The receiver requests the sender's full state, and accepts the answer.
-    let answer_epoch = rules.answer_epoch(sender, to, receiver.list.epoch);
-    let can_exchange = rules.answers_request(sender, to, receiver.list.epoch)
-        && receiver_accepts(answer_epoch, Payload::Sync);
+    // In an exchange, the receiver copies the sender's full state.
+    let can_exchange = can_copy_full_state(state, rules, from, to);
     if can_exchange {
         events.push(Event::Exchange { from, to });
     }
 
-    // Only joined members send the messages below. Small models omit these to shrink the state space.
-    let have_both_joined = sender.has_joined && receiver.has_joined;
-    if !have_both_joined || !state.bounds().includes_all_messages() {
+    // Small models omit the remaining messages, to shrink the state space.
+    if !state.bounds().includes_all_messages() {
+        return;
+    }
+    let sender = &state.replicas[from];
+    let receiver = &state.replicas[to];
+    if !sender.has_joined || !receiver.has_joined {
         return;
     }
 
-    // The sender forwards the write that it stores.
-    let accepts_push = receiver_accepts(sender.list.epoch, Payload::Push)
-        && rules.accepts_message(receiver, from, sender.incarnations[from], Payload::Push);
-    if sender.entry.is_some() && accepts_push {
+    // The sender relays its stored write in a push message.
+    let header = MessageHeader::for_sender(sender, from);
+    if sender.entry.is_some() && header.is_accepted_by(receiver, rules, Payload::Push) {
         events.push(Event::Relay { from, to });
     }
-    // The connection fails halfway through the transfer of the full state.
+    // The connection fails halfway through an exchange.
     if can_exchange {
         events.push(Event::PartialExchange { from, to });
     }
     // The sender reports which writes it has received.
-    if receiver_accepts(sender.list.epoch, Payload::Digest) {
+    if header.is_accepted_by(receiver, rules, Payload::Digest) {
         events.push(Event::Digest { from, to });
     }
 }
 
+/// Returns true if the server would answer a request for its state, and the requester would accept the answer.
+fn can_copy_full_state(
+    state: &State,
+    rules: Rules,
+    server_index: usize,
+    requester_index: usize,
+) -> bool {
+    let server = &state.replicas[server_index];
+    let requester = &state.replicas[requester_index];
+
+    // The server checks the membership epoch of the request.
+    let request_epoch = requester.membership_epoch();
+    if !rules.answers_request(server, requester_index, request_epoch) {
+        return false;
+    }
+    // The requester checks the membership epoch of the answer.
+    let answer_epoch = rules.answer_epoch(server, requester_index, request_epoch);
+    rules.accepts_sender(requester, server_index, EpochSet::single(answer_epoch), Payload::Sync)
+}
+
 /// Appends a delayed answer to `events`, if the server would answer a request for its state.
-fn add_possible_sending_of_delayed_answer(
+fn add_possible_delayed_answer(
     state: &State,
     rules: Rules,
     server: usize,
     requester: usize,
     events: &mut Vec<Event>,
 ) {
-    let request_epoch = state.replicas[requester].list.epoch;
+    let request_epoch = state.replicas[requester].membership_epoch();
     let is_answered = rules.answers_request(&state.replicas[server], requester, request_epoch);
-    if is_answered && state.remaining_events.delayed_messages > 0 {
+    if is_answered && state.may_delay_another_message() {
         events.push(Event::DelayAnswer { from: server, to: requester });
     }
 }
@@ -234,67 +243,79 @@ fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Even
 }
 
 /// Appends a delayed broadcast of the member's full state to `events`, if the bounds allow another delay.
-fn add_possible_sending_of_delayed_broadcast(
-    state: &State,
-    member: usize,
-    events: &mut Vec<Event>,
-) {
-    if state.remaining_events.delayed_messages > 0 && state.replicas[member].has_joined {
+fn add_possible_delayed_broadcast(state: &State, member: usize, events: &mut Vec<Event>) {
+    if state.may_delay_another_message() && state.replicas[member].has_joined {
         events.push(Event::DelaySync { from: member });
     }
 }
 
-/// Appends to `events` each way in which the member could clean up a deleted or expired entry.
-fn add_possible_tombstone_events(
+/// Appends the drop of the member's tombstone to `events`, if the rules allow the drop.
+fn add_possible_tombstone_drop(
     state: &State,
     rules: Rules,
     member: usize,
     events: &mut Vec<Event>,
 ) {
+    // The model has a single key, so a replica stores at most one entry.
     let replica = &state.replicas[member];
     let Some(entry) = replica.entry else { return };
     if rules.may_drop_tombstone(replica, member, state.key_state(member, entry)) {
         events.push(Event::DropTombstone { member });
     }
+}
+
+fn add_possible_deletes_of_expired_value(
+    state: &State,
+    rules: Rules,
+    member: usize,
+    events: &mut Vec<Event>,
+) {
+    // Deliberate bug: write a delete for an expired value. Correct members write nothing on expiry.
+    if !rules.has_injected_bug(Mutant::ExpiryWritesDelete) {
+        return;
+    }
 
     // An expiring put acts as a tombstone once its deadline has passed on all clocks.
-    let has_expired =
-        state.write(entry).kind == WriteKind::ExpiringPut && state.is_tombstone(entry);
-    if has_expired && rules.has_injected_bug(Mutant::ExpiryWritesDelete) {
-        // Bug: write a delete for the expired value, although expiry needs no write.
+    let has_expired = |entry| state.is_expiring_put(entry) && state.is_tombstone(entry);
+    if state.replicas[member].entry.is_some_and(has_expired) {
+        // Clocks differ, so try every timestamp that the delete could get.
         for stamp in state.next_stamps(member) {
             events.push(Event::DeleteExpired { member, stamp });
         }
     }
 }
 
-/// Appends to `events` each restart or snapshot of the member that the bounds still allow.
+/// Appends to `events` each restart with all or none of the member's data that the bounds still allow.
 fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) {
-    let remaining = &state.remaining_events;
+    let remaining = &state.remaining_budget;
     if remaining.durable_restarts > 0 {
         events.push(Event::Restart { member, data: RestartData::Latest });
     }
     if remaining.empty_restarts > 0 {
         events.push(Event::Restart { member, data: RestartData::Nothing });
     }
+}
 
-    // The model keeps at most one snapshot, and only its owner can restart from it.
-    if remaining.snapshot_restarts > 0 {
-        match state.snapshot {
-            Some(snapshot) if usize::from(snapshot.member) == member => {
-                events.push(Event::Restart { member, data: RestartData::Snapshot });
-            }
-            None if state.replicas[member].has_joined => {
-                events.push(Event::TakeSnapshot { member });
-            }
-            _ => {}
-        }
+/// Appends to `events` that the member takes a snapshot, or that it restarts from its snapshot.
+fn add_possible_snapshot_events(state: &State, member: usize, events: &mut Vec<Event>) {
+    if state.remaining_budget.snapshot_restarts == 0 {
+        return;
+    }
+
+    // The model keeps at most one snapshot for the whole cluster.
+    if state.snapshot.is_none() && state.replicas[member].has_joined {
+        events.push(Event::TakeSnapshot { member });
+    }
+    let owns_snapshot =
+        state.snapshot.is_some_and(|snapshot| usize::from(snapshot.member) == member);
+    if owns_snapshot {
+        events.push(Event::Restart { member, data: RestartData::Snapshot });
     }
 }
 
 /// Appends to `events` each newer member list that the member could adopt.
 fn add_possible_member_list_updates(state: &State, member: usize, events: &mut Vec<Event>) {
-    let own_epoch = state.replicas[member].list.epoch;
+    let own_epoch = state.replicas[member].membership_epoch();
     for epoch in own_epoch + 1..=state.epoch {
         // Skip lists without the member: after adopting one, the member would only stay idle.
         if state.list_of(epoch).members.contains(member) {
@@ -307,12 +328,51 @@ fn add_possible_member_list_updates(state: &State, member: usize, events: &mut V
 fn add_possible_membership_changes(state: &State, events: &mut Vec<Event>) {
     // The last member cannot be removed.
     let members = state.latest_list().members;
-    if state.remaining_events.removals > 0 && members.iter().count() > 1 {
+    if state.remaining_budget.removals > 0 && members.iter().count() > 1 {
         events.extend(members.iter().map(|member| Event::RemoveMember { member }));
     }
     // A new member gets an unused index, because the indexes of removed members are never reused.
-    if state.remaining_events.additions > 0 {
+    if state.remaining_budget.additions > 0 {
         let unused_index = state.all_members().iter().count();
         events.push(Event::AddMember { member: unused_index });
+    }
+}
+
+/// The parts of a message by which its receiver decides whether to accept the message.
+struct MessageHeader {
+    sender: usize,
+    incarnation: Incarnation,
+    /// Each membership epoch in which the message was sent. A resent write has several.
+    epochs: EpochSet,
+}
+
+impl MessageHeader {
+    fn for_write(write: Write) -> Self {
+        Self { sender: write.author(), incarnation: write.incarnation, epochs: write.epochs }
+    }
+
+    fn for_sender(sender: &Replica, sender_index: usize) -> Self {
+        Self {
+            sender: sender_index,
+            incarnation: sender.incarnations[sender_index],
+            epochs: EpochSet::single(sender.membership_epoch()),
+        }
+    }
+
+    fn for_delayed_message(sender_state: &SenderState) -> Self {
+        Self {
+            sender: sender_state.index(),
+            incarnation: sender_state.incarnation(),
+            epochs: EpochSet::single(sender_state.epoch),
+        }
+    }
+
+    fn is_accepted_by(&self, receiver: &Replica, rules: Rules, payload: Payload) -> bool {
+        // The sender must be a member, and must use the same member list as the receiver.
+        if !rules.accepts_sender(receiver, self.sender, self.epochs, payload) {
+            return false;
+        }
+        // The message must not be from before the sender's last known data loss.
+        rules.accepts_message(receiver, self.sender, self.incarnation, payload)
     }
 }

@@ -5,8 +5,10 @@
 //! data. The simpler rule rejects late writes. But members learn of the loss at different times, after
 //! different writes, so their states never become equal.
 
+use super::mutants::Mutant;
 use super::state::State;
 use super::types::{SenderState, WriteSet};
+use super::weakened_rules::Rules;
 
 /// Returns the writes that a member still lacks and whose authors are known to have lost their data since.
 #[must_use]
@@ -23,8 +25,17 @@ pub fn missing_writes_of_restarted_authors(state: &State, member: usize) -> Writ
     missing_writes
 }
 
-/// Removes the given writes from a message, as if its sender had never received them.
-pub fn remove_from_message(sender: &mut SenderState, writes: WriteSet) {
-    sender.entry = sender.entry.filter(|stamp| !writes.contains(*stamp));
-    sender.coverage = sender.received_writes().difference(writes);
+/// Removes the late writes from a message to member `to`, as if its sender had never received them.
+pub fn remove_if_bug_injected(
+    state: &State,
+    rules: Rules,
+    to: usize,
+    sender_state: &mut SenderState,
+) {
+    // Deliberate bug: ignore the writes of authors that have since lost their data.
+    if rules.has_injected_bug(Mutant::LateWritesRejected) {
+        let late_writes = missing_writes_of_restarted_authors(state, to);
+        sender_state.entry = sender_state.entry.filter(|stamp| !late_writes.contains(*stamp));
+        sender_state.coverage = sender_state.received_writes().difference(late_writes);
+    }
 }

@@ -19,7 +19,7 @@ pub enum Mutant {
     DroppedBeforeAllExchanges,
     /// Deliberate bug: a member's digest (list of received writes) counts too early, before that member has
     /// exchanged state with all peers.
-    DigestsBeforeAllExchanges,
+    ReportsBeforeAllExchanges,
     /// Deliberate bug: a member that has lost its data rejoins at once, without copying a peer's data.
     JoinWithoutData,
     /// Deliberate bug: a member joins the cluster by copying from a peer that has not joined itself.
@@ -31,22 +31,22 @@ pub enum Mutant {
     /// Deliberate bug: a restarted member accepts all messages before it has rejoined the cluster.
     MessagesBeforeJoin,
     /// Deliberate bug: members accept pushed writes from an earlier incarnation of the sender.
-    StaleWritesAccepted,
+    StalePushesAccepted,
     /// Deliberate bug: members accept syncs (full states) from an earlier incarnation of the sender.
-    StaleFullStatesAccepted,
+    StaleSyncsAccepted,
     /// Deliberate bug: members accept digests (lists of received writes) from an earlier incarnation of the
     /// sender.
-    StaleReportsAccepted,
+    StaleDigestsAccepted,
     /// Deliberate bug: members reject late writes whose author has since lost its data.
     LateWritesRejected,
     /// Deliberate bug: a member's digest (list of received writes) stops at the first missing write.
-    DigestsStopAtGaps,
+    ReportsStopAtGaps,
     /// Deliberate bug: a member marks writes as received before their entries have arrived.
     CoverageBeforeEntries,
     /// Deliberate bug: a duplicate message brings back a write that was already overwritten or deleted.
     ReplacedWritesReturn,
     /// Deliberate bug: a member keeps an entry that its peer has deleted and garbage-collected.
-    DroppedEntriesKept,
+    DeletedEntriesKept,
     /// Deliberate bug: a member drops a tombstone although a peer's digest lists unknown writes.
     ///
     /// One of the unknown writes may be the deleted value, which can then arrive and reappear.
@@ -76,11 +76,11 @@ pub enum Mutant {
     /// Deliberate bug: members accept messages from members that were removed from the cluster.
     RemovedSendersAccepted,
     /// Deliberate bug: members send their state to members that were removed from the cluster.
-    RemovedAskersAnswered,
+    RemovedRequestersAnswered,
     /// Deliberate bug: a member that has lost its data falls back to an old member list.
     OldListRestored,
     /// Deliberate bug: digests (lists of received writes) still count after the member list has changed.
-    DigestsOfOldList,
+    ReportsOfOldListKept,
     /// Deliberate bug: a change of the member list lets a restarted member join before it has caught up.
     ListChangeLetsMemberJoin,
     /// Deliberate bug: a member drops a tombstone before newly added members have received it.
@@ -131,7 +131,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "buried",
     },
     MutantTest {
-        mutant: Mutant::StaleWritesAccepted,
+        mutant: Mutant::StalePushesAccepted,
         name: "write-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
@@ -140,7 +140,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::StaleFullStatesAccepted,
+        mutant: Mutant::StaleSyncsAccepted,
         name: "answer-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
@@ -149,7 +149,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "buried",
     },
     MutantTest {
-        mutant: Mutant::StaleReportsAccepted,
+        mutant: Mutant::StaleDigestsAccepted,
         name: "report-sent-before-its-sender-lost-data-is-accepted",
         model: "collection",
         weakens: "rule 3",
@@ -239,7 +239,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "buried",
     },
     MutantTest {
-        mutant: Mutant::DigestsBeforeAllExchanges,
+        mutant: Mutant::ReportsBeforeAllExchanges,
         name: "report-counts-before-its-sender-has-copied-all-others",
         model: "collection",
         weakens: "rule 6",
@@ -248,7 +248,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "buried",
     },
     MutantTest {
-        mutant: Mutant::DigestsStopAtGaps,
+        mutant: Mutant::ReportsStopAtGaps,
         name: "report-leaves-out-writes-after-a-missing-one",
         model: "collection",
         weakens: "rule 7",
@@ -311,7 +311,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::DroppedEntriesKept,
+        mutant: Mutant::DeletedEntriesKept,
         name: "replica-keeps-entries-deleted-on-the-copied-one",
         model: "collection",
         weakens: "rule 9",
@@ -370,7 +370,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::RemovedAskersAnswered,
+        mutant: Mutant::RemovedRequestersAnswered,
         name: "request-from-a-removed-member-is-answered",
         model: "removal",
         weakens: "rule 11",
@@ -379,7 +379,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::DigestsOfOldList,
+        mutant: Mutant::ReportsOfOldListKept,
         name: "reports-still-count-after-the-member-list-changes",
         model: "removal",
         weakens: "rule 12",

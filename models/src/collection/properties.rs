@@ -14,7 +14,7 @@ use stateright::Property;
 use super::TombstoneModel;
 use super::bounds::Bounds;
 use super::effects::{adopt_list, drop_tombstone, exchange};
-use super::state::{INITIAL_EPOCH, State, WriteKind};
+use super::state::{INITIAL_EPOCH, State};
 use super::types::{Incarnation, Replica, Stamp};
 use super::weakened_rules::Rules;
 use crate::group::Invariant;
@@ -74,31 +74,30 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 }
 
 fn invariants() -> Vec<Property<TombstoneModel>> {
-    // A search reports only its first violation, so all conditions pass once the search has failed.
     vec![
         // Safety: these conditions hold in every state.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &TombstoneModel, state| {
-            model.run_mode.holds_or_already_failed(is_newest_write_stored(state))
+            model.run_mode.check_invariant(is_newest_write_stored(state))
         }),
         Property::always(NO_DELETED_VALUE_RETURNS, |model: &TombstoneModel, state| {
-            model.run_mode.holds_or_already_failed(!has_deleted_value_returned(state))
+            model.run_mode.check_invariant(!has_deleted_value_returned(state))
         }),
         // Liveness: from every state, simulate a recovery without further faults, and check its outcome.
         Property::always(ALL_MEMBERS_JOIN, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
-            model.run_mode.holds_or_already_failed(recovery.have_all_joined)
+            model.run_mode.check_invariant(recovery.have_all_joined)
         }),
         Property::always(REPLICAS_CONVERGE, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
-            model.run_mode.holds_or_already_failed(recovery.are_all_equal)
+            model.run_mode.check_invariant(recovery.are_all_equal)
         }),
         Property::always(NEWEST_WRITE_SURVIVES, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
-            model.run_mode.holds_or_already_failed(recovery.is_newest_write_kept)
+            model.run_mode.check_invariant(recovery.is_newest_write_kept)
         }),
         Property::always(ALL_TOMBSTONES_ARE_DROPPED, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
-            model.run_mode.holds_or_already_failed(recovery.are_tombstones_dropped)
+            model.run_mode.check_invariant(recovery.are_tombstones_dropped)
         }),
     ]
 }
@@ -115,12 +114,12 @@ fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
     must_reach(VALUE_AFTER_TOMBSTONE_DROP, |_, state| has_value_after_drop(state));
     if bounds.empty_restarts + bounds.snapshot_restarts > 0 {
         must_reach(RESTARTED_MEMBER_DROPS_TOMBSTONE, |_, state| {
-            restarted_member_dropped_before_peers(state)
+            is_restarted_member_first_to_drop_tombstone(state)
         });
     }
     if bounds.removals + bounds.additions > 0 {
         must_reach(DROP_AFTER_MEMBERSHIP_CHANGE, |_, state| {
-            is_later_epoch_tombstone_dropped(state)
+            is_tombstone_dropped_after_membership_change(state)
         });
     }
     if bounds.removals > 0 {
@@ -130,7 +129,7 @@ fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
     }
     if bounds.additions > 0 {
         must_reach(ADDED_MEMBER_DROPS_TOMBSTONE, |_, state| {
-            added_member_dropped_before_peers(state)
+            is_added_member_first_to_drop_tombstone(state)
         });
     }
     if bounds.expiring_puts > 0 {
@@ -155,7 +154,7 @@ fn is_newest_write_stored(state: &State) -> bool {
 fn has_deleted_value_returned(state: &State) -> bool {
     state.current_replicas().any(|replica| {
         let serves_value = replica.has_joined && stored_value(state, replica).is_some();
-        let is_older_than_delete = replica.entry < state.fully_replicated_delete;
+        let is_older_than_delete = replica.entry < state.replicated_delete_stamp;
         serves_value && is_older_than_delete
     })
 }
@@ -182,7 +181,7 @@ struct CachedRecovery {
 
 /// Calls [`simulate_recovery`], or returns the cached result of the previous call with the same arguments.
 fn cached_recovery(rules: Rules, state: &State) -> Recovery {
-    // Four invariants need the result for the same state in a row, so one cached entry is enough.
+    // Several invariants check the same state, one after the other. So cache only the last call.
     thread_local! {
         static CACHE: RefCell<Option<CachedRecovery>> = const { RefCell::new(None) };
     }
@@ -307,17 +306,17 @@ fn has_value_after_drop(state: &State) -> bool {
 }
 
 fn is_expired_value_dropped(state: &State) -> bool {
-    dropped_tombstones(state).any(|stamp| state.write(stamp).kind == WriteKind::ExpiringPut)
+    dropped_tombstones(state).any(|stamp| state.is_expiring_put(stamp))
 }
 
 /// Returns true if a member has dropped a tombstone that was written after a membership change.
-fn is_later_epoch_tombstone_dropped(state: &State) -> bool {
+fn is_tombstone_dropped_after_membership_change(state: &State) -> bool {
     dropped_tombstones(state)
         .any(|stamp| !state.write(stamp).epochs_when_sent().contains(INITIAL_EPOCH))
 }
 
 /// Returns true if a member that once lost its data is the first to drop a tombstone.
-fn restarted_member_dropped_before_peers(state: &State) -> bool {
+fn is_restarted_member_first_to_drop_tombstone(state: &State) -> bool {
     state.all_members().iter().any(|member| {
         let has_lost_data = state.current_incarnation(member) > Incarnation::default();
         has_lost_data && is_first_to_drop(state, member)
@@ -325,7 +324,7 @@ fn restarted_member_dropped_before_peers(state: &State) -> bool {
 }
 
 /// Returns true if a member that was added to the cluster later is the first to drop a tombstone.
-fn added_member_dropped_before_peers(state: &State) -> bool {
+fn is_added_member_first_to_drop_tombstone(state: &State) -> bool {
     let initial_members = state.list_of(INITIAL_EPOCH).members;
     let mut added_members =
         state.all_members().iter().filter(|member| !initial_members.contains(*member));
@@ -342,16 +341,19 @@ fn is_first_to_drop(state: &State, member: usize) -> bool {
 /// Returns true if a message from a removed member could revive a deleted value, if it were accepted.
 fn could_removed_member_revive_value(state: &State) -> bool {
     let current_members = state.latest_list().members;
-    current_members.iter().any(|member| {
-        let Some(tombstone) = dropped_tombstone(state, member) else { return false };
-
-        // Without the tombstone, the member would store an older value that it sees for the first time.
-        state.stamped_writes().any(|(stamp, write)| {
-            let is_author_removed = !current_members.contains(write.author());
-            let is_put = !state.is_tombstone(stamp);
-            let is_older_than_tombstone = stamp < tombstone;
-            let is_unseen = !state.replicas[member].has_received(stamp);
-            is_author_removed && is_put && is_older_than_tombstone && is_unseen
-        })
+    state.stamped_writes().any(|(stamp, write)| {
+        let is_author_removed = !current_members.contains(write.author());
+        let is_put = !state.is_tombstone(stamp);
+        let would_revive_at = |member| would_put_revive_deleted_key(state, member, stamp);
+        is_author_removed && is_put && current_members.iter().any(would_revive_at)
     })
+}
+
+fn would_put_revive_deleted_key(state: &State, member: usize, put: Stamp) -> bool {
+    // A member ignores a put that it has received before.
+    if state.replicas[member].has_received(put) {
+        return false;
+    }
+    // An older put must lose against the delete. After the tombstone is dropped, the put wins instead.
+    dropped_tombstone(state, member).is_some_and(|tombstone| put < tombstone)
 }

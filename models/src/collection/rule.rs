@@ -43,13 +43,14 @@
 //! | rules | functions |
 //! |---|---|
 //! | 1, 4 | [`new_incarnation`], [`may_join`] |
-//! | 2, 3, 5 | [`record_incarnations`], [`accepts_message`], [`record_joiner`] |
+//! | 2, 3, 5 | [`record_data_losses`], [`accepts_message`], [`record_joiner`] |
 //! | 6, 8 | [`record_reported_writes`], [`may_drop_tombstone`] |
 //! | 7, 9 | [`merge_partial_state`], [`merge_state`], [`merge_entry`] |
-//! | 11, 12 | [`accepts_sender`], [`set_list`] |
+//! | 11, 12 | [`accepts_sender`], [`set_member_list`] |
 //!
 //! The functions use plainer words than the rules: a *report* is a digest, a member's *received writes* are its
-//! coverage, and a whole member [has exchanged with all](has_exchanged_with_all).
+//! coverage, and a whole member [has exchanged with all](has_exchanged_with_all). The engine's
+//! counterpart of [`record_data_losses`] is `record_incarnations`.
 //!
 //! Rule 4 needs two rounds of requests to detect a new cluster, because one peer can join and accept writes
 //! while the member asks the next peer.
@@ -70,12 +71,12 @@ use super::types::{
 use super::weakened_rules::Rules;
 
 /// Switches a member to a newer version of the member list.
-pub fn set_list(replica: &mut Replica, own_index: usize, list: MemberList) {
+pub fn set_member_list(replica: &mut Replica, own_index: usize, list: MemberList) {
     // Discard what the peers reported under the old list. All peers must report again.
     replica.reported_writes = Default::default();
-    replica.reset_new_cluster_detection();
+    replica.forget_unjoined_peers();
 
-    // Completed exchanges remain valid for the peers that stay in the cluster.
+    // Remember whose state this member has copied, except for removed peers.
     replica.exchanged_with = replica.exchanged_with.intersection(list.members);
     replica.list = list;
 
@@ -88,7 +89,7 @@ pub fn set_list(replica: &mut Replica, own_index: usize, list: MemberList) {
 /// Returns true if the server would answer a request: the requester must be a member in the same epoch.
 #[must_use]
 pub fn answers_request(server: &Replica, requester: usize, request_epoch: u8) -> bool {
-    server.list.members.contains(requester) && server.list.epoch == request_epoch
+    server.list.members.contains(requester) && server.membership_epoch() == request_epoch
 }
 
 /// Returns true if the sender is a member, and the receiver's epoch is among `sender_epochs`.
@@ -96,7 +97,7 @@ pub fn answers_request(server: &Replica, requester: usize, request_epoch: u8) ->
 /// A message has several epochs if its sender has resent it after a membership change.
 #[must_use]
 pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet) -> bool {
-    receiver.list.members.contains(sender) && sender_epochs.contains(receiver.list.epoch)
+    receiver.list.members.contains(sender) && sender_epochs.contains(receiver.membership_epoch())
 }
 
 /// Returns true if the receiver accepts a message from the given incarnation of the sender.
@@ -128,13 +129,14 @@ pub fn record_incarnation(replica: &mut Replica, peer: usize, incarnation: Incar
     }
 }
 
-/// Records the incarnations (data loss counters) of all peers from a received message.
-pub fn record_incarnations(
+/// Records which peers have lost their data, as far as the sender of a message knows.
+pub fn record_data_losses(
     rules: Rules,
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
 ) {
+    // A member's incarnation number counts its data losses. The sender may know newer numbers.
     for peer in (0..MEMBERS_MAX).filter(|peer| *peer != own_index) {
         rules.record_incarnation(replica, peer, sender.incarnations[peer]);
     }
@@ -153,21 +155,27 @@ pub fn merge_state(
     peer_entry: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) {
-    // If the peer once received our write, but now stores only an older write or nothing, then a delete
-    // has replaced our write, and the peer has already dropped the tombstone.
-    let was_deleted_on_peer = replica.entry.is_some_and(|own_stamp| {
-        let is_peer_entry_older_or_absent =
-            peer_entry.is_none_or(|peer_stamp| peer_stamp < own_stamp);
-        peer_received_writes.contains(own_stamp) && is_peer_entry_older_or_absent
-    });
-
-    if let Some(peer_stamp) = peer_entry {
-        rules.merge_entry(replica, peer_stamp);
-    }
+    let was_deleted_on_peer = replica
+        .entry
+        .is_some_and(|own_write| has_peer_deleted(own_write, peer_entry, peer_received_writes));
     if was_deleted_on_peer {
         replica.entry = None;
+    } else if let Some(peer_write) = peer_entry {
+        rules.merge_entry(replica, peer_write);
     }
     replica.mark_received(peer_received_writes);
+}
+
+/// Returns true if a peer has deleted a write, and has already dropped the tombstone.
+fn has_peer_deleted(
+    write: Stamp,
+    peer_entry: Option<Stamp>,
+    peer_received_writes: WriteSet,
+) -> bool {
+    // A peer stores a received write until a newer write replaces it.
+    // If the newer write is gone too, it was a delete whose tombstone has been dropped.
+    let stores_same_or_newer_write = peer_entry.is_some_and(|peer_write| peer_write >= write);
+    peer_received_writes.contains(write) && !stores_same_or_newer_write
 }
 
 /// Merges the part of a peer's state that arrived before the connection failed.
@@ -177,9 +185,9 @@ pub fn merge_partial_state(
     own_index: usize,
     sender: &SenderState,
 ) {
-    rules.record_incarnations(replica, own_index, sender);
+    rules.record_data_losses(replica, own_index, sender);
 
-    // Merge only the entry. The transfer is incomplete, so the sender's other writes do not count as received.
+    // The model has a single key, whose entry has arrived. The sender's list of received writes has not.
     if let Some(entry) = sender.entry {
         rules.merge_entry(replica, entry);
     }
@@ -220,17 +228,19 @@ fn receive_state_as_joined_member(
     sender: &SenderState,
     was_requested: bool,
 ) {
-    // Learn which members have lost their data, as far as the sender knows.
-    rules.record_incarnations(receiver, own_index, sender);
+    rules.record_data_losses(receiver, own_index, sender);
     if was_requested {
         receiver.exchanged_with.insert(sender.index());
     }
 
-    // Ignore the data of a sender that is still catching up, which may store deleted values.
-    if sender.has_joined {
-        rules.merge_state(receiver, sender.entry, sender.received_writes());
-        rules.record_reported_writes(receiver, sender);
+    // A sender that has not joined yet may store deleted values. Ignore its data.
+    if !sender.has_joined {
+        return;
     }
+    rules.merge_state(receiver, sender.entry, sender.received_writes());
+
+    // Remember which writes the sender has. Dropping a tombstone later depends on this report.
+    rules.record_reported_writes(receiver, sender);
 }
 
 /// Copies the sender's state, and lets the receiver join the cluster if it has now caught up.
@@ -241,19 +251,19 @@ fn receive_state_while_joining(
     sender: &SenderState,
     request: &Request,
 ) {
-    // Learn which members have lost their data, as far as the sender knows.
-    rules.record_incarnations(receiver, own_index, sender);
+    rules.record_data_losses(receiver, own_index, sender);
+
+    // Copy the sender's data.
     receiver.exchanged_with.insert(sender.index());
     rules.merge_state(receiver, sender.entry, sender.received_writes());
 
-    // The receiver may join after it has copied a joined peer, or once it knows that no peer has joined,
-    // which means that the cluster is new.
+    // In a new cluster, no member has joined yet. Track the unjoined peers to recognize this case.
     if !sender.has_joined {
         record_unjoined_peer(receiver, own_index, sender, request);
     }
     if rules.may_join(receiver, own_index, sender) {
         receiver.has_joined = true;
-        receiver.reset_new_cluster_detection();
+        receiver.forget_unjoined_peers();
     }
     rules.record_reported_writes(receiver, sender);
 }
@@ -263,7 +273,7 @@ fn receive_state_while_joining(
 pub fn may_join(replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
     // If all peers have confirmed that they have not joined, the cluster is new and has no data to copy.
     let is_new_cluster =
-        peers(replica, own_index).all(|peer| replica.unjoined_in_round_two.contains(peer));
+        peers(replica, own_index).all(|peer| replica.confirmed_unjoined_peers.contains(peer));
     sender.has_joined || is_new_cluster
 }
 
@@ -276,28 +286,27 @@ fn record_unjoined_peer(
     peer: &SenderState,
     request: &Request,
 ) {
-    // A cluster counts as new once all peers have answered "not joined" in two rounds of requests. One
-    // round is not enough, because a peer can join right after its answer.
+    // The answer is outdated if other answers have overtaken it.
+    let is_answer_outdated = replica.have_unjoined_peers_changed_since(request);
+    add_unjoined_peer(replica, peer);
 
-    // The request holds a copy of the round-one answers. If these have changed since, this answer is outdated.
-    let is_outdated = request.unjoined_in_round_one != replica.unjoined_in_round_one;
-    record_round_one_answer(replica, peer);
-
-    let is_round_one_complete =
-        peers(replica, own_index).all(|index| replica.unjoined_in_round_one[index].is_some());
-    if is_round_one_complete && !is_outdated {
-        replica.unjoined_in_round_two.insert(peer.index());
+    // A peer can join while the member asks the next peer.
+    // So an answer counts as confirmed only once all peers have answered "not joined".
+    let have_all_peers_answered =
+        peers(replica, own_index).all(|index| replica.unjoined_peer_incarnations[index].is_some());
+    if have_all_peers_answered && !is_answer_outdated {
+        replica.confirmed_unjoined_peers.insert(peer.index());
     }
 }
 
 /// Records a peer's "not joined" answer for the first of the two rounds that detect a new cluster.
-fn record_round_one_answer(replica: &mut Replica, peer: &SenderState) {
-    let recorded_incarnation = &mut replica.unjoined_in_round_one[peer.index()];
+fn add_unjoined_peer(replica: &mut Replica, peer: &SenderState) {
+    let recorded_incarnation = &mut replica.unjoined_peer_incarnations[peer.index()];
     let is_new_or_restarted_peer = *recorded_incarnation != Some(peer.incarnation());
     if is_new_or_restarted_peer {
         *recorded_incarnation = Some(peer.incarnation());
-        // Round two only confirms the answers of round one, so it must start over.
-        replica.unjoined_in_round_two = MemberSet::default();
+        // The other peers may have joined in the meantime, so they must confirm their answers again.
+        replica.confirmed_unjoined_peers = MemberSet::default();
     }
 }
 
@@ -317,14 +326,14 @@ pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeySta
     if key_state != KeyState::Tombstone || !has_caught_up {
         return false;
     }
-    // The entry identifies the write that deleted the key.
-    let Some(deleting_write) = replica.entry else { return false };
+    // The model has a single key, so the replica's only entry is the tombstone.
+    let Some(tombstone) = replica.entry else { return false };
 
     peers(replica, own_index).all(|peer| {
         let peer_writes = replica.reported_writes[peer];
         // A peer without the tombstone may still store the deleted value.
-        let peer_has_tombstone = peer_writes.contains(deleting_write);
-        // A write that we have not received yet could be the deleted value, and arrive later.
+        let peer_has_tombstone = peer_writes.contains(tombstone);
+        // An older put may still be on its way from the peer. We need the tombstone to reject that put.
         let has_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
         peer_has_tombstone && has_all_peer_writes
     })
@@ -341,13 +350,13 @@ pub fn new_incarnation(
     own_index: usize,
     list: MemberList,
 ) -> Replica {
-    // An incarnation number counts a member's data losses. Only this counter survives the restart for sure.
+    // The incarnation number counts the member's data losses. The number itself is never lost.
     let last_incarnation = before_restart.incarnations[own_index];
     let mut replica = Replica { list, ..Replica::default() };
 
-    // Restore the snapshot only if it is from the last incarnation. Otherwise, start empty.
-    if snapshot.incarnations[own_index] == last_incarnation {
-        // The model has a single key, and thus a single entry.
+    // Restore the snapshot, unless it was taken before an earlier data loss.
+    let is_snapshot_recent = snapshot.incarnations[own_index] == last_incarnation;
+    if is_snapshot_recent {
         replica.entry = snapshot.entry;
         replica.mark_received(snapshot.received_writes());
         replica.incarnations = snapshot.incarnations;
@@ -365,22 +374,24 @@ pub fn restart_with_latest_state(before_restart: &Replica) -> Replica {
     // What the peers have reported is kept only in memory, so it is lost.
     let mut replica = *before_restart;
     replica.reported_writes = Default::default();
-    replica.reset_new_cluster_detection();
+    replica.forget_unjoined_peers();
     replica
 }
 
 /// Returns the entry to store after a write arrives: the last writer wins, and duplicates are ignored.
 #[must_use]
 pub fn merged_entry(
-    entry: Option<Stamp>,
+    stored: Option<Stamp>,
     received_writes: WriteSet,
-    write: Stamp,
+    incoming: Stamp,
 ) -> Option<Stamp> {
     // Ignore a duplicate, which could revive a deleted value after its tombstone was dropped.
-    if received_writes.contains(write) {
-        return entry;
+    if received_writes.contains(incoming) {
+        return stored;
     }
-    entry.max(Some(write))
+    // The write with the newer stamp wins.
+    let is_stored_newer = stored.is_some_and(|stored| stored > incoming);
+    if is_stored_newer { stored } else { Some(incoming) }
 }
 
 /// Returns true if a member has copied the state of all its peers since its last data loss.

@@ -31,12 +31,12 @@ pub struct State {
     pub delayed_messages: [Option<Message>; DELAYED_MAX],
     /// Snapshot of one member, from which this member can restart.
     pub snapshot: Option<Snapshot>,
-    /// Newest delete that counts as fully replicated. No member may serve an older value again.
+    /// Stamp of the newest delete that counts as fully replicated. No member may serve an older value again.
     ///
     /// A delete counts once all members have received it, or once any member drops its tombstone.
-    pub fully_replicated_delete: Option<Stamp>,
+    pub replicated_delete_stamp: Option<Stamp>,
     /// The bounds of the model, minus the events that have already happened.
-    pub remaining_events: Bounds,
+    pub remaining_budget: Bounds,
 }
 
 /// A put or a delete, with the member that accepted it from a client.
@@ -69,9 +69,9 @@ pub enum WriteKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Message {
     /// State of the sender at the time of sending.
-    pub sender: SenderState,
+    pub sender_state: SenderState,
     /// The request that this message answers, or None if the message is a broadcast to all members.
-    pub request: Option<Request>,
+    pub answered_request: Option<Request>,
 }
 
 /// A snapshot of one member, from which the member can restart later.
@@ -88,8 +88,8 @@ impl State {
     #[must_use]
     pub fn new(bounds: &Bounds) -> Self {
         let members = MemberSet::with_first_members(bounds.members);
-        let mut lists = [MemberSet::default(); LISTS_MAX];
-        lists[usize::from(INITIAL_EPOCH)] = members;
+        let mut members_by_epoch = [MemberSet::default(); LISTS_MAX];
+        members_by_epoch[usize::from(INITIAL_EPOCH)] = members;
 
         let mut replicas = [Replica::default(); MEMBERS_MAX];
         for member in members.iter() {
@@ -104,21 +104,26 @@ impl State {
 
         Self {
             replicas,
-            lists,
+            lists: members_by_epoch,
             epoch: INITIAL_EPOCH,
             writes: [None; WRITES_MAX],
             members_past_deadline: MemberSet::default(),
             delayed_messages: [None; DELAYED_MAX],
             snapshot: None,
-            fully_replicated_delete: None,
-            // The bounds are a budget of writes and faults, which the events count down.
-            remaining_events: *bounds,
+            replicated_delete_stamp: None,
+            // No write or fault has happened yet, so all that the bounds allow is still available.
+            remaining_budget: *bounds,
         }
     }
 
     /// Returns the bounds that still apply, including the choice of modelled messages.
     pub(super) fn bounds(&self) -> &Bounds {
-        &self.remaining_events
+        &self.remaining_budget
+    }
+
+    /// Returns true if the bounds allow the network to delay one more message.
+    pub(super) fn may_delay_another_message(&self) -> bool {
+        self.remaining_budget.delayed_messages > 0
     }
 
     /// Returns the latest member list.
@@ -181,11 +186,15 @@ impl State {
         if self.is_tombstone(entry) {
             return KeyState::Tombstone;
         }
-        let has_deadline = self.write(entry).kind == WriteKind::ExpiringPut;
-        if has_deadline && self.members_past_deadline.contains(member) {
+        if self.is_expiring_put(entry) && self.members_past_deadline.contains(member) {
             return KeyState::Expired;
         }
         KeyState::Live
+    }
+
+    /// Returns true if a write is a put with a deadline.
+    pub(super) fn is_expiring_put(&self, stamp: Stamp) -> bool {
+        self.write(stamp).kind == WriteKind::ExpiringPut
     }
 
     /// Returns true if a write is a delete, or a put that has expired on every member's clock.
@@ -212,24 +221,26 @@ impl State {
             snapshot.replica.shift_stamps_from(stamp);
         }
         for message in self.delayed_messages.iter_mut().flatten() {
-            let copy_of_sender_state = &mut message.sender;
-            copy_of_sender_state.shift_stamps_from(stamp);
+            message.sender_state.shift_stamps_from(stamp);
         }
-        self.fully_replicated_delete =
-            self.fully_replicated_delete.map(|delete| delete.shifted_from(stamp));
+        if let Some(delete_stamp) = &mut self.replicated_delete_stamp {
+            *delete_stamp = delete_stamp.shifted_from(stamp);
+        }
     }
 
     /// Resets details without any further effect, so that the model checker sees equivalent states as equal.
     pub fn normalize(&mut self) {
+        // Make equivalent states equal, so that the model checker visits only one of them.
+
         // A delete no longer matters once every member that received it has lost its data.
-        if let Some(delete) = self.fully_replicated_delete
-            && !self.current_replicas().any(|replica| replica.has_received(delete))
+        if let Some(delete_stamp) = self.replicated_delete_stamp
+            && !self.current_replicas().any(|replica| replica.has_received(delete_stamp))
         {
-            self.fully_replicated_delete = None;
+            self.replicated_delete_stamp = None;
         }
 
         // The snapshot no longer matters once no member can restart from it.
-        if self.remaining_events.snapshot_restarts == 0 {
+        if self.remaining_budget.snapshot_restarts == 0 {
             self.snapshot = None;
         }
 
@@ -239,6 +250,17 @@ impl State {
 }
 
 impl Write {
+    /// Creates a write that the member `author` accepts now.
+    pub(super) fn new(author: &Replica, author_index: usize, kind: WriteKind) -> Self {
+        // Receivers reject a write from an outdated incarnation or membership epoch, so record both.
+        Self {
+            member: index_as_u8(author_index),
+            incarnation: author.incarnations[author_index],
+            kind,
+            epochs: EpochSet::single(author.membership_epoch()),
+        }
+    }
+
     /// Returns the index of the member that accepted the write from a client.
     #[must_use]
     pub fn author(&self) -> usize {
@@ -251,7 +273,7 @@ impl Write {
     }
 
     /// Records that the author may send this write again, in a message with the given membership epoch.
-    pub(super) fn allow_resending_in(&mut self, epoch: u8) {
+    pub(super) fn record_resend_in_epoch(&mut self, epoch: u8) {
         self.epochs.insert(epoch);
     }
 }
@@ -260,9 +282,9 @@ impl Message {
     /// Returns true if the given member is a recipient of this message.
     pub(super) fn is_addressed_to(&self, member: usize) -> bool {
         // An answer goes only to the requester. Any other message goes to all peers of the sender.
-        match self.request {
+        match self.answered_request {
             Some(request) => member == usize::from(request.member),
-            None => member != self.sender.index(),
+            None => member != self.sender_state.index(),
         }
     }
 }
@@ -271,9 +293,9 @@ impl Request {
     /// Creates a member's request for the full state of a peer.
     pub(super) fn new(requester: &Replica, requester_index: usize) -> Self {
         Self {
-            member: member_byte(requester_index),
+            member: index_as_u8(requester_index),
             incarnation: requester.incarnations[requester_index],
-            unjoined_in_round_one: requester.unjoined_in_round_one,
+            unjoined_peer_incarnations: requester.unjoined_peer_incarnations,
         }
     }
 }
@@ -325,6 +347,6 @@ impl SenderState {
 
 /// Converts a member index to a single byte, which keeps the stored states small.
 #[must_use]
-pub fn member_byte(index: usize) -> u8 {
+pub fn index_as_u8(index: usize) -> u8 {
     u8::try_from(index).expect("the model has few members")
 }

@@ -3,7 +3,7 @@
 //! All members follow the same rules, so states that differ only in the ids (indexes) of their members are
 //! equivalent. The model checker visits only the smallest of these states, the *canonical* one.
 
-use super::state::{Message, State, member_byte};
+use super::state::{Message, State, index_as_u8};
 use super::types::{MEMBERS_MAX, MemberList, MemberSet, Replica};
 
 /// A permutation of the member ids: member `m` becomes member `permutation[m]`.
@@ -56,12 +56,17 @@ impl Replica {
     /// Returns a copy of this replica in which each member id `m` is replaced by `permutation[m]`.
     fn permuted(&self, permutation: &Permutation) -> Self {
         Self {
+            // These arrays have one element for each member.
             incarnations: permute_array(&self.incarnations, permutation),
-            exchanged_with: self.exchanged_with.permuted(permutation),
-            unjoined_in_round_one: permute_array(&self.unjoined_in_round_one, permutation),
-            unjoined_in_round_two: self.unjoined_in_round_two.permuted(permutation),
-            list: MemberList { members: self.list.members.permuted(permutation), ..self.list },
+            unjoined_peer_incarnations: permute_array(
+                &self.unjoined_peer_incarnations,
+                permutation,
+            ),
             reported_writes: permute_array(&self.reported_writes, permutation),
+            // These fields hold sets of members.
+            exchanged_with: self.exchanged_with.permuted(permutation),
+            confirmed_unjoined_peers: self.confirmed_unjoined_peers.permuted(permutation),
+            list: MemberList { members: self.list.members.permuted(permutation), ..self.list },
             // The remaining fields contain no member ids.
             ..*self
         }
@@ -71,12 +76,13 @@ impl Replica {
 impl Message {
     /// Replaces each member id `m` in this message by `permutation[m]`.
     fn permute(&mut self, permutation: &Permutation) {
-        self.sender.member = permute_id(self.sender.member, permutation);
-        self.sender.incarnations = permute_array(&self.sender.incarnations, permutation);
-        if let Some(request) = &mut self.request {
+        self.sender_state.member = permute_id(self.sender_state.member, permutation);
+        self.sender_state.incarnations =
+            permute_array(&self.sender_state.incarnations, permutation);
+        if let Some(request) = &mut self.answered_request {
             request.member = permute_id(request.member, permutation);
-            request.unjoined_in_round_one =
-                permute_array(&request.unjoined_in_round_one, permutation);
+            request.unjoined_peer_incarnations =
+                permute_array(&request.unjoined_peer_incarnations, permutation);
         }
     }
 }
@@ -105,7 +111,7 @@ fn permute_array<T: Copy>(
 }
 
 fn permute_id(member: u8, permutation: &Permutation) -> u8 {
-    member_byte(permutation[usize::from(member)])
+    index_as_u8(permutation[usize::from(member)])
 }
 
 /// Returns all permutations of the first `member_count` member ids, except the identity.

@@ -24,7 +24,7 @@ pub fn describe(model: &TombstoneModel, states: &[State], violated: &str) -> Vec
     let mut state = states[0].clone();
     let mut lines = vec![step_line(INITIAL_STEP, describe_initial_state(&state))];
 
-    // Symmetry reduction permutes the member ids between states. Replay each step to get stable ids.
+    // The model checker may renumber the members in each state. Replay the steps to keep the ids stable.
     for (step, target) in states.iter().enumerate().skip(1) {
         let (event, next_state) = replay_step(model, &state, target);
         let event_text = formatter.describe_event(&state, event);
@@ -35,8 +35,9 @@ pub fn describe(model: &TombstoneModel, states: &[State], violated: &str) -> Vec
     }
 
     // Clocks differ, so the timestamp order of the writes can differ from the order of the events.
-    if formatter.write_names.len() > 1 {
-        lines.push(format!("      stamps in order: {}", formatter.write_names.join(" < ")));
+    if formatter.write_names_by_stamp.len() > 1 {
+        lines
+            .push(format!("      stamps in order: {}", formatter.write_names_by_stamp.join(" < ")));
     }
     lines.push(violation_line(INVARIANTS, violated));
     lines
@@ -56,9 +57,9 @@ pub fn describe_event(event: Event) -> String {
 /// Formats a state for the model checker's interactive explorer, with one line for each member.
 #[must_use]
 pub fn describe_state(state: &State) -> String {
-    let write_names =
+    let write_names_by_stamp =
         state.stamped_writes().map(|(Stamp(rank), write)| new_write_name(write.kind, rank.into()));
-    let formatter = TraceFormatter { write_names: write_names.collect() };
+    let formatter = TraceFormatter { write_names_by_stamp: write_names_by_stamp.collect() };
     let members = state.all_members().iter();
     let lines: Vec<_> = members.map(|member| formatter.describe_member(state, member)).collect();
     lines.join("\n")
@@ -79,7 +80,7 @@ fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event,
     let mut events = Vec::new();
     add_possible_events(state, model.rules, &mut events);
 
-    // Compare canonical forms, because the member ids of `target` may be permuted.
+    // `target` may number the members differently. The canonical form is the same for every numbering.
     let canonical_target = target.canonical();
     for event in events {
         let next_state = effects::state_after_event(state, model.rules, event);
@@ -87,14 +88,14 @@ fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event,
             return (event, next_state);
         }
     }
-    panic!("each state of a trace follows from the one before")
+    panic!("no event leads to the next state of the trace")
 }
 
 /// Formats the events and members of a counterexample, and gives each write a short name.
 #[derive(Default)]
 struct TraceFormatter {
     /// Names of the writes, in timestamp order.
-    write_names: Vec<String>,
+    write_names_by_stamp: Vec<String>,
 }
 
 impl TraceFormatter {
@@ -106,11 +107,11 @@ impl TraceFormatter {
             _ => return,
         };
         let name = self.next_write_name(kind);
-        self.write_names.insert(stamp.index(), name);
+        self.write_names_by_stamp.insert(stamp.index(), name);
     }
 
     fn next_write_name(&self, kind: WriteKind) -> String {
-        new_write_name(kind, self.write_names.len() + 1)
+        new_write_name(kind, self.write_names_by_stamp.len() + 1)
     }
 
     /// Describes an event. `state` is the state before the event.
@@ -122,6 +123,7 @@ impl TraceFormatter {
             }
             Event::DropTombstone { member } => {
                 let tombstone = self.entry_name(state.replicas[member].entry);
+                // "Collects" is short for "garbage-collects".
                 format!("n{member} collects {tombstone}")
             }
             Event::PassDeadline { member } => {
@@ -129,6 +131,7 @@ impl TraceFormatter {
             }
             Event::TakeSnapshot { member } => format!("a snapshot of n{member} is kept"),
             Event::Restart { member, data } => format!("n{member} {}", describe_restart(data)),
+            // Each version of the member list has a number, its epoch.
             Event::RemoveMember { member } => {
                 format!("epoch {} is agreed on, without n{member}", state.epoch + 1)
             }
@@ -146,34 +149,18 @@ impl TraceFormatter {
 
     /// Describes an event in which a member sends or receives a message.
     fn describe_message_event(&self, state: &State, event: Event) -> String {
-        // A receiver is printed as "n1". The full name "n1.2" adds the incarnation (data loss counter).
-        let full_name = |member: usize| current_member_name(state, member);
         match event {
-            // Single writes, sent by their author or forwarded by another member.
-            Event::Push { stamp, to } => {
-                let write = state.write(stamp);
-                let author = member_name(write.author(), write.incarnation);
-                format!("n{to} gets the push of {} from {author}", self.write_name(stamp))
-            }
-            Event::Relay { from, to } => {
-                let entry = self.entry_name(state.replicas[from].entry);
-                format!("n{to} gets a push of {entry} from {}", full_name(from))
-            }
-            // In an exchange, member `to` copies the full state of member `from`.
-            Event::Exchange { from, to } => format!("n{to} exchanges with {}", full_name(from)),
+            Event::Push { stamp, to } => self.describe_write_from_author(state, stamp, to),
+            Event::Relay { from, to } => self.describe_forwarded_write(state, from, to),
+            Event::Exchange { from, to } => describe_exchange(state, from, to),
             Event::PartialExchange { from, to } => {
-                format!("n{to} exchanges with {}, and is cut off", full_name(from))
+                format!("{}, and is cut off", describe_exchange(state, from, to))
             }
-            // A digest lists the writes that its sender has received.
-            Event::Digest { from, to } => format!("n{to} gets a digest of {}", full_name(from)),
-            // The network delays a message. A sync is a broadcast of the sender's full state.
-            Event::DelaySync { from } => {
-                let data = self.describe_data(&state.replicas[from]);
-                format!("{} sends a sync that will be late: {data}", full_name(from))
+            Event::Digest { from, to } => {
+                format!("n{to} gets a digest of {}", current_member_name(state, from))
             }
-            Event::DelayAnswer { from, to } => {
-                format!("{} answers {}, which will be late", full_name(from), full_name(to))
-            }
+            Event::DelaySync { from } => self.describe_delayed_broadcast(state, from),
+            Event::DelayAnswer { from, to } => describe_delayed_answer(state, from, to),
             Event::ReceiveDelayed { message: index, to, payload } => {
                 let message = state.delayed_messages[index].expect("the message is in transit");
                 self.describe_delayed_arrival(&message, to, payload)
@@ -182,9 +169,27 @@ impl TraceFormatter {
         }
     }
 
+    fn describe_write_from_author(&self, state: &State, stamp: Stamp, to: usize) -> String {
+        let write = state.write(stamp);
+        let author = member_name(write.author(), write.incarnation);
+        format!("n{to} gets the push of {} from {author}", self.write_name(stamp))
+    }
+
+    fn describe_forwarded_write(&self, state: &State, from: usize, to: usize) -> String {
+        let write = self.entry_name(state.replicas[from].entry);
+        format!("n{to} gets a push of {write} from {}", current_member_name(state, from))
+    }
+
+    fn describe_delayed_broadcast(&self, state: &State, from: usize) -> String {
+        // A sync is a message with the sender's full state.
+        let sender = current_member_name(state, from);
+        let data = self.describe_data(&state.replicas[from]);
+        format!("{sender} sends a sync that will be late: {data}")
+    }
+
     fn describe_delayed_arrival(&self, message: &Message, to: usize, payload: Payload) -> String {
-        let sender = &message.sender;
-        let is_answer = message.request.is_some();
+        let sender = &message.sender_state;
+        let is_answer = message.answered_request.is_some();
         let message_kind = match payload {
             Payload::Push => format!("push of {}", self.entry_name(sender.entry)),
             Payload::Sync if is_answer => "answer".to_owned(),
@@ -197,8 +202,8 @@ impl TraceFormatter {
 
     /// Describes the members that an event changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
-        // A write changes only its author. But it renumbers all newer writes in the timestamp order, so a
-        // comparison of the states would wrongly list other members too.
+        // Stamps are positions in a sorted list, so inserting a write shifts the stamps in every replica.
+        // That is no real change. List only the member that made the write.
         if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
             return self.describe_member(after, member);
         }
@@ -216,8 +221,8 @@ impl TraceFormatter {
     fn describe_member(&self, state: &State, member: usize) -> String {
         let replica = &state.replicas[member];
         let mut name = current_member_name(state, member);
-        if replica.list.epoch > 0 {
-            name = format!("{name} in epoch {}", replica.list.epoch);
+        if replica.membership_epoch() > 0 {
+            name = format!("{name} in epoch {}", replica.membership_epoch());
         }
 
         let mut parts = vec![format!("{name} {}", self.describe_data(replica))];
@@ -248,8 +253,18 @@ impl TraceFormatter {
     }
 
     fn write_name(&self, stamp: Stamp) -> &str {
-        &self.write_names[stamp.index()]
+        &self.write_names_by_stamp[stamp.index()]
     }
+}
+
+fn describe_exchange(state: &State, from: usize, to: usize) -> String {
+    format!("n{to} exchanges with {}", current_member_name(state, from))
+}
+
+fn describe_delayed_answer(state: &State, from: usize, to: usize) -> String {
+    let server = current_member_name(state, from);
+    let requester = current_member_name(state, to);
+    format!("{server} answers {requester}, which will be late")
 }
 
 fn current_member_name(state: &State, member: usize) -> String {

@@ -56,14 +56,14 @@ pub struct Replica {
     pub has_joined: bool,
     /// Peers whose full state this member has copied since its last data loss.
     pub exchanged_with: MemberSet,
-    /// Peers that answered "not joined yet" in the first round of this member's join requests.
+    /// The incarnation of each peer that has answered "not joined yet" to this member's join requests.
     ///
     /// Empty once this member has joined.
-    pub unjoined_in_round_one: UnjoinedMembers,
+    pub unjoined_peer_incarnations: UnjoinedMembers,
     /// Peers that have confirmed "not joined yet" in a second round of join requests.
     ///
     /// Once all peers have confirmed, the cluster is known to be new, with no data to copy.
-    pub unjoined_in_round_two: MemberSet,
+    pub confirmed_unjoined_peers: MemberSet,
     /// Latest member list that this member knows.
     pub list: MemberList,
     /// The writes that each peer has reported as received. Reset when the peer loses its data.
@@ -99,7 +99,7 @@ pub struct Request {
     /// The requester's incarnation (data loss counter) when it sent the request, to detect stale answers.
     pub incarnation: Incarnation,
     /// Peers that had already answered "not joined yet" when the request was sent.
-    pub unjoined_in_round_one: UnjoinedMembers,
+    pub unjoined_peer_incarnations: UnjoinedMembers,
 }
 
 /// Whether a key is live, expired or deleted, from one member's point of view.
@@ -125,6 +125,11 @@ pub enum Payload {
 }
 
 impl Replica {
+    /// Returns the version number of the member list that this member uses.
+    pub(super) fn membership_epoch(&self) -> u8 {
+        self.list.epoch
+    }
+
     /// Returns all writes that the member has received, including overwritten ones.
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {
@@ -142,10 +147,15 @@ impl Replica {
         self.coverage = self.received_writes().union(writes);
     }
 
-    /// Discards the progress of both rounds of requests by which a member detects a new cluster.
-    pub(super) fn reset_new_cluster_detection(&mut self) {
-        self.unjoined_in_round_one = Default::default();
-        self.unjoined_in_round_two = MemberSet::default();
+    /// Returns true if this member's record of unjoined peers has changed since it sent the request.
+    pub(super) fn have_unjoined_peers_changed_since(&self, request: &Request) -> bool {
+        self.unjoined_peer_incarnations != request.unjoined_peer_incarnations
+    }
+
+    /// Forgets which peers have answered "not joined yet".
+    pub(super) fn forget_unjoined_peers(&mut self) {
+        self.unjoined_peer_incarnations = Default::default();
+        self.confirmed_unjoined_peers = MemberSet::default();
     }
 }
 

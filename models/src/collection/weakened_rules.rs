@@ -28,16 +28,16 @@ impl Rules {
         self.mutant == Some(mutant)
     }
 
-    /// Switches a member to a newer member list. Calls [`rule::set_list`] and applies any injected bug.
-    pub fn set_list(self, replica: &mut Replica, own_index: usize, list: MemberList) {
+    /// Switches a member to a newer member list. Calls [`rule::set_member_list`] and applies any injected bug.
+    pub fn set_member_list(self, replica: &mut Replica, own_index: usize, list: MemberList) {
+        // Deliberate bug: a mutant can change the result of the correct rule.
         let old_reported_writes = replica.reported_writes;
-        rule::set_list(replica, own_index, list);
+        rule::set_member_list(replica, own_index, list);
 
         match self.mutant {
-            // Bug: keep trusting the writes that peers reported under the old member list.
-            Some(Mutant::DigestsOfOldList) => replica.reported_writes = old_reported_writes,
-            // Bug: join the cluster because all remaining peers were copied. The correct rule also
-            // requires that one of these peers had the cluster's data.
+            // Keep trusting what the peers reported under the old member list.
+            Some(Mutant::ReportsOfOldListKept) => replica.reported_writes = old_reported_writes,
+            // Join the cluster after contact with all peers, even if none of them had the cluster's data.
             Some(Mutant::ListChangeLetsMemberJoin)
                 if has_exchanged_with_all(replica, own_index) =>
             {
@@ -52,11 +52,12 @@ impl Rules {
     /// Calls [`rule::answers_request`] and applies any injected bug.
     #[must_use]
     pub fn answers_request(self, server: &Replica, requester: usize, request_epoch: u8) -> bool {
+        // Deliberate bug: a mutant can skip one of the server's checks.
         let is_member = server.list.members.contains(requester);
         match self.mutant {
-            // Bug: answer removed members.
-            Some(Mutant::RemovedAskersAnswered) if !is_member => true,
-            // Bug: skip the epoch check.
+            // Answer removed members.
+            Some(Mutant::RemovedRequestersAnswered) if !is_member => true,
+            // Skip the epoch check.
             Some(Mutant::OtherEpochSyncs) => is_member,
             _ => rule::answers_request(server, requester, request_epoch),
         }
@@ -65,12 +66,12 @@ impl Rules {
     /// Returns the membership epoch that the server puts into its answer, which is normally its own epoch.
     #[must_use]
     pub fn answer_epoch(self, server: &Replica, requester: usize, request_epoch: u8) -> u8 {
+        // Deliberate bug: echo the epoch of a removed requester, so that the requester accepts the answer.
         let is_member = server.list.members.contains(requester);
-        if self.has_injected_bug(Mutant::RemovedAskersAnswered) && !is_member {
-            // Bug: echo the epoch of a removed requester, so that the requester accepts the answer.
+        if self.has_injected_bug(Mutant::RemovedRequestersAnswered) && !is_member {
             return request_epoch;
         }
-        server.list.epoch
+        server.membership_epoch()
     }
 
     /// Returns true if the receiver accepts messages from the given sender.
@@ -84,15 +85,15 @@ impl Rules {
         sender_epochs: EpochSet,
         payload: Payload,
     ) -> bool {
+        // Deliberate bug: a mutant can skip one of the receiver's checks.
         let is_member = receiver.list.members.contains(sender);
         match (self.mutant, payload) {
-            // Bug: accept messages from removed members.
+            // Accept messages from removed members.
             (Some(Mutant::RemovedSendersAccepted), _) if !is_member => true,
-            // Bug: skip the epoch check for one kind of message.
+            // Accept one kind of message from any membership epoch.
             (Some(Mutant::OtherEpochPushes), Payload::Push)
             | (Some(Mutant::OtherEpochSyncs), Payload::Sync)
             | (Some(Mutant::OtherEpochDigests), Payload::Digest) => is_member,
-            // A message that was resent after a membership change has several epochs, of which one must match.
             _ => rule::accepts_sender(receiver, sender, sender_epochs),
         }
     }
@@ -108,16 +109,16 @@ impl Rules {
         incarnation: Incarnation,
         payload: Payload,
     ) -> bool {
-        // An injected bug passes a falsified copy of the receiver to the correct rule.
+        // Deliberate bug: a mutant can make the receiver accept a message that it must reject.
         let mut receiver = *receiver;
         match (self.mutant, payload) {
-            // Bug: pretend that the sender never restarted, so that its stale messages pass.
-            (Some(Mutant::StaleWritesAccepted), Payload::Push)
-            | (Some(Mutant::StaleFullStatesAccepted), Payload::Sync)
-            | (Some(Mutant::StaleReportsAccepted), Payload::Digest) => {
+            // Forget the sender's restarts, so that its stale messages pass.
+            (Some(Mutant::StalePushesAccepted), Payload::Push)
+            | (Some(Mutant::StaleSyncsAccepted), Payload::Sync)
+            | (Some(Mutant::StaleDigestsAccepted), Payload::Digest) => {
                 receiver.incarnations[sender] = Incarnation::default();
             }
-            // Bug: pretend that the receiver has already joined the cluster.
+            // Pretend that the receiver has already joined the cluster.
             (Some(Mutant::MessagesBeforeJoin), _) => receiver.has_joined = true,
             _ => {}
         }
@@ -128,36 +129,33 @@ impl Rules {
     ///
     /// Calls [`rule::record_incarnation`] and applies any injected bug.
     pub fn record_incarnation(self, replica: &mut Replica, peer: usize, incarnation: Incarnation) {
-        let old_reported_writes = replica.reported_writes[peer];
-        rule::record_incarnation(replica, peer, incarnation);
-
+        // Deliberate bug: keep trusting the writes that the peer reported before it lost its data.
         if self.has_injected_bug(Mutant::OldDigestsKept) {
-            // Bug: keep trusting the writes that the peer reported before it lost its data.
+            let old_reported_writes = replica.reported_writes[peer];
+            rule::record_incarnation(replica, peer, incarnation);
             replica.reported_writes[peer] = old_reported_writes;
+            return;
         }
+        rule::record_incarnation(replica, peer, incarnation);
     }
 
-    /// Records the incarnations (data loss counters) of all peers from a received message.
+    /// Records which peers have lost their data, as far as the sender of a message knows.
     ///
-    /// Calls [`rule::record_incarnations`] and applies any injected bug.
-    pub fn record_incarnations(
-        self,
-        replica: &mut Replica,
-        own_index: usize,
-        sender: &SenderState,
-    ) {
+    /// Calls [`rule::record_data_losses`] and applies any injected bug.
+    pub fn record_data_losses(self, replica: &mut Replica, own_index: usize, sender: &SenderState) {
+        // Deliberate bug: learn only of the sender's own data losses, not of those of other members.
         if self.has_injected_bug(Mutant::IncarnationsNotShared) {
-            // Bug: record only the sender's own incarnation, not those of the other members.
+            // A member's incarnation number counts its data losses.
             self.record_incarnation(replica, sender.index(), sender.incarnation());
             return;
         }
-        rule::record_incarnations(self, replica, own_index, sender);
+        rule::record_data_losses(self, replica, own_index, sender);
     }
 
     /// Merges a write into a member's entry. Calls [`rule::merge_entry`] and applies any injected bug.
     pub fn merge_entry(self, replica: &mut Replica, write: Stamp) {
+        // Deliberate bug: remove the write from the received writes, so that a duplicate looks new.
         if self.has_injected_bug(Mutant::ReplacedWritesReturn) {
-            // Bug: remove the write from the received writes, so that a duplicate looks new.
             replica.coverage = replica.received_writes().difference(WriteSet::single(write));
         }
         rule::merge_entry(replica, write);
@@ -170,13 +168,17 @@ impl Rules {
         peer_entry: Option<Stamp>,
         peer_received_writes: WriteSet,
     ) {
-        let old_entry = replica.entry;
-        rule::merge_state(self, replica, peer_entry, peer_received_writes);
-
-        if self.has_injected_bug(Mutant::DroppedEntriesKept) && replica.entry.is_none() {
-            // Bug: keep the entry although the peer has deleted it.
-            replica.entry = old_entry;
+        // Deliberate bug: keep an entry although the peer has deleted it.
+        if self.has_injected_bug(Mutant::DeletedEntriesKept) {
+            let old_entry = replica.entry;
+            rule::merge_state(self, replica, peer_entry, peer_received_writes);
+            let was_entry_deleted = replica.entry.is_none();
+            if was_entry_deleted {
+                replica.entry = old_entry;
+            }
+            return;
         }
+        rule::merge_state(self, replica, peer_entry, peer_received_writes);
     }
 
     /// Merges the part of a peer's state that arrived before the connection failed.
@@ -188,10 +190,9 @@ impl Rules {
         own_index: usize,
         sender: &SenderState,
     ) {
+        // Deliberate bug: mark the sender's writes as received, although their data has not arrived.
         if self.has_injected_bug(Mutant::CoverageBeforeEntries) {
-            // Bug: copy the sender's coverage (its set of received writes) before its entry. The connection
-            // fails in between, so the writes count as received although the entry never arrives.
-            self.record_incarnations(replica, own_index, sender);
+            self.record_data_losses(replica, own_index, sender);
             replica.mark_received(sender.received_writes());
             return;
         }
@@ -202,8 +203,8 @@ impl Rules {
     ///
     /// Calls [`rule::record_joiner`] and applies any injected bug.
     pub fn record_joiner(self, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
+        // Deliberate bug: ignore that the joining member has lost its data.
         if self.has_injected_bug(Mutant::JoinerNotRecorded) {
-            // Bug: ignore that the joining member has lost its data.
             return;
         }
         rule::record_joiner(self, server, joiner, incarnation);
@@ -217,10 +218,10 @@ impl Rules {
         sender: &SenderState,
         mut answered_request: Option<Request>,
     ) {
-        let is_unrequested = answered_request.is_none();
-        if self.has_injected_bug(Mutant::JoinByOldAnswer) && !receiver.has_joined && is_unrequested
-        {
-            // Bug: forge a request, so that a stale message looks like a fresh answer.
+        // Deliberate bug: let a joining member treat any stale message as the answer to a fresh request.
+        let may_forge_request =
+            self.has_injected_bug(Mutant::JoinByOldAnswer) && !receiver.has_joined;
+        if may_forge_request && answered_request.is_none() {
             answered_request = Some(Request::new(receiver, own_index));
         }
         rule::receive_sync(self, receiver, own_index, sender, answered_request);
@@ -231,12 +232,13 @@ impl Rules {
     /// Calls [`rule::may_join`] and applies any injected bug.
     #[must_use]
     pub fn may_join(self, replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
+        // Deliberate bug: a mutant can replace the condition for joining the cluster.
         match self.mutant {
-            // Bug: always require a joined peer, so that a new cluster never starts.
+            // Join only through a peer that has joined. A new cluster then never starts.
             Some(Mutant::JoinNeedsJoinedMember) => sender.has_joined,
-            // Bug: join even if the sender lacks the cluster's data too.
+            // Join through any peer, even through one that lacks the cluster's data.
             Some(Mutant::JoinWithUnjoined) => true,
-            // Bug: treat the cluster as new after one answer from each peer, without confirmation.
+            // Also join after asking each peer only once. A peer may have accepted writes since its answer.
             Some(Mutant::JoinAfterOneRound) => {
                 sender.has_joined || has_exchanged_with_all(replica, own_index)
             }
@@ -248,9 +250,9 @@ impl Rules {
     ///
     /// Calls [`rule::record_reported_writes`] and applies any injected bug.
     pub fn record_reported_writes(self, replica: &mut Replica, sender: &SenderState) {
+        // Deliberate bug: trust the report even if the sender has not yet copied the state of all its peers.
         let mut sender = *sender;
-        if self.has_injected_bug(Mutant::DigestsBeforeAllExchanges) {
-            // Bug: trust the report even if the sender has not yet copied the state of all its peers.
+        if self.has_injected_bug(Mutant::ReportsBeforeAllExchanges) {
             sender.has_exchanged_with_all = true;
         }
         rule::record_reported_writes(replica, &sender);
@@ -266,39 +268,48 @@ impl Rules {
         own_index: usize,
         mut key_state: KeyState,
     ) -> bool {
-        // An injected bug passes falsified inputs to the correct rule, which then drops too early.
+        // Deliberate bug: a mutant can forge the inputs of the rule, so that a tombstone is dropped too early.
         let mut replica = *replica;
-        let own_writes = replica.received_writes();
+        self.forge_peer_reports(&mut replica, own_index);
         match self.mutant {
-            // Bug: pretend that a value has expired everywhere once it has expired locally.
+            // Pretend that a value has expired everywhere once it has expired locally.
             Some(Mutant::DroppedAtDeadline) if key_state == KeyState::Expired => {
                 key_state = KeyState::Tombstone;
             }
-            // Bug: pretend to have exchanged state with all peers.
+            // Pretend to have exchanged state with all peers.
             Some(Mutant::DroppedBeforeAllExchanges) => {
                 replica.exchanged_with = replica.list.members;
             }
-            // Bug: ignore new peers, with which no state has been exchanged yet.
+            // Ignore new peers, with which no state has been exchanged yet.
             Some(Mutant::NewMembersIgnored) => {
                 replica.list.members = replica.list.members.intersection(replica.exchanged_with);
-            }
-            // Bug: pretend that all peers have reported our writes as received.
-            Some(Mutant::DroppedWithoutPeerReports) => {
-                replica.reported_writes = [own_writes; MEMBERS_MAX]
-            }
-            // Bug: hide the writes that peers have reported but that we are still missing.
-            Some(Mutant::DroppedDespiteMissingWrites) => {
-                replica.reported_writes =
-                    replica.reported_writes.map(|writes| writes.intersection(own_writes));
-            }
-            // Bug: pretend that all peers have the writes that any one peer has reported.
-            Some(Mutant::DroppedAfterOneReport) => {
-                replica.reported_writes =
-                    [union_of_usable_reports(&replica, own_index); MEMBERS_MAX];
             }
             _ => {}
         }
         rule::may_drop_tombstone(&replica, own_index, key_state)
+    }
+
+    fn forge_peer_reports(self, replica: &mut Replica, own_index: usize) {
+        // Deliberate bug: a mutant can change which writes the peers have reported as received.
+        let own_writes = replica.received_writes();
+        match self.mutant {
+            // Pretend that all peers have exactly our writes.
+            Some(Mutant::DroppedWithoutPeerReports) => {
+                replica.reported_writes = [own_writes; MEMBERS_MAX];
+            }
+            // Hide the writes that a peer has and that we lack.
+            Some(Mutant::DroppedDespiteMissingWrites) => {
+                for peer_writes in &mut replica.reported_writes {
+                    *peer_writes = peer_writes.intersection(own_writes);
+                }
+            }
+            // Pretend that all peers have a write as soon as one peer reports the write.
+            Some(Mutant::DroppedAfterOneReport) => {
+                let writes = writes_reported_by_any_peer(replica, own_index);
+                replica.reported_writes = [writes; MEMBERS_MAX];
+            }
+            _ => {}
+        }
     }
 
     /// Returns a member's state after a restart with data loss, which begins a new incarnation.
@@ -312,20 +323,19 @@ impl Rules {
         own_index: usize,
         list: MemberList,
     ) -> Replica {
-        // An incarnation number counts a member's data losses. The correct rule increments this number,
-        // and restores only a snapshot that carries the last number.
+        // Deliberate bug: a mutant can break the restart after a data loss.
         let last_incarnation = before_restart.incarnations[own_index];
         let mut snapshot = *snapshot;
         if self.has_injected_bug(Mutant::OldSnapshotAccepted) {
-            // Bug: make an outdated snapshot look recent, so that it is restored.
+            // Make an outdated snapshot look recent, so that it is restored.
             snapshot.incarnations[own_index] = last_incarnation;
         }
 
         let mut replica = rule::new_incarnation(before_restart, &snapshot, own_index, list);
         match self.mutant {
-            // Bug: rejoin the cluster without copying a peer's state first.
+            // Rejoin the cluster without copying a peer's state first.
             Some(Mutant::JoinWithoutData) => replica.has_joined = true,
-            // Bug: undo the increment, and continue from the snapshot as if no data had been lost.
+            // Keep the old incarnation number, and continue as if no data had been lost.
             Some(Mutant::SnapshotRestartHidesDataLoss) => {
                 replica.incarnations[own_index] = last_incarnation;
                 replica.has_joined = snapshot.has_joined;
@@ -340,10 +350,10 @@ impl Rules {
 /// Returns the union of the writes that peers have reported as received.
 ///
 /// Skips any report that contains writes unknown to this member, because such a report blocks every drop.
-fn union_of_usable_reports(replica: &Replica, own_index: usize) -> WriteSet {
+fn writes_reported_by_any_peer(replica: &Replica, own_index: usize) -> WriteSet {
     let mut all_reported = WriteSet::default();
     for peer in peers(replica, own_index) {
-        // A report is usable only if we have received all of its writes ourselves.
+        // Skip a report with writes that we lack. Such a report would keep us from dropping any tombstone.
         let reported_writes = replica.reported_writes[peer];
         if reported_writes.is_subset_of(replica.received_writes()) {
             all_reported = all_reported.union(reported_writes);

@@ -16,7 +16,7 @@ pub struct Bounds {
     /// Maximum number of times that the requesting replica restarts from a snapshot.
     pub snapshot_restarts: u8,
     /// Maximum number of times that the server restarts without its data.
-    pub empty_server_restarts: u8,
+    pub server_data_losses: u8,
     /// Flag (0 or 1): the server drops only tombstones that are known to the requesting replica.
     ///
     /// The flag has no effect while the requesting replica has not joined the cluster.
@@ -30,7 +30,7 @@ impl Bounds {
         deletes: 0,
         authors: 1,
         snapshot_restarts: 0,
-        empty_server_restarts: 0,
+        server_data_losses: 0,
         drops_wait_for_requester: 0,
     };
 
@@ -41,10 +41,8 @@ impl Bounds {
             "deletes" => &mut self.deletes,
             "authors" => &mut self.authors,
             "snapshots" => &mut self.snapshot_restarts,
-            // How often the server can restart without its data.
-            "anew" => &mut self.empty_server_restarts,
-            // A flag: with 1, the server drops a tombstone only after the requester has heard of it.
-            "heard" => &mut self.drops_wait_for_requester,
+            SERVER_DATA_LOSSES_OPTION => &mut self.server_data_losses,
+            DROPS_WAIT_FOR_REQUESTER_OPTION => &mut self.drops_wait_for_requester,
             _ => return None,
         })
     }
@@ -66,5 +64,9 @@ impl FromStr for Bounds {
 
 /// Maximum number of writes in the model.
 pub const WRITES_MAX: u8 = 5;
+
+// Names in the option `--bounds` that differ from the names of their fields.
+const SERVER_DATA_LOSSES_OPTION: &str = "anew";
+const DROPS_WAIT_FOR_REQUESTER_OPTION: &str = "heard";
 
 const OPTION_NAMES: &str = "puts, deletes, authors, snapshots, anew or heard";

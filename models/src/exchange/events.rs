@@ -17,8 +17,8 @@ pub use crate::old_names::exchange_events::*;
 pub enum Event {
     /// A write arrives at the requester.
     ///
-    /// If `lists_overwritten_writes` is true, all older writes to the same key also count as received.
-    RequesterReceivesWrite { write: Stamp, lists_overwritten_writes: bool },
+    /// If `marks_older_writes_received` is true, all older writes to the same key also count as received.
+    RequesterReceivesWrite { write: Stamp, marks_older_writes_received: bool },
     /// A write arrives at the server.
     ServerReceivesWrite { write: Stamp },
     /// The server drops the tombstone of the delete `write`, or learns that another replica has dropped it.
@@ -32,11 +32,11 @@ pub enum Event {
     /// The answer to the latest request arrives at the requester.
     ReceiveAnswer,
     /// A stale answer arrives at the requester. Only a deliberate bug causes this event.
-    ReceiveLateAnswer,
+    ReceiveStaleAnswer,
     /// The requester restarts from a snapshot, and must join the cluster again.
-    RestartRequester,
+    RestartRequesterFromSnapshot,
     /// The server restarts without its data.
-    RestartServer,
+    RestartServerWithoutData,
 }
 
 /// Appends all events that can happen next to `events`. Some of the events may have no effect.
@@ -44,18 +44,19 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
     // An exchange copies the server's state. The requester can abandon it and start again at any time.
     events.push(Event::StartExchange);
 
-    // Pause the server while its answer is in transit. This shrinks the state space but loses no behavior,
-    // because the server can take the same steps after the answer has arrived.
+    // Pause the server while its answer is in transit, to shrink the state space.
+    // No behavior is lost: the server can take the same steps after the answer has arrived.
     if state.answer.is_some() {
         events.push(Event::ReceiveAnswer);
     } else {
         add_possible_server_events(state, rules, events);
     }
-    if state.late_answer.is_some() {
-        events.push(Event::ReceiveLateAnswer);
+    // A stale answer belongs to a request for which the requester no longer waits.
+    if state.stale_answer.is_some() {
+        events.push(Event::ReceiveStaleAnswer);
     }
-    if state.remaining_events.snapshot_restarts > 0 {
-        events.push(Event::RestartRequester);
+    if state.remaining_budget.snapshot_restarts > 0 {
+        events.push(Event::RestartRequesterFromSnapshot);
     }
 
     // The requester accepts writes and drops tombstones only after it has joined the cluster.
@@ -67,15 +68,16 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
 
 /// Appends to `events` each write that the requester could receive, and each tombstone that it could drop.
 fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
+    // The requester copies the server's state. Meanwhile, other replicas can push any write to the requester.
     let requester = state.requester();
     for write in state.history.writes() {
-        // The write arrives on its own.
         if !requester.map.has_received(write) {
-            events.push(Event::RequesterReceivesWrite { write, lists_overwritten_writes: false });
+            events
+                .push(Event::RequesterReceivesWrite { write, marks_older_writes_received: false });
         }
-        // The write arrives with a list of the older writes that it overwrote.
+        // A push can also list the older writes to its key. Those writes then count as received too.
         if !requester.map.has_received_all(state.history.writes_overwritten_by(write)) {
-            events.push(Event::RequesterReceivesWrite { write, lists_overwritten_writes: true });
+            events.push(Event::RequesterReceivesWrite { write, marks_older_writes_received: true });
         }
     }
 
@@ -88,7 +90,8 @@ fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
 
 /// Appends to `events` each possible step of the server: an answer, a write, a tombstone drop or a restart.
 fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
-    let State { server, history, remaining_events, .. } = state;
+    // List every step that the server could take next. The model checker tries each one.
+    let State { server, history, remaining_budget, .. } = state;
     let requester = state.requester();
 
     // Answer each request that the requester could have sent.
@@ -107,8 +110,8 @@ fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Even
             events.push(Event::ServerDropsTombstone { write });
         }
     }
-    if remaining_events.empty_server_restarts > 0 {
-        events.push(Event::RestartServer);
+    if remaining_budget.server_data_losses > 0 {
+        events.push(Event::RestartServerWithoutData);
     }
 }
 
@@ -118,9 +121,9 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
         return false;
     }
 
-    // By default, the server can drop at any time. An option of the model makes it wait for the requester.
+    // The requester is the replica that copies the server's state. The server can be set to wait for it.
     let requester = state.requester();
-    if state.must_drops_wait_for_requester() && requester.has_joined {
+    if state.drops_only_tombstones_known_to_requester() && requester.has_joined {
         return requester.map.has_received(tombstone);
     }
     true
@@ -141,8 +144,8 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     let mut next = *state;
     let history = &state.history;
     match event {
-        Event::RequesterReceivesWrite { write, lists_overwritten_writes } => {
-            let listed_writes = if lists_overwritten_writes {
+        Event::RequesterReceivesWrite { write, marks_older_writes_received } => {
+            let listed_writes = if marks_older_writes_received {
                 history.same_key_up_to(write)
             } else {
                 WriteSet::default()
@@ -166,21 +169,21 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
             let answer = state.answer.expect("an answer is in transit");
             deliver_answer(&mut next, rules, &answer);
         }
-        Event::ReceiveLateAnswer => {
-            let answer = state.late_answer.expect("a late answer is in transit");
+        Event::ReceiveStaleAnswer => {
+            let answer = state.stale_answer.expect("a stale answer is in transit");
             deliver_answer(&mut next, rules, &answer);
         }
-        Event::RestartRequester => {
+        Event::RestartRequesterFromSnapshot => {
             let requester = next.requester_mut();
             requester.has_joined = false;
             requester.exchange = None;
-            next.remaining_events.snapshot_restarts -= 1;
+            next.remaining_budget.snapshot_restarts -= 1;
             clear_answer_in_transit(&mut next, rules);
         }
-        Event::RestartServer => {
+        Event::RestartServerWithoutData => {
             next.server =
                 Server { incarnation: state.server.incarnation.next(), ..Server::default() };
-            next.remaining_events.empty_server_restarts -= 1;
+            next.remaining_budget.server_data_losses -= 1;
         }
     }
     next
@@ -188,16 +191,21 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
 
 /// Delivers the server's answer to the requester, and flags a finished state transfer that missed a write.
 fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
+    // An exchange copies the server's state in a series of answers.
     let requester = state.requester_mut();
     let Some(exchange) = requester.exchange else { return };
 
-    // The transfer must deliver all writes that the server had when it first answered.
-    let server_at_start = exchange.initial_server_status.unwrap_or(answer.server_status);
-    let expected_writes = server_at_start.received_writes();
+    // The exchange must deliver all writes that the server had at its first answer.
+    let expected_writes = match exchange.initial_server_status {
+        Some(initial_status) => initial_status.received_writes(),
+        // This is the first answer.
+        None => answer.server_status.received_writes(),
+    };
 
+    // The last answer ends the exchange.
     rules.receive_answer(requester, answer);
-    let is_finished = requester.exchange.is_none();
-    if is_finished && !requester.map.has_received_all(expected_writes) {
+    let has_exchange_ended = requester.exchange.is_none();
+    if has_exchange_ended && !requester.map.has_received_all(expected_writes) {
         state.has_missed_write = true;
     }
     clear_answer_in_transit(state, rules);
@@ -210,7 +218,7 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
     // Remove the key's entry, unless the entry is newer than the tombstone.
     let key = state.history.key_of(tombstone);
     let server = &mut state.server;
-    if server.map.entries[key].is_some_and(|entry| entry <= tombstone) {
+    if server.map.entries[key].is_some_and(|stored_stamp| stored_stamp <= tombstone) {
         server.map.entries[key] = None;
         server.drop_count += 1;
     }
@@ -220,15 +228,15 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
 
     // The server reports its dropped tombstones in its answers.
     server.dropped_tombstones.insert(tombstone);
-    // The model keeps a separate record for checking its invariants, which survives a server restart.
+    // Only the invariants read this second set. A restart of the server does not clear it.
     state.tombstones_dropped_anywhere.insert(tombstone);
 }
 
 /// Removes the answer in transit, because the requester no longer waits for it.
 fn clear_answer_in_transit(state: &mut State, rules: Rules) {
-    let answer = state.answer.take();
-    if rules.accepts_late_answers() {
-        // Injected bug: keep the stale answer, so that the requester can accept it later.
-        state.late_answer = state.late_answer.or(answer);
+    // Deliberate bug: keep the answer as a stale one, so that the requester can accept it later.
+    if rules.accepts_stale_answers() {
+        state.stale_answer = state.stale_answer.or(state.answer);
     }
+    state.answer = None;
 }

@@ -12,11 +12,11 @@ pub enum Mutant {
     /// Deliberate bug: the server sends chunks in write order instead of key order, so pagination skips keys.
     ChunksUnordered,
     /// Deliberate bug: the requester accepts late answers to requests that it has abandoned.
-    LateAnswersAccepted,
+    StaleAnswersAccepted,
     /// Deliberate bug: a state transfer marks the writes listed in the server's last answer as received.
     ///
     /// Only the writes listed in the first answer are guaranteed to be transferred.
-    CoverageOfLastAnswer,
+    LaterWritesCountAsReceived,
     /// Deliberate bug: a state transfer ignores the server's coverage (its set of received writes).
     ///
     /// Writes that the server had already overwritten then never count as received.
@@ -53,7 +53,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::LateAnswersAccepted,
+        mutant: Mutant::StaleAnswersAccepted,
         name: "late-answers",
         model: "exchange",
         weakens: "rule 1",
@@ -62,7 +62,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         violates: "covered",
     },
     MutantTest {
-        mutant: Mutant::CoverageOfLastAnswer,
+        mutant: Mutant::LaterWritesCountAsReceived,
         name: "last-coverage",
         model: "exchange",
         weakens: "rule 2",
@@ -147,7 +147,7 @@ pub const MUTANTS: &[MutantTest<Mutant, Bounds>] = &[
         name: "other-incarnations",
         model: "exchange-anew",
         weakens: "rule 6",
-        bounds: Bounds { deletes: 0, empty_server_restarts: 1, ..DEFAULT_BOUNDS },
+        bounds: Bounds { deletes: 0, server_data_losses: 1, ..DEFAULT_BOUNDS },
         events: 8,
         violates: "covered",
     },

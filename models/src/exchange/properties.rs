@@ -44,16 +44,15 @@ const REQUESTS_MAX: usize = 16;
 #[must_use]
 pub fn properties() -> Vec<Property<ExchangeModel>> {
     vec![
-        // These invariants must hold in every state. A search reports only its first violation, so they
-        // all pass once the search has failed.
+        // These invariants must hold in every state.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &ExchangeModel, state| {
-            model.run_mode.holds_or_already_failed(is_newest_write_stored(state))
+            model.run_mode.check_invariant(is_newest_write_stored(state))
         }),
         Property::always(NO_WRITE_IS_MISSED, |model: &ExchangeModel, state: &State| {
-            model.run_mode.holds_or_already_failed(!state.has_missed_write)
+            model.run_mode.check_invariant(!state.has_missed_write)
         }),
         Property::always(EXCHANGE_TERMINATES, |model: &ExchangeModel, state| {
-            model.run_mode.holds_or_already_failed(exchange_terminates(model.rules, state))
+            model.run_mode.check_invariant(exchange_terminates(model.rules, state))
         }),
         // These situations must be reachable, so that the invariants do not hold vacuously.
         Property::sometimes(DELETED_KEY_FOUND, |_, state| has_found_deleted_key(state)),
@@ -108,7 +107,7 @@ fn has_server_dropped_needed_tombstone(state: &State) -> bool {
     let requester = state.requester();
     let Some(exchange) = &requester.exchange else { return false };
     let Some(server_at_start) = exchange.initial_server_status else { return false };
-    let server_now = state.server.status(&state.history);
-    server_now.drop_count > server_at_start.drop_count
-        && requester.map.may_have_missed_delete(&server_now)
+    let current_server_status = state.server.status(&state.history);
+    current_server_status.drop_count > server_at_start.drop_count
+        && requester.map.may_have_missed_delete(&current_server_status)
 }

@@ -140,11 +140,12 @@ enum Progress {
 ///
 /// `overwritten` lists older writes to the same key, which then count as received too.
 pub fn receive_push(requester: &mut Requester, key: usize, write: Stamp, overwritten: WriteSet) {
-    // While the requester copies the server's state, it ignores a write that it lacks but that the server had
-    // received. The server may have deleted that write since. If not, the copy will contain the write.
-    let server_at_start = requester.exchange.and_then(|exchange| exchange.initial_server_status);
-    let has_server_seen_write = server_at_start.is_some_and(|server| server.has_received(write));
-    if has_server_seen_write && !requester.map.has_received(write) {
+    // Leave the server's writes to the running state transfer.
+    // A push could revive a write that the server has deleted since.
+    let is_new = !requester.map.has_received(write);
+    let is_part_of_transfer =
+        requester.exchange.is_some_and(|exchange| exchange.server_at_start().has_received(write));
+    if is_new && is_part_of_transfer {
         return;
     }
 
@@ -157,23 +158,25 @@ pub fn receive_push(requester: &mut Requester, key: usize, write: Stamp, overwri
 #[must_use]
 pub fn reply(server_map: &Map, request: Request) -> Reply {
     match request {
-        // Page through the entries in key order, which concurrent writes cannot disturb.
-        Request::NextEntry { known, last_key } => {
-            // Skip the writes that are already known to the requester.
-            let mut remaining = entries_to_send(server_map, known, last_key);
+        // Send the next entry in key order. Skip the writes that the requester already has.
+        Request::NextEntry { known: requester_writes, last_key } => {
+            let mut remaining = entries_to_send(server_map, requester_writes, last_key);
             let entry = remaining.next();
             let is_last = remaining.next().is_none();
             Reply::NextEntry { entry, is_last }
         }
-        // A key that only the requester has may have been deleted and garbage-collected on the server.
+        // Report whether a key of the requester is missing on the server.
         Request::CompareKey { key, requester_entry } => {
-            let is_missing = requester_entry.is_some() && server_map.entries[key].is_none();
-            Reply::ComparedKey { key, is_missing }
+            let requester_has_key = requester_entry.is_some();
+            let server_has_key = server_map.entries[key].is_some();
+            Reply::ComparedKey { key, is_missing: requester_has_key && !server_has_key }
         }
     }
 }
 
 /// Returns the server's entries after `last_sent_key` that the requester lacks, in key order.
+///
+/// Concurrent writes cannot disturb this order, so pagination skips no key.
 pub(super) fn entries_to_send(
     server_map: &Map,
     requester_writes: WriteSet,
@@ -205,9 +208,9 @@ fn process_answer(
     answer: &Answer,
 ) -> Progress {
     // Remember the server's status from its first answer, to detect changes during the transfer.
-    let server_now = &answer.server_status;
-    let server_at_start = *exchange.initial_server_status.get_or_insert(*server_now);
-    let has_server_lost_data = server_at_start.incarnation != server_now.incarnation;
+    let current_server_status = &answer.server_status;
+    let server_at_start = *exchange.initial_server_status.get_or_insert(*current_server_status);
+    let has_server_lost_data = server_at_start.incarnation != current_server_status.incarnation;
     if has_server_lost_data {
         return Progress::Restart;
     }
@@ -217,12 +220,12 @@ fn process_answer(
             receive_entry(rules, requester, exchange, entry, is_last)
         }
         Reply::ComparedKey { key, is_missing } => {
-            receive_comparison(rules, requester, exchange, server_now, key, is_missing)
+            receive_comparison(rules, requester, exchange, current_server_status, key, is_missing)
         }
     };
 
     // Start over if the server has meanwhile dropped a tombstone that the requester may need.
-    if rules.must_restart(requester, &server_at_start, server_now) {
+    if rules.must_restart(requester, &server_at_start, current_server_status) {
         return Progress::Restart;
     }
     progress
@@ -272,7 +275,7 @@ fn receive_comparison(
     rules: Rules,
     requester: &mut Requester,
     exchange: &mut Exchange,
-    server_now: &ServerStatus,
+    current_server_status: &ServerStatus,
     key: usize,
     is_missing_on_server: bool,
 ) -> Progress {
@@ -284,11 +287,20 @@ fn receive_comparison(
     if has_more_keys {
         return Progress::Continue;
     }
+    finish_comparison(rules, exchange, current_server_status)
+}
+
+/// Ends the comparison phase. Starts the final phase if the server has received new writes.
+fn finish_comparison(
+    rules: Rules,
+    exchange: &mut Exchange,
+    current_server_status: &ServerStatus,
+) -> Progress {
     exchange.uncompared_keys = None;
 
-    // The comparison detects a delete only if the key is missing on the server. A newer write to the key hides
-    // the delete, and the requester would keep the deleted value. So fetch the server's new writes too.
-    if rules.has_new_writes(&exchange.server_at_start(), server_now) {
+    // The comparison overlooks a key that was deleted and then written again.
+    // Fetch the new writes, so that they replace the deleted values.
+    if rules.has_new_writes(&exchange.server_at_start(), current_server_status) {
         exchange.start_requesting_new_writes();
         return Progress::Continue;
     }
@@ -312,8 +324,11 @@ pub fn mark_if_deleted(
 
 /// Returns true if the server has received writes since the state transfer began.
 #[must_use]
-pub fn has_new_writes(server_at_start: &ServerStatus, server_now: &ServerStatus) -> bool {
-    !server_now.received_writes().is_subset_of(server_at_start.received_writes())
+pub fn has_new_writes(
+    server_at_start: &ServerStatus,
+    current_server_status: &ServerStatus,
+) -> bool {
+    !current_server_status.received_writes().is_subset_of(server_at_start.received_writes())
 }
 
 /// Returns true if the state transfer must start over, because the server has meanwhile dropped a tombstone
@@ -322,10 +337,11 @@ pub fn has_new_writes(server_at_start: &ServerStatus, server_now: &ServerStatus)
 pub fn must_restart(
     requester: &Requester,
     server_at_start: &ServerStatus,
-    server_now: &ServerStatus,
+    current_server_status: &ServerStatus,
 ) -> bool {
-    let has_dropped_during_transfer = server_now.drop_count != server_at_start.drop_count;
-    has_dropped_during_transfer && requester.map.may_have_missed_delete(server_now)
+    let has_dropped_during_transfer =
+        current_server_status.drop_count != server_at_start.drop_count;
+    has_dropped_during_transfer && requester.map.may_have_missed_delete(current_server_status)
 }
 
 /// Completes a state transfer: applies the buffered changes, and lets the requester join the cluster.
@@ -344,8 +360,9 @@ pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
         }
     }
 
-    // The requester now reflects every write that the server had at the start, even overwritten ones.
+    // Every buffered write now counts as received.
     map.mark_received(exchange.buffered.received_writes());
+    // So does every write that the server had at the start, even if it was overwritten and never sent.
     map.mark_received(exchange.server_at_start().received_writes());
     requester.has_joined = true;
 }
@@ -360,26 +377,26 @@ impl Exchange {
     /// Returns every request that the requester could send next.
     #[must_use]
     pub fn possible_requests(&self, requester_map: &Map) -> Vec<Request> {
-        match self.uncompared_keys {
-            // Outside the comparison phase, fetch the next entry.
-            None => {
-                vec![Request::NextEntry { known: self.writes_to_skip(), last_key: self.last_key }]
-            }
-            // In the comparison phase, compare the remaining keys in any order.
-            Some(uncompared_keys) => (0..KEYS)
-                .filter(|key| uncompared_keys[*key])
-                .map(|key| Request::CompareKey { key, requester_entry: requester_map.entries[key] })
-                .collect(),
-        }
+        // The requester fetches entries, unless it is comparing its keys with the server's.
+        let Some(uncompared_keys) = self.uncompared_keys else {
+            return vec![self.next_entry_request()];
+        };
+
+        // Any remaining key can be compared next.
+        (0..KEYS)
+            .filter(|key| uncompared_keys[*key])
+            .map(|key| Request::CompareKey { key, requester_entry: requester_map.entries[key] })
+            .collect()
     }
 
-    /// Returns the writes that the server does not need to send.
-    fn writes_to_skip(&self) -> WriteSet {
+    fn next_entry_request(&self) -> Request {
+        // List the writes that the requester already knows, so that the server skips them.
+        let mut known = self.received_at_start;
         if self.requests_new_writes {
             // The first pass has already transferred all writes that the server had at the start.
-            return self.received_at_start.union(self.server_at_start().received_writes());
+            known = known.union(self.server_at_start().received_writes());
         }
-        self.received_at_start
+        Request::NextEntry { known, last_key: self.last_key }
     }
 
     /// Begins the phase in which the requester compares each of its keys with the server.

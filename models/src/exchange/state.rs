@@ -21,13 +21,13 @@ pub struct State {
     /// The server's answer that is currently in transit, if any.
     pub answer: Option<Answer>,
     /// A stale answer that is still in transit. Only a requester with a deliberate bug accepts it.
-    pub late_answer: Option<Answer>,
+    pub stale_answer: Option<Answer>,
     /// Tombstones that either replica has dropped. Only the invariants read this set.
     pub tombstones_dropped_anywhere: WriteSet,
     /// True if a state transfer has finished without delivering a write that the server had at its start.
     pub has_missed_write: bool,
     /// Number of events of each kind that can still happen.
-    pub remaining_events: Bounds,
+    pub remaining_budget: Bounds,
 }
 
 /// The replica that serves a copy of its state. It keeps no state about individual requests.
@@ -58,18 +58,17 @@ impl State {
     /// Creates the initial state: two empty replicas, at which no write of `history` has arrived yet.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
-        let requester = Requester { map: Map::default(), has_joined: true, exchange: None };
         Self {
             history,
-            // The asker is the replica that requests the server's state.
-            asker: requester,
+            // The asker will request a copy of the server's state.
+            asker: Requester { map: Map::default(), has_joined: true, exchange: None },
             server: Server::default(),
+            // No answer of the server is in transit yet.
             answer: None,
-            late_answer: None,
+            stale_answer: None,
             tombstones_dropped_anywhere: WriteSet::default(),
             has_missed_write: false,
-            // The bounds are a budget of restarts, which the events count down.
-            remaining_events: *bounds,
+            remaining_budget: *bounds,
         }
     }
 
@@ -83,8 +82,8 @@ impl State {
     }
 
     /// Returns true if the model lets the server drop only tombstones that a joined requester has received.
-    pub(super) fn must_drops_wait_for_requester(&self) -> bool {
-        self.remaining_events.drops_wait_for_requester != 0
+    pub(super) fn drops_only_tombstones_known_to_requester(&self) -> bool {
+        self.remaining_budget.drops_wait_for_requester != 0
     }
 }
 
@@ -110,9 +109,10 @@ impl History {
     /// Returns every possible assignment of kinds, keys and authors to the writes that the bounds allow.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
+        // Build every possible history of writes. The writes are numbered from 1 in timestamp order.
         let mut all_writes = WriteSet::default();
-        for rank in 1..=bounds.puts + bounds.deletes {
-            all_writes.insert(Stamp(rank));
+        for number in 1..=bounds.puts + bounds.deletes {
+            all_writes.insert(Stamp(number));
         }
         let has_required_size =
             |deletes: &WriteSet| deletes.iter().count() == usize::from(bounds.deletes);
@@ -123,7 +123,7 @@ impl History {
             for second_key_writes in subsets(all_writes) {
                 let first_key_writes = all_writes.difference(second_key_writes);
                 for second_author_writes in
-                    subsets(writes_open_to_second_author(all_writes, *bounds))
+                    subsets(possible_writes_of_second_author(all_writes, *bounds))
                 {
                     let first_author_writes = all_writes.difference(second_author_writes);
                     histories.push(Self {
@@ -182,7 +182,7 @@ impl History {
 }
 
 /// Returns the writes that the second of two authors could have made.
-fn writes_open_to_second_author(all_writes: WriteSet, bounds: Bounds) -> WriteSet {
+fn possible_writes_of_second_author(all_writes: WriteSet, bounds: Bounds) -> WriteSet {
     if bounds.authors == 1 {
         return WriteSet::default();
     }

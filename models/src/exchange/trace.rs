@@ -12,6 +12,9 @@ use crate::collection::types::{Stamp, WriteSet};
 use crate::group::{event_between, violation_line};
 use crate::trace_format::{DELETE_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line};
 
+/// Name of the requester in printed traces.
+const REQUESTER: &str = "asker";
+
 const KEY_NAMES: [&str; KEYS] = ["a", "b"];
 
 /// Formats a counterexample for printing: one line for each event, then the violated invariant.
@@ -37,23 +40,23 @@ fn describe_initial_state(states: &[State]) -> String {
         used_writes = used_writes.union(state.server.map.received_writes());
     }
 
-    // The model has two keys, named a and b.
+    // The model has two keys, named a and b. List the writes that will arrive for each key.
     let history = &states[0].history;
+    let writes_by_key = history.keys;
     let [writes_to_a, writes_to_b] =
-        history.keys.map(|key_writes| format_writes(history, key_writes.intersection(used_writes)));
+        writes_by_key.map(|writes| format_writes(history, writes.intersection(used_writes)));
     format!("both replicas are empty; later writes to a: {writes_to_a}, to b: {writes_to_b}")
 }
 
 /// Describes an event. `state` is the state before the event.
 fn describe_event(state: &State, event: Event) -> String {
-    // The output calls the requesting replica "the asker".
     let name = |write| write_name(&state.history, write);
     match event {
-        Event::RequesterReceivesWrite { write, lists_overwritten_writes: false } => {
-            format!("the asker gets {}", name(write))
+        Event::RequesterReceivesWrite { write, marks_older_writes_received: false } => {
+            format!("the {REQUESTER} gets {}", name(write))
         }
-        Event::RequesterReceivesWrite { write, lists_overwritten_writes: true } => {
-            format!("the asker gets {}, and what it has superseded", name(write))
+        Event::RequesterReceivesWrite { write, marks_older_writes_received: true } => {
+            format!("the {REQUESTER} gets {}, and what it has superseded", name(write))
         }
         Event::ServerReceivesWrite { write } => format!("the server gets {}", name(write)),
         Event::ServerDropsTombstone { write: tombstone } => {
@@ -61,24 +64,25 @@ fn describe_event(state: &State, event: Event) -> String {
             if server_stores_tombstone {
                 format!("the server drops {}", name(tombstone))
             } else {
+                // Another replica has dropped the tombstone, and the server hears of the drop.
                 format!("the server learns that {} was dropped", name(tombstone))
             }
         }
         Event::RequesterDropsTombstone { key } => {
             let tombstone = state.requester().map.entries[key].expect("the key has a tombstone");
-            format!("the asker drops {}", name(tombstone))
+            format!("the {REQUESTER} drops {}", name(tombstone))
         }
-        Event::StartExchange => "the asker begins an exchange".to_owned(),
+        Event::StartExchange => format!("the {REQUESTER} begins an exchange"),
         Event::Answer { answer } => {
             format!("the server answers: {}", describe_reply(&state.history, answer.reply))
         }
         Event::ReceiveAnswer => "the answer arrives".to_owned(),
-        Event::ReceiveLateAnswer => {
-            let answer = state.late_answer.expect("a late answer is in transit");
+        Event::ReceiveStaleAnswer => {
+            let answer = state.stale_answer.expect("a stale answer is in transit");
             format!("the earlier answer arrives: {}", describe_reply(&state.history, answer.reply))
         }
-        Event::RestartRequester => "the asker restarts from a snapshot".to_owned(),
-        Event::RestartServer => "the server restarts without its state".to_owned(),
+        Event::RestartRequesterFromSnapshot => format!("the {REQUESTER} restarts from a snapshot"),
+        Event::RestartServerWithoutData => "the server restarts without its state".to_owned(),
     }
 }
 
@@ -103,8 +107,8 @@ fn describe_reply(history: &History, reply: Reply) -> String {
 fn describe_changes(before: &State, after: &State) -> String {
     let mut changes = Vec::new();
     if before.requester().map != after.requester().map {
-        // The output calls the requester "asker".
-        changes.push(format!("asker {}", describe_map(&after.history, &after.requester().map)));
+        let data = describe_map(&after.history, &after.requester().map);
+        changes.push(format!("{REQUESTER} {data}"));
     }
     if before.server.map != after.server.map {
         changes.push(format!("server {}", describe_map(&after.history, &after.server.map)));

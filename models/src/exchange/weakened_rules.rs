@@ -23,8 +23,8 @@ impl Rules {
 
     /// Returns true if an injected bug makes the requester accept stale answers.
     #[must_use]
-    pub fn accepts_late_answers(self) -> bool {
-        self.has_injected_bug(Mutant::LateAnswersAccepted)
+    pub fn accepts_stale_answers(self) -> bool {
+        self.has_injected_bug(Mutant::StaleAnswersAccepted)
     }
 
     /// Merges a write that a peer has pushed. Calls [`rule::receive_push`] and applies any injected bug.
@@ -35,11 +35,11 @@ impl Rules {
         write: Stamp,
         overwritten: WriteSet,
     ) {
+        // Deliberate bug: merge every pushed write, as if no state transfer were running.
         if self.has_injected_bug(Mutant::PushesMerged) {
-            // Bug: hide the running exchange (state transfer), so that the rule merges every pushed write.
-            let exchange = requester.exchange.take();
+            let running_transfer = requester.exchange.take();
             rule::receive_push(requester, key, write, overwritten);
-            requester.exchange = exchange;
+            requester.exchange = running_transfer;
             return;
         }
         rule::receive_push(requester, key, write, overwritten);
@@ -48,12 +48,12 @@ impl Rules {
     /// Computes the server's reply to a request. Calls [`rule::reply`] and applies any injected bug.
     #[must_use]
     pub fn reply(self, server_map: &Map, request: Request) -> Reply {
+        // Deliberate bug: send the chunks of a state transfer by age instead of by key. This skips keys.
         if self.has_injected_bug(Mutant::ChunksUnordered)
             && let Request::NextEntry { known, last_key } = request
         {
-            // Skip the writes that are already known to the requester.
+            // Each chunk holds one entry. Writes that the requester already knows are left out.
             let remaining: Vec<_> = rule::entries_to_send(server_map, known, last_key).collect();
-            // Bug: send the oldest entry instead of the one with the smallest key, so pagination skips keys.
             let oldest = remaining.iter().copied().min_by_key(|(_key, stamp)| *stamp);
             return Reply::NextEntry { entry: oldest, is_last: remaining.len() <= 1 };
         }
@@ -62,16 +62,17 @@ impl Rules {
 
     /// Handles the server's answer. Calls [`rule::receive_answer`] and applies any injected bug.
     pub fn receive_answer(self, requester: &mut Requester, answer: &Answer) {
+        // Deliberate bug: a mutant can hide that the server has changed during a state transfer.
         let mut answer = *answer;
         if let Some(exchange) = &mut requester.exchange
             && let Some(server_at_start) = &mut exchange.initial_server_status
         {
             match self.mutant {
-                // Bug: pretend that the server already had its latest writes when the transfer began.
-                Some(Mutant::CoverageOfLastAnswer) => {
+                // Treat the writes that reached the server later as copied. The transfer may have missed them.
+                Some(Mutant::LaterWritesCountAsReceived) => {
                     server_at_start.set_received_writes(answer.server_status.received_writes());
                 }
-                // Bug: hide that the server has restarted without its data.
+                // Hide that the server has restarted without its data.
                 Some(Mutant::OtherIncarnationsAccepted) => {
                     answer.server_status.incarnation = server_at_start.incarnation;
                 }
@@ -86,8 +87,11 @@ impl Rules {
     /// Calls [`rule::must_compare_keys`] and applies any injected bug.
     #[must_use]
     pub fn must_compare_keys(self, requester: &Requester, exchange: &Exchange) -> bool {
-        !self.has_injected_bug(Mutant::KeysNotCompared)
-            && rule::must_compare_keys(requester, exchange)
+        // Deliberate bug: never compare the keys.
+        if self.has_injected_bug(Mutant::KeysNotCompared) {
+            return false;
+        }
+        rule::must_compare_keys(requester, exchange)
     }
 
     /// Marks the requester's entry for removal if the server has deleted the key.
@@ -100,17 +104,17 @@ impl Rules {
         key: usize,
         is_missing_on_server: bool,
     ) {
+        // Deliberate bug: a mutant can remove too many entries, or remove them too early.
         rule::mark_if_deleted(requester, exchange, key, is_missing_on_server);
+        let is_marked_as_deleted = exchange.deleted_on_server[key].is_some();
 
-        // The correct rule only notes a deleted entry here. The entry is removed when the transfer completes.
-        let entry_to_remove = &mut exchange.deleted_on_server[key];
         match self.mutant {
-            // Bug: also remove an "uncovered" entry, which is missing only because the server never received it.
+            // Mark every entry that the server lacks, even a new one that the server has never received.
             Some(Mutant::UncoveredDropped) if is_missing_on_server => {
-                *entry_to_remove = requester.map.entries[key];
+                exchange.deleted_on_server[key] = requester.map.entries[key];
             }
-            // Bug: remove the entry at once.
-            Some(Mutant::DroppedBeforeEnd) if entry_to_remove.is_some() => {
+            // Remove a marked entry now, instead of at the end of the state transfer.
+            Some(Mutant::DroppedBeforeEnd) if is_marked_as_deleted => {
                 requester.map.entries[key] = None;
             }
             _ => {}
@@ -121,9 +125,16 @@ impl Rules {
     ///
     /// Calls [`rule::has_new_writes`] and applies any injected bug.
     #[must_use]
-    pub fn has_new_writes(self, server_at_start: &ServerStatus, server_now: &ServerStatus) -> bool {
-        !self.has_injected_bug(Mutant::NewWritesNotRequested)
-            && rule::has_new_writes(server_at_start, server_now)
+    pub fn has_new_writes(
+        self,
+        server_at_start: &ServerStatus,
+        current_server_status: &ServerStatus,
+    ) -> bool {
+        // Deliberate bug: overlook all new writes.
+        if self.has_injected_bug(Mutant::NewWritesNotRequested) {
+            return false;
+        }
+        rule::has_new_writes(server_at_start, current_server_status)
     }
 
     /// Returns true if the state transfer must start over.
@@ -134,25 +145,25 @@ impl Rules {
         self,
         requester: &Requester,
         server_at_start: &ServerStatus,
-        server_now: &ServerStatus,
+        current_server_status: &ServerStatus,
     ) -> bool {
+        // Deliberate bug: a mutant can restart the state transfer too seldom or too often.
         match self.mutant {
-            // Bug: continue even if the server has dropped a needed tombstone.
+            // Continue even if the server has dropped a tombstone that the requester needs.
             Some(Mutant::NeverRestarted) => false,
-            // Bug: restart whenever a delete may have been missed. The correct rule also requires that the
-            // server has dropped a tombstone during this transfer. Without that check, every attempt restarts.
+            // Restart even for a tombstone that was dropped before the transfer. The transfer then never ends.
             Some(Mutant::RestartedForEarlierDrops) => {
-                requester.map.may_have_missed_delete(server_now)
+                requester.map.may_have_missed_delete(current_server_status)
             }
-            _ => rule::must_restart(requester, server_at_start, server_now),
+            _ => rule::must_restart(requester, server_at_start, current_server_status),
         }
     }
 
     /// Completes a state transfer. Calls [`rule::complete_exchange`] and applies any injected bug.
     pub fn complete_exchange(self, requester: &mut Requester, exchange: &Exchange) {
+        // Deliberate bug: discard the server's initial status, which lists the writes to mark as received.
         let mut exchange = *exchange;
         if self.has_injected_bug(Mutant::ServerCoverageIgnored) {
-            // Bug: discard the server's initial status, which lists the writes to mark as received.
             exchange.initial_server_status = None;
         }
         rule::complete_exchange(requester, &exchange);

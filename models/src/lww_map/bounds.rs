@@ -58,11 +58,10 @@ impl Bounds {
             "replicas" => &mut self.replicas,
             "keys" => &mut self.keys,
             "puts" => &mut self.puts,
-            "leases" => &mut self.expiring_puts,
+            EXPIRING_PUTS_OPTION => &mut self.expiring_puts,
             "deletes" => &mut self.deletes,
-            "snapshots" => &mut self.snapshot_restarts,
-            // A flag: 1 simulates a faulty node, which gives two different writes the same timestamp.
-            "faults" => &mut self.equal_stamps,
+            SNAPSHOT_RESTARTS_OPTION => &mut self.snapshot_restarts,
+            EQUAL_STAMPS_OPTION => &mut self.equal_stamps,
             _ => return None,
         })
     }
@@ -71,14 +70,14 @@ impl Bounds {
         if !(1..=3).contains(&self.replicas) || !(1..=2).contains(&self.keys) {
             return Err("use 1 to 3 replicas, and 1 or 2 keys".to_owned());
         }
-        // All options are numbers on the command line, so the two flags use 0 for off and 1 for on.
+        // The next two options are switches: 0 is off, and 1 is on.
         if self.snapshot_restarts > 1 {
-            return Err("snapshots must be 0 or 1".to_owned());
+            return Err(format!("{SNAPSHOT_RESTARTS_OPTION} must be 0 or 1"));
         }
         if self.equal_stamps > 1 {
-            return Err(
-                "faults must be 0, or 1 for a faulty node that reuses a timestamp".to_owned()
-            );
+            return Err(format!(
+                "{EQUAL_STAMPS_OPTION} must be 0, or 1 for a faulty node that reuses a timestamp"
+            ));
         }
         if self.writes() > WRITES_MAX {
             return Err(format!("at most {WRITES_MAX} writes"));
@@ -104,5 +103,10 @@ impl FromStr for Bounds {
 
 /// Maximum number of writes in the model.
 pub const WRITES_MAX: u8 = 5;
+
+// Names in the option `--bounds` that differ from the names of their fields.
+const EXPIRING_PUTS_OPTION: &str = "leases";
+const SNAPSHOT_RESTARTS_OPTION: &str = "snapshots";
+const EQUAL_STAMPS_OPTION: &str = "faults";
 
 const OPTION_NAMES: &str = "replicas, keys, puts, leases, deletes, snapshots or faults";

@@ -46,10 +46,11 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
     for replica in 0..state.replicas.len() {
         let mut add = |kind: EventKind| events.push(Event { replica, kind });
 
-        // Each write can arrive at each replica, alone or in the map of another replica.
+        // Any single write can arrive.
         for write in 0..state.history.all_writes().len() {
             add(EventKind::ReceiveWrite { write });
         }
+        // The whole map of any other replica can arrive.
         for other in (0..state.replicas.len()).filter(|other| *other != replica) {
             add(EventKind::MergeMap { other });
         }
@@ -72,11 +73,11 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
 ///
 /// Returns None after the last entry, or if the step would exceed the maximum clock skew.
 fn next_clock_time(state: &State, replica: usize) -> Option<UnixMillis> {
-    let now = state.replicas[replica].map().expiry_clock();
+    let now = state.replicas[replica].now();
     let next_time = CLOCK_TIMES.into_iter().find(|time| *time > now)?;
 
     // No clock may run ahead of the slowest clock by more than the maximum skew.
-    let slowest_time = state.replicas.iter().map(|replica| replica.map().expiry_clock()).min()?;
+    let slowest_time = state.replicas.iter().map(|replica| replica.now()).min()?;
     (next_time <= slowest_time.after(CLOCK_SKEW_MAX_MS)).then_some(next_time)
 }
 

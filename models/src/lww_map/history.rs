@@ -63,9 +63,9 @@ impl History {
         // The keys are interchangeable, so keep only the sequences that start with the first key.
         sequences.retain(|sequence| sequence.first().is_none_or(|write| write.key == 0));
 
-        // The bounds can simulate a faulty node, which gives the last two writes the same timestamp. The
-        // last write must still be the winner.
+        // With this option, the last two writes get the same timestamp.
         if bounds.has_equal_stamps() {
+            // The invariants expect that a later write in the sequence always wins.
             sequences.retain(|sequence| last_write_wins_tie_with_previous(sequence));
         }
         sequences.iter().map(|sequence| Self::from_sequence(sequence, *bounds)).collect()

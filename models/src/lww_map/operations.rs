@@ -27,12 +27,11 @@ impl MapImplementation {
     /// Creates an empty map whose current time is `now`.
     #[must_use]
     pub fn new_map(self, now: UnixMillis) -> LwwMap {
-        let clock_skew_ms = if self.has_injected_bug(Mutant::FreedAtDeadline) {
-            // Bug: assume perfect clocks, so that the map frees expired values too early.
-            0
-        } else {
-            CLOCK_SKEW_MAX_MS
-        };
+        // Deliberate bug: assume perfect clocks. The map then frees expired values too early.
+        let assumes_perfect_clocks = self.has_injected_bug(Mutant::FreedAtDeadline);
+        let clock_skew_ms = if assumes_perfect_clocks { 0 } else { CLOCK_SKEW_MAX_MS };
+
+        // The map keeps an expired value in memory for `clock_skew_ms` after its deadline.
         let mut map = LwwMap::new(clock_skew_ms);
         map.advance(now);
         map
@@ -48,17 +47,18 @@ impl MapImplementation {
 
     /// Performs a deliberately wrong merge of a single write.
     fn buggy_merge(self, mutant: Mutant, map: &mut LwwMap, incoming: &Entry) {
+        // Deliberate bug: each mutant breaks the merge in one way.
         let key = incoming.key();
         let stored_time = map.entry(&key).map(|stored| stored.stamp().time);
         let is_tie = stored_time == Some(incoming.stamp().time);
 
-        // Apply the bug. Unless the arm returns, the normal merge follows.
+        // Unless the arm returns, the normal merge follows.
         match mutant {
-            // Bug: remove the stored entry, so that the incoming write always wins.
+            // Remove the stored entry, so that the incoming write always wins.
             Mutant::LastArrivalWins if stored_time.is_some() => self.remove_key(map, &key),
-            // Bug: remove the stored entry, so that the incoming write wins a tie.
+            // Remove the stored entry, so that the incoming write wins a tie.
             Mutant::TiesByArrival if is_tie => self.remove_key(map, &key),
-            // Bug: merge the value without its deadline.
+            // Merge the value without its deadline.
             Mutant::DeadlineNotSent => {
                 if let Some(value) = incoming.value() {
                     let counter = incoming.write_id().counter;
@@ -67,20 +67,18 @@ impl MapImplementation {
                     return;
                 }
             }
-            // Bug: ignore a write that differs from the stored entry only in its deadline.
+            // Ignore a write that differs from the stored entry only in its deadline.
             Mutant::DeadlineNotCompared if stores_same_stamp_and_value(map, incoming) => return,
             _ => {}
         }
         map.merge(incoming);
-
-        // Two further bugs act after the merge, and remove a tombstone.
-        self.lose_tombstone_if_bug_injected(map);
+        self.forget_entry_if_bug_injected(map);
     }
 
     /// Merges the map of another replica into a map.
     pub fn merge_map(self, map: &mut LwwMap, other: &LwwMap) {
+        // Deliberate bug: keep the stored entry if the incoming entry has the same time.
         if self.has_injected_bug(Mutant::TiesKeepOwnWrite) {
-            // Bug: skip an incoming entry with the same time as the stored one, instead of breaking the tie.
             for incoming in other.iter() {
                 let stored_time = map.entry(&incoming.key()).map(|stored| stored.stamp().time);
                 if stored_time != Some(incoming.stamp().time) {
@@ -96,16 +94,16 @@ impl MapImplementation {
     pub fn advance(self, map: &mut LwwMap, now: UnixMillis) {
         map.advance(now);
         if self.mutant.is_some() {
-            self.lose_tombstone_if_bug_injected(map);
+            self.forget_entry_if_bug_injected(map);
         }
     }
 
     /// Encodes the entries of a map for a snapshot.
     #[must_use]
     pub fn save(self, map: &LwwMap) -> Bytes {
+        // Deliberate bug: omit the deletes from the snapshot.
         let mut saved = map.clone();
         if self.has_injected_bug(Mutant::DeletesNotSaved) {
-            // Bug: omit the deletes from the snapshot.
             for entry in map.iter().filter(|entry| entry.is_delete()) {
                 self.remove_key(&mut saved, &entry.key());
             }
@@ -130,20 +128,19 @@ impl MapImplementation {
     /// Returns true if two maps have the same entries, whether or not their expired values are still in memory.
     #[must_use]
     pub fn is_equal(self, left: &LwwMap, right: &LwwMap) -> bool {
-        // Compare the hash tries, the hashes of all values without a deadline, and the encoded entries.
-        let is_equal = left.trie() == right.trie()
-            && left.permanent_values_hash() == right.permanent_values_hash()
-            && left.dump() == right.dump();
-
+        // Deliberate bug: also compare which values are still in memory.
+        // Each replica frees expired values by its own clock, so equal maps can differ in this.
         if self.has_injected_bug(Mutant::FreedValuesCompared) {
-            // Bug: also compare which values are still in memory, although that depends on local clocks.
-            return is_equal && left.iter().map(has_value).eq(right.iter().map(has_value));
+            let have_same_values_in_memory =
+                left.iter().map(has_value).eq(right.iter().map(has_value));
+            return have_same_entries(left, right) && have_same_values_in_memory;
         }
-        is_equal
+        have_same_entries(left, right)
     }
 
     /// Removes a deleted or expired entry if the injected bug is one that loses tombstones.
-    fn lose_tombstone_if_bug_injected(self, map: &mut LwwMap) {
+    fn forget_entry_if_bug_injected(self, map: &mut LwwMap) {
+        // Deliberate bug: forget a deleted or expired entry. An older value of the key can then return.
         let is_lost = |entry: &&Entry| match self.mutant {
             Some(Mutant::DeletesNotStored) => entry.is_delete(),
             Some(Mutant::ExpiredValuesForgotten) => map.key_state(entry) == Some(KeyState::Expired),
@@ -176,6 +173,13 @@ impl MapImplementation {
 pub fn has_value(entry: &Entry) -> bool {
     // Nothing has expired at the start of time, so every value that is still in memory counts as shown.
     entry.is_visible(START_OF_TIME)
+}
+
+fn have_same_entries(left: &LwwMap, right: &LwwMap) -> bool {
+    // Compare the hash tries, the hashes of all values without a deadline, and the encoded entries.
+    left.trie() == right.trie()
+        && left.permanent_values_hash() == right.permanent_values_hash()
+        && left.dump() == right.dump()
 }
 
 /// Returns true if the map stores an entry with the same stamp and value as `incoming`, ignoring deadlines.

@@ -48,7 +48,7 @@ const SNAPSHOTS_ROUND_TRIP: &str = "restored";
 
 // Names of the required situations in the output.
 const REPLICA_LACKS_DELETE: &str = "a replica shows what another one knows to be deleted";
-const TIMESTAMP_TIE: &str = "two replicas hold different writes of one time";
+const DIFFERENT_WRITES_WITH_SAME_TIME: &str = "two replicas hold different writes of one time";
 const EXPIRED_ON_ONE_REPLICA: &str = "a value has expired for one of two replicas";
 const FREED_ON_ONE_REPLICA: &str = "a value is freed by one of two replicas";
 const OUTDATED_SNAPSHOT: &str = "a snapshot lacks what every replica has";
@@ -63,41 +63,43 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
 }
 
 fn invariants() -> Vec<Property<LwwMapModel>> {
-    // A search reports only its first violation, so all conditions pass once the search has failed.
     vec![
         Property::always(NO_STALE_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, no_stale_value_is_visible);
-            model.run_mode.holds_or_already_failed(holds)
+            model.run_mode.check_invariant(holds)
         }),
         Property::always(NEWEST_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, newest_value_is_visible);
-            model.run_mode.holds_or_already_failed(holds)
+            model.run_mode.check_invariant(holds)
         }),
         Property::always(NEWEST_WRITE_WINS, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, stored_entry_is_newest_write);
-            model.run_mode.holds_or_already_failed(holds)
+            model.run_mode.check_invariant(holds)
         }),
         Property::always(SAME_WRITES_GIVE_SAME_MAP, |model: &LwwMapModel, state| {
-            model.run_mode.holds_or_already_failed(same_writes_give_same_map(model.map_impl, state))
+            model.run_mode.check_invariant(same_writes_give_same_map(model.map_impl, state))
         }),
         Property::always(MERGE_LAWS_HOLD, |model: &LwwMapModel, state| {
-            model.run_mode.holds_or_already_failed(merge_laws_hold(model.map_impl, state))
+            model.run_mode.check_invariant(merge_laws_hold(model.map_impl, state))
         }),
         Property::always(SNAPSHOTS_ROUND_TRIP, |model: &LwwMapModel, state| {
-            model.run_mode.holds_or_already_failed(snapshots_round_trip(model.map_impl, state))
+            model.run_mode.check_invariant(snapshots_round_trip(model.map_impl, state))
         }),
     ]
 }
 
 /// Returns the situations that the model checker must reach, so that the invariants do not hold vacuously.
 fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
+    // Each situation below must occur in at least one state. Otherwise, the model would test too little.
     let mut checks = Vec::new();
     let mut must_reach = |name, condition: fn(&LwwMapModel, &State) -> bool| {
         checks.push(Property::sometimes(name, condition));
     };
 
     must_reach(REPLICA_LACKS_DELETE, |_, state| replica_lacks_delete(state));
-    must_reach(TIMESTAMP_TIE, |_, state| has_timestamp_tie(state));
+    must_reach(DIFFERENT_WRITES_WITH_SAME_TIME, |_, state| {
+        stores_different_writes_with_same_time(state)
+    });
     if bounds.expiring_puts > 0 {
         must_reach(EXPIRED_ON_ONE_REPLICA, |_, state| is_expired_on_only_one_replica(state));
         // A replica frees the memory of an expired value later, once the value has expired on all clocks.
@@ -106,6 +108,7 @@ fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
     if bounds.allows_snapshots() {
         must_reach(OUTDATED_SNAPSHOT, |_, state| is_snapshot_outdated(state));
     }
+    // Equal stamps have the same author as well as the same time. Only a faulty node creates them.
     if bounds.has_equal_stamps() {
         must_reach(EQUAL_STAMPS_MERGED, |_, state| has_merged_equal_stamps(state));
     }
@@ -122,7 +125,7 @@ fn for_all_replicas_and_keys(
 
 /// Returns true unless the replica serves a deleted, overwritten or expired value for the key.
 fn no_stale_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
-    let now = replica.map().expiry_clock();
+    let now = replica.now();
     let Some(visible_entry) = replica.map().get(&KEYS[key], now) else { return true };
 
     // The visible entry must be the newest received write, and must not have expired.
@@ -134,8 +137,7 @@ fn no_stale_value_is_visible(state: &State, replica: &Replica, key: usize) -> bo
 /// Returns true if the replica serves a value whenever its newest write to the key is an unexpired put.
 fn newest_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
     let newest = state.history.newest(key, replica.received_writes());
-    let must_be_visible =
-        newest.is_some_and(|write| write.is_visible(replica.map().expiry_clock()));
+    let must_be_visible = newest.is_some_and(|write| write.is_visible(replica.now()));
     !must_be_visible || has_visible_value(replica, key)
 }
 
@@ -164,18 +166,11 @@ fn same_writes_give_same_map(map_impl: MapImplementation, state: &State) -> bool
 
 /// Returns true if merging any two or three maps is commutative, associative and idempotent.
 fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
-    // Save time by skipping this state if its replicas are unsorted. The model checker also visits a state
-    // with the same replicas in sorted order, and checks the laws there.
+    // The same replicas occur in every order, in different states. Checking the sorted order is enough.
     if !state.replicas.is_sorted_by_key(|replica| replica.received_writes()) {
         return true;
     }
-    let merge = |left: &LwwMap, right: &LwwMap| {
-        let mut merged = left.clone();
-        map_impl.merge_map(&mut merged, right);
-        // Advance the result to the later of the two clocks, so that the same values expire in either order.
-        map_impl.advance(&mut merged, right.expiry_clock());
-        merged
-    };
+    let merge = |left: &LwwMap, right: &LwwMap| merged_map(map_impl, left, right);
     let is_equal = |left: &LwwMap, right: &LwwMap| map_impl.is_equal(left, right);
 
     // Check each single map, each pair and each triple once.
@@ -199,6 +194,15 @@ fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
     true
 }
 
+fn merged_map(map_impl: MapImplementation, left: &LwwMap, right: &LwwMap) -> LwwMap {
+    let mut merged = left.clone();
+    map_impl.merge_map(&mut merged, right);
+
+    // Move to the later of the two clocks. The same values then expire in either order of the merge.
+    map_impl.advance(&mut merged, right.expiry_clock());
+    merged
+}
+
 /// Returns the maps of all replicas and of the saved snapshot, if any, each with its received writes.
 fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<(LwwMap, Writes)> {
     let mut maps = Vec::new();
@@ -206,8 +210,8 @@ fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<
         maps.push((replica.map().clone(), replica.received_writes()));
     }
     if let Some(snapshot) = &state.snapshot {
-        // A snapshot has no clock of its own, so restore it at the time of an arbitrary replica.
-        let now = state.replicas[0].map().expiry_clock();
+        // A map needs the current time to expire values. A snapshot has no clock, so use any replica's clock.
+        let now = state.replicas[0].now();
         let restored_map = state.restore(map_impl, snapshot, now);
         maps.push((restored_map, snapshot.received));
     }
@@ -219,7 +223,7 @@ fn snapshots_round_trip(map_impl: MapImplementation, state: &State) -> bool {
     state.replicas.iter().all(|replica| {
         let received = replica.received_writes();
         let snapshot = Snapshot { entries: map_impl.save(replica.map()), received };
-        let restored_map = state.restore(map_impl, &snapshot, replica.map().expiry_clock());
+        let restored_map = state.restore(map_impl, &snapshot, replica.now());
         Replica::new(restored_map, received) == **replica
     })
 }
@@ -235,7 +239,7 @@ fn replica_lacks_delete(state: &State) -> bool {
 }
 
 /// Returns true if two replicas store different writes to a key with the same time.
-fn has_timestamp_tie(state: &State) -> bool {
+fn stores_different_writes_with_same_time(state: &State) -> bool {
     for_any_replica_pair_and_key(state, |left, right, key| {
         let Some(left_entry) = left.map().entry(&KEYS[key]) else { return false };
         let Some(right_entry) = right.map().entry(&KEYS[key]) else { return false };
@@ -279,7 +283,7 @@ fn has_merged_equal_stamps(state: &State) -> bool {
 
 /// Returns true if clients of a replica can read a value of the key.
 fn has_visible_value(replica: &Replica, key: usize) -> bool {
-    replica.map().get(&KEYS[key], replica.map().expiry_clock()).is_some()
+    replica.map().get(&KEYS[key], replica.now()).is_some()
 }
 
 /// Returns true if a condition holds for any pair of replicas and any key. A replica also pairs with itself.

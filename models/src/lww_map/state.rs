@@ -9,7 +9,7 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{LwwMap, WriteIdSet};
 
 use super::bounds::Bounds;
-use super::history::{History, Writes};
+use super::history::{History, KEYS, Writes};
 use super::operations::{MapImplementation, has_value};
 
 /// The state of all replicas of the map.
@@ -57,8 +57,8 @@ struct Fingerprint {
     /// Combined hash of all values without a deadline.
     permanent_values_hash: u128,
     tombstone_count: usize,
-    /// One bit for each entry, which is set if the entry has a value in memory.
-    values_in_memory: u8,
+    /// For each key, true if its value is in memory.
+    has_value_in_memory: [bool; 2],
     now: UnixMillis,
 }
 
@@ -103,6 +103,11 @@ impl Replica {
         &self.map
     }
 
+    /// Returns the time on this replica's clock.
+    pub(super) fn now(&self) -> UnixMillis {
+        self.map.expiry_clock()
+    }
+
     /// Returns the writes that this replica has received since it last lost its data.
     #[must_use]
     pub const fn received_writes(&self) -> Writes {
@@ -112,19 +117,13 @@ impl Replica {
 
 impl Fingerprint {
     fn new(map: &LwwMap) -> Self {
-        // Set one bit for each entry whose value is still in memory. The model has at most two keys, so the
-        // bits fit into a byte.
-        let mut values_in_memory = 0;
-        for entry in map.iter() {
-            values_in_memory = (values_in_memory << 1) | u8::from(has_value(entry));
-        }
-
+        // Collect everything that can distinguish two maps.
         Self {
             encoded_entries: map.dump(),
             root_hash: map.trie().root(),
             permanent_values_hash: map.permanent_values_hash(),
             tombstone_count: map.tombstones_len(),
-            values_in_memory,
+            has_value_in_memory: KEYS.each_ref().map(|key| map.entry(key).is_some_and(has_value)),
             now: map.expiry_clock(),
         }
     }

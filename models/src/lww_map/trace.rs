@@ -3,6 +3,7 @@
 //! The name of a write is a letter for its kind, and its rank in timestamp order. `n0 holds T2 {X1 T2}` means
 //! that replica 0 stores the delete T2, and has received the put X1 and T2.
 
+use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{Entry, LwwMap};
 
 use super::LwwMapModel;
@@ -57,18 +58,20 @@ fn describe_event(history: &History, Event { replica, kind }: Event) -> String {
             format!("n{replica} gets {}", write_name(history, write))
         }
         EventKind::MergeMap { other } => format!("n{replica} merges all that n{other} holds"),
-        // A clock advances twice: past the expiry deadline, which all expiring values share, and then by
-        // the bound on the clock skew.
-        EventKind::AdvanceClock { now } if now == AFTER_DEADLINE => {
-            format!("the deadline passes for n{replica}")
-        }
-        EventKind::AdvanceClock { .. } => {
-            format!("the deadline plus the bound passes for n{replica}")
-        }
+        EventKind::AdvanceClock { now } => describe_clock_advance(replica, now),
         EventKind::TakeSnapshot => format!("a snapshot of n{replica} is taken"),
         EventKind::RestartFromSnapshot => format!("n{replica} restarts from the snapshot"),
         EventKind::RestartEmpty => format!("n{replica} restarts without its state"),
     }
+}
+
+fn describe_clock_advance(replica: usize, now: UnixMillis) -> String {
+    // All expiring values share one deadline. The first step of a clock passes that deadline.
+    if now == AFTER_DEADLINE {
+        return format!("the deadline passes for n{replica}");
+    }
+    // The second step adds the bound on the clock skew.
+    format!("the deadline plus the bound passes for n{replica}")
 }
 
 /// Describes the replicas that an event changed.
