@@ -188,7 +188,7 @@ impl ReplicaState {
         self.has_joined || kind == MessageKind::ExchangeResponse
     }
 
-    /// Returns true if the author's member is known to have a newer incarnation.
+    /// Returns true if the author has since lost its data and restarted, as far as this replica knows.
     pub fn is_outdated(&self, author: Author) -> bool {
         author.incarnation < self.incarnation_of(author.member)
     }
@@ -346,8 +346,7 @@ impl ReplicaState {
     ///
     /// The result is empty until this replica is allowed to garbage-collect tombstones.
     pub fn known_to_all(&self) -> WriteIdSet {
-        // The result is the set of writes whose tombstones could be garbage-collected, so it is
-        // empty until this replica may collect any.
+        // The caller drops the tombstones in the result, so return nothing while that is unsafe.
         if !self.may_drop_tombstones() {
             return WriteIdSet::default();
         }

@@ -156,7 +156,7 @@ impl Disseminator {
         self.pusher.push_new_writes(&mut self.replica, context);
     }
 
-    /// Changes to a newer member list.
+    /// Replaces the replica's list of cluster members with a newer list.
     pub fn set_list(&mut self, list: &MemberList, now: Now) {
         self.replica.set_list(list.clone(), now);
         self.lag_trackers.retain(|member, _| list.members.contains(member));

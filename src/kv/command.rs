@@ -168,7 +168,7 @@ pub struct SessionStamp {
 pub struct Execution {
     /// Log index of the command.
     pub index: u64,
-    /// Time of the execution: the greatest timestamp in the log up to `index`.
+    /// Time at which the command was executed, by the clock of the log, which never goes back.
     pub log_time: UnixMillis,
 }
 

@@ -31,7 +31,7 @@ pub struct KeyEvent {
     pub kind: EventKind,
     /// Changed key.
     pub key: QualifiedKey,
-    /// New record of a put, otherwise None.
+    /// New value and version of the key, or None if the key was deleted or has expired.
     pub record: Option<Arc<Record>>,
 }
 

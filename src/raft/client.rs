@@ -103,8 +103,9 @@ impl ClientSession {
         Ok(())
     }
 
-    /// Returns the stamp to send with the retry of a write: the original stamp, with an up-to-date
-    /// lowest retryable sequence number.
+    /// Returns the session id and sequence number to send with the retry of a write.
+    ///
+    /// The stamp also reports which earlier writes the client will never retry.
     ///
     /// Returns None if the write is finished or abandoned, or if it belongs to an earlier session.
     #[must_use]

@@ -94,8 +94,10 @@ impl Clocks {
         Some(reading.wall.after(age_ms))
     }
 
-    /// Returns the median clock of a majority of voters whose clocks are close to each other, or
-    /// None if the clocks are too far apart or too few of them are known.
+    /// Returns the time on which the clocks of a majority of the voters agree.
+    ///
+    /// Clocks agree if they are close to each other, and their median counts as the time. Returns None
+    /// if no such majority is known.
     pub fn agreed_time(
         &self,
         voters: &Voters,
@@ -190,7 +192,7 @@ mod tests {
 
     #[test]
     fn both_halves_of_a_joint_configuration_must_agree() {
-        // The clocks of two new and two old voters must agree. Node 3 counts for both sets.
+        // While the voters change from 3, 4, 5 to 1, 2, 3, a majority needs two nodes of each set.
         let voters = Voters { current: ids(&[1, 2, 3]), outgoing: ids(&[3, 4, 5]) };
         let same_time_ms = 7;
         let is_majority = |agreeing_nodes: [u64; 3]| {

@@ -275,7 +275,7 @@ impl MemDisk {
         grown == 0 || self.faults.capacity.is_none_or(|max| self.bytes() + grown <= max)
     }
 
-    /// Frees the content of files that are removed both in the current and in the durable folder.
+    /// Frees the content of deleted files, except for files that a power failure could bring back.
     fn free_removed_files(&mut self) {
         let mut named: BTreeSet<FileId> = self.names.values().copied().collect();
         named.extend(self.durable_names.values());

@@ -236,7 +236,7 @@ fn check_permissions(write: &Write, rights: &Rights) -> Result<()> {
     Ok(())
 }
 
-/// Converts the reply for a retried action to the result for the caller.
+/// Converts the cluster's result of a retried write to the result that `resolve` returns.
 fn to_resolved_write(action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
     match (action, reply) {
         (_, CommandResult::Refused(rejection)) => Err(rejection_error(&rejection, action)),

@@ -69,9 +69,9 @@ impl RemoteOperation {
 }
 
 impl Clients {
-    /// Hands these clients over to the caller, which then runs them over the simulated network.
+    /// Marks clients as remote: the caller must send their requests over the simulated network.
     ///
-    /// Returns the watches of these clients, which the caller must run too.
+    /// Returns the key ranges that these clients watch, so that the caller can start those watches.
     pub(crate) fn make_remote(&mut self, clients: &[u8]) -> Vec<RemoteWatch> {
         self.remote_clients = clients.iter().copied().collect();
         let watches = self.watches.iter().filter(|watch| clients.contains(&watch.client));

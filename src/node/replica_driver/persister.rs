@@ -53,7 +53,7 @@ pub(super) struct Persister {
     /// Size of the log that the snapshot in progress will replace. None if no snapshot is in
     /// progress.
     log_bytes_being_compacted: Option<u64>,
-    /// Minimum size of the records before a snapshot replaces them.
+    /// Size in bytes that the log must reach before a snapshot replaces it.
     snapshot_threshold_bytes_min: u64,
 }
 

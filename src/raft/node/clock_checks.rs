@@ -37,8 +37,10 @@ impl Node {
         self.are_clocks_close(member_time, agreed_time)
     }
 
-    /// Returns the median clock of a majority of voters whose clocks are close to each other, or
-    /// None if the clocks are too far apart or too few of them are known.
+    /// Returns the time on which the clocks of a majority of the voters agree.
+    ///
+    /// Clocks agree if they are close to each other, and their median counts as the time. Returns None
+    /// if no such majority is known.
     pub(super) fn agreed_time(&self, now: Now) -> Option<UnixMillis> {
         let limits = ClockLimits {
             max_difference_ms: self.options.clock_bound_ms,

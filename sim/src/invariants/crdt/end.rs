@@ -12,7 +12,7 @@ use crate::invariants::Violation;
 use crate::names::{NodeName, member_names};
 
 impl WriteLog {
-    /// Returns the latest time that occurs in any write, as its timestamp or as its deadline.
+    /// Returns the greatest timestamp or expiry deadline of all writes.
     ///
     /// At the end of a run, the simulator sets all clocks to this time. Otherwise, replicas would
     /// reject writes whose timestamps a wrong clock has set far into the future.

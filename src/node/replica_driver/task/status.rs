@@ -37,7 +37,9 @@ impl ReplicaDriver {
         });
     }
 
-    /// Decides by majority of the members which CRDT namespaces are durable, and saves the result.
+    /// Decides for each CRDT namespace whether its data is stored on disk, and saves the decision.
+    ///
+    /// The setting that most members have configured applies.
     pub(super) fn decide_durability(&mut self) {
         let Some(member_list) = &self.member_list else { return };
         let Some(persister) = &mut self.persister else { return };
