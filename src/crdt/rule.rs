@@ -346,7 +346,7 @@ impl ReplicaState {
     ///
     /// The result is empty until this replica is allowed to garbage-collect tombstones.
     pub fn known_to_all(&self) -> WriteIdSet {
-        // The caller drops the tombstones in the result, so return nothing while that is unsafe.
+        // The result shows which tombstones can be dropped, so it is empty while none can.
         if !self.may_drop_tombstones() {
             return WriteIdSet::default();
         }
