@@ -84,26 +84,33 @@ pub fn order(history: &History) -> Result<Vec<Step>, WitnessError> {
     steps.sort_unstable();
 
     // Each log index has one command, but many reads can follow the same command.
-    for [(first_key, first), (second_key, second)] in steps.array_windows() {
-        if first_key == second_key && first_key.kind == StepKind::Command {
-            return Err(duplicate_index_error(history, first_key.log_index, [*first, *second]));
+    for equal_steps in steps.chunk_by_mut(|(first_key, _), (second_key, _)| first_key == second_key)
+    {
+        let [(key, first), (_, second), ..] = *equal_steps else { continue };
+        match key.kind {
+            StepKind::Command => {
+                return Err(duplicate_index_error(history, key.log_index, [first, second]));
+            }
+            StepKind::Read => equal_steps.sort_by_key(|(_, read)| read_order(history, *read)),
         }
     }
     Ok(steps.into_iter().map(|(_, step)| step).collect())
 }
 
 /// Sorts commands by log index, and each read after the command whose state it observed.
+///
+/// The key omits the times of reads to stay small: a history can have millions of steps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey {
     log_index: u64,
     kind: StepKind,
 }
 
-/// Breaks ties at the same log index: the command comes first, then the reads by time.
+/// Breaks ties at the same log index: the command comes first, then the reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum StepKind {
     Command,
-    Read { log_time: UnixMillis, called_at: u64, call_id: u64 },
+    Read,
 }
 
 impl SortKey {
@@ -112,13 +119,16 @@ impl SortKey {
     }
 
     const fn for_call(call: &Call, log_position: LogPosition) -> Self {
-        if call.request.is_write() {
-            return Self::for_command(log_position);
-        }
-        let LogPosition { index, log_time, .. } = log_position;
-        let kind = StepKind::Read { log_time, called_at: call.called_at, call_id: call.id };
-        Self { log_index: index, kind }
+        let kind = if call.request.is_write() { StepKind::Command } else { StepKind::Read };
+        Self { log_index: log_position.index, kind }
     }
+}
+
+/// Returns the key that orders reads of the same log index: by log time, then by their start.
+fn read_order(history: &History, read: Step) -> (Option<UnixMillis>, u64, u64) {
+    let call = history.call_for(read).expect("each read is a call");
+    let log_time = call.label.map(|log_position| log_position.log_time);
+    (log_time, call.called_at, call.id)
 }
 
 /// Returns the log position at which to replay a call, or None if the call needs no replay.
