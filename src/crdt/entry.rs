@@ -59,7 +59,7 @@ pub struct ValueMetadata {
 pub struct Entry(ThinArc<(), u8>);
 
 impl Entry {
-    /// Creates the entry that a put stores. `sequence_number` counts the writes of the author.
+    /// Creates the entry that a put stores. `sequence_number` numbers the writes of the writing replica.
     #[must_use]
     pub fn put(
         key: &QualifiedKey,
@@ -77,7 +77,7 @@ impl Entry {
         Self::from_bytes(writer.as_slice())
     }
 
-    /// Creates the tombstone that a delete stores. `sequence_number` counts the writes of the author.
+    /// Creates the tombstone that a delete stores. `sequence_number` counts the writing replica's writes.
     #[must_use]
     pub fn delete(key: &QualifiedKey, stamp: Stamp, sequence_number: u64) -> Self {
         let mut writer = Writer::with_capacity(ENTRY_OVERHEAD_BYTES + key.as_bytes().len());
@@ -181,7 +181,7 @@ impl Entry {
         ThinArc::strong_count(&self.0)
     }
 
-    /// Returns a copy of the entry that omits the value if it is large.
+    /// Returns the entry without its value if the entry is large, and otherwise a clone.
     pub(super) fn without_large_value(&self) -> Self {
         let is_large = self.bytes().len() > LARGE_ENTRY_BYTES;
         if is_large { self.with_value_omitted() } else { self.clone() }
@@ -199,7 +199,9 @@ impl Entry {
         Self::from_bytes(self.header())
     }
 
-    /// Returns the entry in the form that is sent to other replicas.
+    /// Returns the entry as it is sent to other replicas.
+    ///
+    /// An expired value is sent as a put without its value, not as a tombstone.
     pub(super) fn to_sendable(&self) -> Self {
         // Do not send an expired value as a tombstone: the receiver expires values by its own clock.
         let is_expired_value = self.is_tombstone() && !self.is_delete();
@@ -376,7 +378,7 @@ pub(super) struct Fields<'a> {
     metadata: ValueMetadata,
     /// Encoded timestamp, sequence number and value metadata.
     header_after_key: &'a [u8],
-    /// A marker byte followed by the value, or only the marker if the value is omitted. Empty for a tombstone.
+    /// Bytes after the header: a marker byte, then the value unless it is omitted. Empty for a tombstone.
     marker_and_value: &'a [u8],
 }
 
@@ -396,7 +398,7 @@ impl Fields<'_> {
     }
 }
 
-/// An entry with its parsed fields and hashes, computed once for all indexes.
+/// An entry with its parsed fields and hashes, so that each index need not compute them again.
 pub(super) struct HashedEntry<'a> {
     pub entry: &'a Entry,
     pub fields: Fields<'a>,

@@ -41,50 +41,54 @@ use crate::limits::CRDT_TRIE_NODES_PER_MESSAGE_MAX;
 pub(super) struct Exchange {
     pub id: ExchangeId,
     pub server: MemberId,
-    /// Writes that the server need not send, because this replica has received or postponed them.
+    /// Writes that the serving replica need not send.
+    ///
+    /// This replica already has them, or has postponed them because their timestamps are in the future.
     excluded_writes: WriteIdSet,
     /// Sequence number of the current request.
     request_number: u64,
-    /// The server's state in its first response, or None until that response arrives.
+    /// State that the serving replica reported in its first response, or None until that response arrives.
     server_at_start: Option<ServerState>,
     /// Last key that the server has sent. The next chunk continues after this key.
     last_received_key: Option<QualifiedKey>,
-    /// Entries that a joining replica has received. It merges them when the exchange is complete.
+    /// Entries received before this replica has joined the cluster. They are merged when all have arrived.
     buffered_entries: Vector<Entry>,
     phase: Phase,
-    /// Local entries that turned out to be deleted on the server. They are removed when the exchange ends.
+    /// Local entries that the serving replica has deleted. They are removed when the copying is complete.
     deleted_on_server: Vector<Entry>,
 }
 
-/// Phase of an exchange. Most exchanges need only the first phase.
+/// Phase of an exchange, in which one replica copies its missing entries from another.
+///
+/// Most exchanges need only the first phase.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     /// The requester copies the entries that it lacks.
     CopyEntries,
     /// Both replicas compare their keys, to find deletes whose tombstones were garbage-collected.
     CompareKeys(TrieComparison),
-    /// The requester copies the writes that the other replica has received since the exchange began.
+    /// The requester copies the writes that the serving replica has received since its first response.
     CopyWritesSinceStart,
 }
 
-/// State that the serving replica reports in each response of an exchange.
+/// State of the replica from which entries are copied, as reported in each of its responses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ServerState {
     report: ReplicaReport,
     dropped_tombstones: DroppedTombstones,
 }
 
-/// Action that the requester takes after a response.
+/// Next action of a replica that copies missing entries, after it has handled a response.
 pub(super) enum NextStep {
     SendNextRequest,
-    /// Start the exchange again from the beginning.
+    /// Start to copy the missing entries again from the beginning.
     Restart,
-    /// Finish the exchange, because no more data is needed.
+    /// Finish copying, because no more entries are needed.
     Complete,
 }
 
 impl Exchange {
-    /// Creates an exchange that requests all writes except `excluded_writes` from `server`.
+    /// Prepares to copy all writes except `excluded_writes` from the member `server`.
     pub fn new(id: ExchangeId, server: MemberId, excluded_writes: WriteIdSet) -> Self {
         Self {
             id,
@@ -99,7 +103,7 @@ impl Exchange {
         }
     }
 
-    /// Returns the request that this exchange must send to the server next.
+    /// Returns the next request to send to the replica from which entries are copied.
     pub fn current_request(&self, state: &ReplicaState) -> ExchangeRequest {
         let query = match &self.phase {
             Phase::CopyEntries => self.next_chunk_query(self.excluded_writes.clone()),
@@ -123,14 +127,14 @@ impl Exchange {
         ExchangeQuery::Entries { known: excluded_writes, after: self.last_received_key.clone() }
     }
 
-    /// Returns true if the response belongs to the current request.
+    /// Returns true if `response` answers the request that this replica is waiting on.
     pub fn expects(&self, response: &ExchangeResponse) -> bool {
         response.exchange == self.id
             && response.step == self.request_number
             && response.server_report().from.member == self.server
     }
 
-    /// Returns true if the requests exclude a write that the server has and this replica still lacks.
+    /// Returns true if this replica has asked the server to skip a write that it needs from that server.
     pub fn excludes_needed_write(
         &self,
         own_writes: &WriteIdSet,
@@ -140,13 +144,13 @@ impl Exchange {
         excluded_but_missing.overlaps(server_writes)
     }
 
-    /// Returns true if the exchange includes a write: the server had received it when the exchange began.
+    /// Returns true if the serving replica already had the write when it sent its first response.
     pub fn includes(&self, write_id: WriteId) -> bool {
         let Some(server) = &self.server_at_start else { return false };
         server.received_writes().contains(write_id)
     }
 
-    /// Applies the server's response to the current request.
+    /// Processes a response with entries or hash trie nodes, and returns what this replica must do next.
     ///
     /// The caller must first check that the response's timestamps are not too far in the future.
     pub fn handle_response(
@@ -185,7 +189,7 @@ impl Exchange {
         next_step
     }
 
-    /// Ends the exchange, and applies its results to the replica's state.
+    /// Finishes copying from another replica: merges the buffered entries, and applies its deletes.
     pub fn complete(self, state: &mut ReplicaState) {
         let server = self.server_at_start();
         // Ignore the entries of a server that is still joining: they may include deleted values.
@@ -260,10 +264,10 @@ impl Exchange {
         self.finish_comparing(latest_server_state)
     }
 
-    /// Chooses the next step after all keys have been compared.
+    /// Chooses the next step after both replicas have compared all their keys.
     ///
-    /// The comparison misses a key that the server had deleted, and has written again during the
-    /// exchange. Only that new write replaces the requester's old value.
+    /// The comparison misses a deleted key that the server has written again in the meantime. The requester
+    /// must then copy that new write, to replace its old value.
     fn finish_comparing(&mut self, latest_server_state: &ServerState) -> NextStep {
         // Copy the writes that the server has received since the exchange began. One of those
         // writes may have recreated a deleted key, whose old value this replica still holds.
@@ -277,7 +281,7 @@ impl Exchange {
         NextStep::Complete
     }
 
-    /// Records the local entries that the server once received, but no longer stores.
+    /// Marks local entries for removal if the serving replica once received them, but now lacks their keys.
     fn record_deleted_entries(&mut self, own_entries: Vec<&Entry>, server_keys: &[QualifiedKey]) {
         for entry in own_entries {
             let was_received_by_server =
@@ -307,7 +311,7 @@ impl ServerState {
 }
 
 impl ExchangeResponse {
-    /// Creates the response to request `request_number` of the requester's exchange.
+    /// Creates the response to a replica's request for missing entries.
     pub(super) fn new(
         requester: Author,
         exchange: ExchangeId,
@@ -331,7 +335,7 @@ impl ExchangeResponse {
     }
 }
 
-/// Splits a response into the server's state and the requested data.
+/// Splits a response into the state of the responding replica and the requested data.
 fn split_response(response: ExchangeResponse) -> (ServerState, ExchangeData) {
     // The public fields keep their older names for compatibility.
     let ExchangeResponse {
@@ -341,7 +345,7 @@ fn split_response(response: ExchangeResponse) -> (ServerState, ExchangeData) {
     (ServerState { report, dropped_tombstones }, reply)
 }
 
-/// Builds the server's response to a request in an exchange.
+/// Builds the response to another replica's request for missing entries or hash trie nodes.
 pub(super) fn respond(
     state: &ReplicaState,
     clock_time: HybridTime,

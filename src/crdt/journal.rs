@@ -23,7 +23,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Creates a journal that starts from a state which counts as saved on disk.
+    /// Creates a journal without unsaved changes. `durable` is the state that counts as already on disk.
     pub fn new(durable: SavedState) -> Self {
         Self { durable, pending: Vector::new() }
     }
@@ -42,9 +42,10 @@ impl Journal {
         self.newest_state().last_record_number + 1
     }
 
-    /// Creates a log record with all changes since the previous record, and tracks it as pending.
+    /// Encodes the changes from the previous log record to the state `current` as a new log record.
     ///
-    /// Returns None if nothing has changed, or if too many records are still being saved.
+    /// Keeps `current` until the record is on disk. Returns None if nothing has changed, or if too many
+    /// records are still being saved.
     pub fn create_record(&mut self, current: SavedState) -> Option<Bytes> {
         // While the disk is busy, let the changes accumulate for a later record.
         if self.pending.len() >= CRDT_PENDING_RECORDS_MAX {
@@ -66,7 +67,7 @@ impl Journal {
         }
     }
 
-    /// Returns the newest pending state, or the durable state if nothing is pending.
+    /// Returns the replica's state as of the newest log record, even if that record is not on disk yet.
     pub fn newest_state(&self) -> &SavedState {
         self.pending.back().unwrap_or(&self.durable)
     }

@@ -64,13 +64,13 @@ pub struct LwwMap {
     by_key: OrdSet<EntryByKey>,
     /// Index of all entries, sorted by write id.
     by_write_id: WriteIndex,
-    /// Live entries that have a deadline, earliest deadline first.
+    /// Entries that will expire but have not expired yet, earliest deadline first.
     live_by_deadline: OrdSet<(UnixMillis, EntryByKey)>,
-    /// Expired entries that wait to become tombstones, earliest deadline first.
+    /// Expired entries, earliest deadline first. Each becomes a tombstone once it has expired on all nodes.
     expired_by_deadline: OrdSet<(UnixMillis, EntryByKey)>,
     /// XOR of the hashes of all values that never expire. Replicas compare it to detect divergence.
     permanent_values_hash: u128,
-    /// Current time for expiring values. It never goes back.
+    /// Time against which the deadlines of values are checked. It never goes back.
     expiry_clock: UnixMillis,
     /// Maximum difference between the clocks of two nodes, in milliseconds.
     clock_bound_ms: u64,
@@ -149,7 +149,7 @@ impl LwwMap {
         self.by_key.insert(EntryByKey(entry.without_large_value()))
     }
 
-    /// Replaces `old` by `new` in the hash trie and in the secondary indexes.
+    /// Replaces `old` by `new` in the hash trie, and in the indexes by write id and by deadline.
     fn update_other_indexes(&mut self, old: Option<&Entry>, new: &Entry) {
         let old = old.map(Entry::hashed);
         let new = new.hashed();
@@ -212,7 +212,7 @@ impl LwwMap {
         }
     }
 
-    /// Returns the full entry for an element of an index, which may omit a large value.
+    /// Returns an entry including its value, given its copy in an index, which may omit a large value.
     fn full_entry<'a>(&'a self, EntryByKey(indexed): &'a EntryByKey) -> &'a Entry {
         if !indexed.is_value_omitted() {
             return indexed;
@@ -266,7 +266,9 @@ impl LwwMap {
         Some(if has_expired { KeyState::Expired } else { KeyState::Live })
     }
 
-    /// Returns up to `count_max` tombstones after `cursor`, in key hash order, wrapping around at the end.
+    /// Returns up to `count_max` tombstones that follow `cursor` in the order of key hashes.
+    ///
+    /// The search wraps around after the greatest hash.
     pub fn tombstones_after(&self, cursor: Option<&Entry>, count_max: usize) -> Vec<Entry> {
         let Some(cursor) = cursor else { return self.trie.tombstones(0..=u64::MAX, count_max) };
 
@@ -310,7 +312,7 @@ impl LwwMap {
         self.permanent_values_hash
     }
 
-    /// Returns the map's current time for expiring values. It never goes back.
+    /// Returns the time against which the map checks the deadlines of values. It never goes back.
     #[must_use]
     pub const fn expiry_clock(&self) -> UnixMillis {
         self.expiry_clock
@@ -348,7 +350,7 @@ impl LwwMap {
         self.iter().for_each(|entry| entry.encode(writer));
     }
 
-    /// Decodes a list of entries from a snapshot or log record, and stores them without merging.
+    /// Decodes a list of entries from a snapshot or log record. Each overwrites the stored entry of its key.
     ///
     /// # Errors
     /// If the bytes are invalid, or the write id of an entry is not in `received_writes`. Do not use the map

@@ -12,12 +12,12 @@ use crate::clock::UnixMillis;
 use crate::hlc::HybridTime;
 use crate::kv::QualifiedKey;
 
-/// A message with its sender and receiver.
+/// A message between two replicas, with its sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
-    /// Member id and incarnation of the sender.
+    /// Sender: its member id, and a number that grows each time it loses data.
     pub from: Author,
-    /// Epoch (version) of the sender's member list. Members in different epochs ignore each other.
+    /// Version of the sender's member list. A receiver with another version ignores the message.
     pub epoch: u64,
     /// Id of the member that receives the message.
     pub to: MemberId,
@@ -27,7 +27,7 @@ pub struct Envelope {
     pub body: Body,
 }
 
-/// Content of a message.
+/// Content of a message between two replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
     /// New writes, which the sender pushes without a request.
@@ -46,14 +46,14 @@ pub enum Body {
 
 /// Report of a replica: which writes it has received, and what it knows about the other members.
 ///
-/// A replica sends this report regularly, and in each response of an exchange.
+/// A replica sends this report for anti-entropy, and with each response to a request for missing entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReplicaReport {
-    /// Member id and incarnation of the sender.
+    /// Sender: its member id, and a number that grows each time it loses data.
     pub from: Author,
-    /// Ids of all writes that the sender's state covers: those it has received, even if overwritten since.
+    /// Ids of all writes that the sender has received, even if they were overwritten since.
     pub coverage: WriteIdSet,
-    /// Newest incarnation of each member, as far as the sender knows.
+    /// Each member's incarnation, as far as the sender knows: a number that grows when the member loses data.
     pub incarnations: OrdMap<MemberId, Incarnation>,
     /// True if the sender has joined the cluster, and serves clients.
     pub has_joined: bool,
@@ -68,7 +68,9 @@ pub struct ReplicaReport {
 /// A replica sends summaries only after it has joined the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Summary {
-    /// Hash over the ids of the sender's received writes and the incarnations of all members.
+    /// Hash of the ids of the sender's received writes.
+    ///
+    /// It also covers each member's incarnation, a number that grows when the member loses data.
     pub hash: u128,
     /// True if the sender's data is whole: it has copied the missing entries from every other member.
     pub is_whole: bool,
@@ -99,52 +101,52 @@ pub struct ExchangeId {
 pub struct ExchangeRequest {
     /// Id of the exchange that this request belongs to.
     pub exchange: ExchangeId,
-    /// Sequence number of the request within its exchange.
+    /// Sequence number of this request among those with the same exchange id.
     pub step: u64,
-    /// Query for the receiver to answer.
+    /// Data that the sender requests: a chunk of entries, or hash trie nodes.
     pub question: ExchangeQuery,
 }
 
-/// Query that a replica sends to another replica during an exchange.
+/// Data that one replica requests from another to catch up: a chunk of entries, or hash trie nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ExchangeQuery {
     /// Asks for the next chunk of entries that the requester lacks, sorted by key.
     Entries {
-        /// Writes that the requester already knows, so that the response can leave them out.
+        /// Ids of the writes that the response should leave out, usually because the requester has them.
         known: WriteIdSet,
         /// Key after which the chunk starts, or None to start at the first key.
         after: Option<QualifiedKey>,
     },
-    /// Asks the receiver to compare these node hashes with its own hash trie, and return the nodes that differ.
+    /// Sends hashes of the requester's hash trie nodes, and asks for the receiver's nodes that differ.
     Nodes(Vec<(TriePath, u128)>),
 }
 
 /// Response to a request for missing entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ExchangeResponse {
-    /// Member id and incarnation of the replica that sent the request.
+    /// Replica that sent the request: its member id, and a number that grows each time it loses data.
     pub asked_by: Author,
     /// Id of the exchange, copied from the request.
     pub exchange: ExchangeId,
     /// Sequence number of the request that this response answers.
     pub step: u64,
-    /// Report on the responder's state when it sent this response.
+    /// Report of the responding replica: the writes that it has received, and what it knows of the members.
     pub image: ReplicaReport,
     /// Time on the responder's hybrid logical clock. None of its writes has a later timestamp.
     pub time: HybridTime,
-    /// Highest sequence number among each author's garbage-collected tombstones.
+    /// For each writing replica, the highest sequence number of its garbage-collected tombstones.
     ///
     /// A requester that lacks any write up to this number may have missed a delete.
     pub collected: OrdMap<Author, u64>,
     /// Total number of tombstones that the responder has dropped (garbage-collected).
     ///
-    /// An increase during an exchange warns the requester that it may have missed a delete.
+    /// If the number grows between two responses, the requester may have missed a delete.
     pub dropped: u64,
     /// The requested entries or hash trie nodes.
     pub reply: ExchangeData,
 }
 
-/// Data in the response to a request.
+/// Data that one replica returns to another that is catching up: a chunk of entries, or hash trie nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ExchangeData {
     /// Response to [`ExchangeQuery::Entries`].
@@ -173,7 +175,9 @@ impl ReplicaReport {
 }
 
 impl Summary {
-    /// Rebuilds the sender's full report, given the report of a replica with the same writes.
+    /// Rebuilds the sender's full report from this summary and the receiver's own report.
+    ///
+    /// Both replicas must have received the same writes.
     pub(super) fn expand_to_report(
         self,
         sender: Author,

@@ -61,15 +61,15 @@ pub(super) struct ReplicaState {
     pub map: LwwMap,
     /// Ids of all writes that this replica has received, even if they were overwritten since.
     pub received_writes: WriteIdSet,
-    /// Newest known incarnation of each member.
+    /// Newest known incarnation of each member: a number that grows each time the member loses data.
     pub incarnations: OrdMap<MemberId, Incarnation>,
     /// True once this replica has copied the cluster's data, and may serve clients.
     pub has_joined: bool,
-    /// Members with which this replica has completed an exchange in its current incarnation.
+    /// Members from which this replica has copied all missing entries since it last lost data.
     pub exchanged_with: OrdSet<MemberId>,
-    /// Members that have reported that they have not joined. Empty once this replica has joined.
+    /// Members that have reported that they are still joining the cluster. Empty once this replica joins.
     pub unjoined_members: UnjoinedMembers,
-    /// Writes that each other member has confirmed in its reports.
+    /// For each other member, the writes that it has reported as received.
     pub reported_writes: OrdMap<MemberId, WriteIdSet>,
     pub dropped_tombstones: DroppedTombstones,
 }
@@ -77,7 +77,7 @@ pub(super) struct ReplicaState {
 /// Summary of the tombstones that were garbage-collected, and can no longer be sent to other replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DroppedTombstones {
-    /// Highest sequence number among each author's dropped tombstones.
+    /// For each writing replica, the highest sequence number of its garbage-collected tombstones.
     ///
     /// This includes tombstones that other replicas have dropped, as far as this replica knows.
     pub highest_counters: OrdMap<Author, u64>,
@@ -99,14 +99,14 @@ pub(super) enum MessageKind {
 /// Writes that another member is known to have received.
 struct MemberReport<'a> {
     member: MemberId,
-    /// None if the member has not sent a usable report.
+    /// Ids of the writes that the member has received, or None if it has not sent a usable report.
     writes: Option<&'a WriteIdSet>,
 }
 
 impl ReplicaState {
     /// Creates the state of a member that starts for the first time, or after losing data.
     ///
-    /// `previous` is the saved state of the member's previous incarnation, if that is still on disk.
+    /// `previous` is the state from before the data loss, if that is still on disk.
     pub fn new_incarnation(
         author: Author,
         member_list: Arc<MemberList>,
@@ -147,12 +147,12 @@ impl ReplicaState {
         }
     }
 
-    /// Returns the identity under which this replica writes: its member id and incarnation.
+    /// Returns the identity under which this replica writes. It changes each time the member loses data.
     pub fn author(&self) -> Author {
         Author { member: self.own_id, incarnation: self.incarnation_of(self.own_id) }
     }
 
-    /// Switches to a new member list, and discards the reports received under the old list.
+    /// Switches to a new member list, and forgets what the other members have reported under the old list.
     pub fn set_member_list(&mut self, list: Arc<MemberList>) {
         // Members report which writes they have, and whether they have joined. These reports are
         // valid only for one member list, so discard both kinds.
@@ -188,12 +188,14 @@ impl ReplicaState {
         self.has_joined || kind == MessageKind::ExchangeResponse
     }
 
-    /// Returns true if the author has since lost its data and restarted, as far as this replica knows.
+    /// Returns true if the replica `author` is known to have since lost data and restarted.
     pub fn is_outdated(&self, author: Author) -> bool {
         author.incarnation < self.incarnation_of(author.member)
     }
 
-    /// Records a member's incarnation, if it is newer than the known incarnation.
+    /// Records a member's incarnation, a number that grows each time the member loses data.
+    ///
+    /// Ignores a number that is not greater than the known one.
     pub fn record_incarnation(&mut self, Author { member, incarnation }: Author) {
         let is_listed = self.member_list.members.contains(&member);
         if is_listed && incarnation > self.incarnation_of(member) {
@@ -203,7 +205,7 @@ impl ReplicaState {
         }
     }
 
-    /// Records the incarnations of all other members from a replica's report.
+    /// Learns from a replica's report which other members have lost data and restarted.
     pub fn record_incarnations(&mut self, report: &ReplicaReport) {
         self.record_incarnation(report.from);
         if report.incarnations == self.incarnations {
@@ -243,7 +245,7 @@ impl ReplicaState {
         !stored.is_duplicate_of(resent)
     }
 
-    /// Updates the state after this replica has copied all missing entries from a server.
+    /// Updates this replica's state after it has copied all missing entries from another replica, the server.
     ///
     /// `server_report` and `server_dropped_tombstones` come from the server's first response.
     /// `deleted_on_server` lists the local entries that the server once received, but no longer stores.
@@ -279,9 +281,9 @@ impl ReplicaState {
         self.record_reported_writes(server_report);
     }
 
-    /// Returns true if this replica must ignore the entries of the report's sender.
+    /// Returns true if this replica must ignore another replica's entries, because that one is still joining.
     ///
-    /// A sender that has not joined yet may still store values that the cluster has deleted.
+    /// A joining replica may still store values that the cluster has deleted.
     pub fn must_ignore_entries_from(&self, report: &ReplicaReport) -> bool {
         self.has_joined && !report.has_joined
     }
@@ -359,7 +361,7 @@ impl ReplicaState {
         known_to_all
     }
 
-    /// Returns, for each other member, the writes that the member is known to have received.
+    /// Returns which writes each of the other members is known to have received.
     fn member_reports(&self) -> Vec<MemberReport<'_>> {
         let mut reports = Vec::new();
         for member in self.other_members() {
@@ -372,7 +374,7 @@ impl ReplicaState {
         reports
     }
 
-    /// Returns the members that prevent this replica from garbage-collecting its tombstones.
+    /// Returns the members that block the removal of tombstones, because they may not have received them.
     ///
     /// Only the first [`STATUS_TOMBSTONES_MAX`] tombstones are examined, so the result may be incomplete.
     pub fn members_blocking_tombstone_removal(&self) -> Vec<MemberId> {
@@ -404,7 +406,9 @@ impl ReplicaState {
         }
     }
 
-    /// Returns a hash over the ids of all received writes and the incarnations of all members.
+    /// Returns a hash of the ids of all received writes, which replicas compare to detect missing writes.
+    ///
+    /// It also covers each member's incarnation, a number that grows when the member loses data.
     pub fn summary_hash(&self) -> u128 {
         let mut writer = Writer::new();
         self.received_writes.encode(&mut writer);
@@ -428,7 +432,7 @@ impl ReplicaState {
         self.member_list.members.iter().copied().filter(|member| *member != self.own_id)
     }
 
-    /// Returns the newest known incarnation of a member, or 0 for an unknown member.
+    /// Returns a member's incarnation, a number that grows each time it loses data, or 0 if it is unknown.
     pub fn incarnation_of(&self, member: MemberId) -> Incarnation {
         self.incarnations.get(&member).copied().unwrap_or_default()
     }
@@ -440,7 +444,7 @@ impl DroppedTombstones {
         *highest = (*highest).max(tombstone.counter);
     }
 
-    /// Returns true if any of the given writes could be a dropped tombstone.
+    /// Returns true if any of the given writes may have left a tombstone that was garbage-collected.
     pub fn may_include_any(&self, writes: &WriteIdSet) -> bool {
         // Only each author's highest dropped counter is known, so any write up to it may be dropped.
         writes.ranges().any(|(author, (first_counter, _))| {

@@ -158,7 +158,7 @@ impl SavedState {
         self.last_record_number
     }
 
-    /// Returns the member id and incarnation of the replica that saved this state.
+    /// Returns the identity under which the saved replica was writing.
     #[must_use]
     pub fn author(&self) -> Author {
         self.state.author()
@@ -200,7 +200,7 @@ impl SavedState {
         Some(writer.finish())
     }
 
-    /// Returns true if two states are equal, ignoring their entries, clocks and unsaved fields.
+    /// Returns true if two states have the same persistent fields, apart from their entries and clocks.
     fn equals_apart_from_entries(&self, other: &Self) -> bool {
         self.write_counter == other.write_counter
             && self.state.received_writes == other.state.received_writes
@@ -292,7 +292,7 @@ pub(super) fn encode_incarnations(
     }
 }
 
-/// Decodes the incarnation of each member. Fails unless the list is sorted by member id.
+/// Decodes a map from member ids to incarnation numbers. Fails unless the ids are sorted.
 pub(super) fn decode_incarnations(
     reader: &mut Reader,
 ) -> Result<OrdMap<MemberId, Incarnation>, DecodeError> {
@@ -314,7 +314,7 @@ pub(super) fn encode_counters_by_author(writer: &mut Writer, counters: &OrdMap<A
     }
 }
 
-/// Decodes a map from authors to sequence numbers. Fails unless the list is sorted by author.
+/// Decodes a map from writing replicas to sequence numbers. Fails unless the replicas are sorted.
 pub(super) fn decode_counters_by_author(
     reader: &mut Reader,
 ) -> Result<OrdMap<Author, u64>, DecodeError> {

@@ -24,7 +24,7 @@ pub struct MemberId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
-/// Author of a write: the member that made it, and that member's incarnation at the time.
+/// Identity of a replica that makes writes. A member gets a new identity each time it loses data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Author {
     /// Id of the member.
@@ -36,18 +36,18 @@ pub struct Author {
 /// Timestamp of a write, with the author as a tie-breaker. The write with the greatest stamp wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Time on the author's hybrid logical clock.
+    /// Time of the write on the hybrid logical clock of the replica that made it.
     pub time: HybridTime,
-    /// Author of the write. It decides which of two writes with the same time is greater.
+    /// Replica that made the write. It breaks the tie between two writes with the same time.
     pub author: Author,
 }
 
-/// Identifier of a write: its author, and the author's sequence number for the write.
+/// Unique id of a write: the replica that made it, and that replica's sequence number for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId {
-    /// Author of the write.
+    /// Replica that made the write.
     pub author: Author,
-    /// Sequence number of the write. Each author counts its own writes from 1.
+    /// Sequence number of the write. Each replica counts its own writes from 1.
     pub counter: u64,
 }
 

@@ -25,7 +25,7 @@ use crate::kv::QualifiedKey;
 /// Number of children of a hash trie branch that is sent to another replica: one for each hex digit.
 pub const FANOUT: usize = 16;
 
-/// Number of keys up to which a trie node is sent to another replica as a leaf, instead of as a branch.
+/// Maximum number of keys in a trie node that is sent as a leaf. A larger node is sent as a branch.
 const LEAF_KEYS_MAX: u32 = 8;
 
 const KEY_HASH_BITS: u8 = 64;
@@ -55,7 +55,7 @@ pub struct TriePath {
     prefix: u64,
 }
 
-/// Node of the hash trie, sent to a replica whose own node has a different hash.
+/// Node of the hash trie, in the form that replicas send to each other to find differing keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TrieNode {
     /// Hashes of the children, or 0 for an empty child.
@@ -162,7 +162,7 @@ impl Trie {
         }
     }
 
-    /// Descends from the root along `path`, until the path ends or reaches a leaf.
+    /// Returns the smallest in-memory node that contains all entries whose key hashes start with `path`.
     fn enclosing_node(&self, path: TriePath) -> EnclosingNode<'_> {
         // The path is a hash prefix in hexadecimal digits. Each level of the trie consumes some bits.
         let prefix_bits = path.depth * BITS_PER_DIGIT;

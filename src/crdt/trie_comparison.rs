@@ -32,7 +32,7 @@ impl TrieComparison {
         next_paths.map(|path| (*path, trie.hash(*path))).collect()
     }
 
-    /// Handles the other replica's response, and returns the keys of its leaves that differ.
+    /// Handles the other replica's differing trie nodes, and returns the keys of the leaves among them.
     ///
     /// The response lists only the requested nodes that differ. `count_max` must have the same value as in
     /// the preceding call of [`TrieComparison::next_nodes`].
@@ -74,7 +74,7 @@ impl TrieComparison {
         self.pending_paths.drain(remaining..).collect()
     }
 
-    /// Returns true if the comparison is complete.
+    /// Returns true if no trie nodes are left to compare.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.pending_paths.is_empty()

@@ -34,7 +34,7 @@ pub(super) struct Node {
     pub content: Content,
 }
 
-/// Entries of a trie node, or its children.
+/// Content of a trie node: a leaf has entries, and a branch has child nodes.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     /// Leaf with an unsorted list of entries.
@@ -46,7 +46,7 @@ pub(super) enum Content {
 /// Combined hash and counts of all entries in a subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SubtreeStats {
-    /// XOR of the hashes of all entries. A `u128` would take more memory because of its alignment.
+    /// XOR of the hashes of all entries, as two halves. A `u128` would need more memory for its alignment.
     hash_halves: [u64; 2],
     /// Number of entries, including tombstones.
     pub entry_count: u32,
@@ -195,7 +195,7 @@ impl Node {
         changes.added.extend(new.entries().into_iter().filter(|entry| !old.contains(entry, depth)));
     }
 
-    /// Returns true if this node's subtree contains the entry, compared by pointer.
+    /// Returns true if this node's subtree contains `entry` or a clone of it. An equal copy does not count.
     fn contains(&self, entry: &Entry, depth: u8) -> bool {
         match &self.content {
             Content::Bucket(entries) => entries.iter().any(|stored| stored.ptr_eq(entry)),

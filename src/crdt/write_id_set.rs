@@ -21,14 +21,14 @@ use imbl::ordmap::DiffItem;
 use super::stamp::{Author, WriteId};
 use crate::codec::{DecodeError, Reader, Writer};
 
-/// Sequence number of an author's first write.
+/// Sequence number of a replica's first write.
 const FIRST_COUNTER: u64 = 1;
 
 // Minimum encoded sizes in bytes. The decoder rejects a list that cannot fit into the remaining input.
 const AUTHOR_WITH_RANGE_BYTES_MIN: usize = 12;
 const RANGE_BYTES_MIN: usize = 2;
 
-/// Compact set of write ids, stored as ranges of sequence numbers for each author.
+/// Compact set of write ids, stored as ranges of sequence numbers for each writing replica.
 ///
 /// It resembles a version vector, but can also represent gaps. Cloning is O(1).
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -119,7 +119,9 @@ impl WriteIdSet {
         self.difference(other) != *self
     }
 
-    /// Returns each author in this set whose counters differ in `other`, with the counters from both sets.
+    /// Returns the writing replicas in this set for which `other` has different sequence numbers.
+    ///
+    /// Each comes with its sequence numbers in this set and in `other`.
     fn differing_authors<'a>(
         &'a self,
         other: &'a Self,
@@ -136,7 +138,7 @@ impl WriteIdSet {
         })
     }
 
-    /// Returns the gapless prefix of each author's writes: sequence numbers 1, 2, 3, up to the first gap.
+    /// Returns the subset without gaps: each replica's writes 1, 2, 3 and so on, up to its first missing one.
     #[must_use]
     pub fn prefix(&self) -> Self {
         let mut by_author = OrdMap::new();
@@ -162,7 +164,7 @@ impl WriteIdSet {
         self.by_author.is_empty()
     }
 
-    /// Returns an author's highest sequence number in the set, or 0 if the author is not in the set.
+    /// Returns the highest sequence number among the writes of `author` in the set, or 0 if there are none.
     #[must_use]
     pub fn last(&self, author: Author) -> u64 {
         let Some(counters) = self.by_author.get(&author) else { return 0 };
@@ -176,7 +178,7 @@ impl WriteIdSet {
         })
     }
 
-    /// Appends the set to `writer`, as delta-encoded ranges for each author.
+    /// Appends the set to `writer`, as delta-encoded ranges of sequence numbers for each writing replica.
     pub fn encode(&self, writer: &mut Writer) {
         writer.count(self.by_author.len());
         for (author, counters) in &self.by_author {
@@ -231,7 +233,7 @@ impl CounterSet {
         self.ranges.splice(start..end, [merged]);
     }
 
-    /// Returns the counters that are in this set, but not in `excluded`.
+    /// Returns the sequence numbers that are in this set, but not in `excluded`.
     fn difference(&self, excluded: &Self) -> Self {
         let mut remaining = Vec::new();
         for range in &self.ranges {

@@ -13,7 +13,7 @@ use super::stamp::{Author, WriteId};
 /// Maximum number of entries in a block.
 const BLOCK_ENTRIES_MAX: usize = 32;
 
-/// Number of entries below which a block is merged into the previous one.
+/// Number of entries below which a block of the index is merged into the previous block, if that has room.
 const BLOCK_ENTRIES_MIN: usize = 8;
 
 /// Index of a map's entries, sorted by write id. Cloning is O(1).
@@ -70,7 +70,7 @@ impl WriteIndex {
         self.len += 1;
     }
 
-    /// Removes and returns the block that follows `id`, if it has the same author and is not full.
+    /// Removes and returns the block after `id`, if it is not full and contains writes of the same replica.
     fn take_next_block_with_room(&mut self, id: WriteId) -> Option<Arc<Vec<Entry>>> {
         let (&next_start, next_block) = self.blocks.get_next(&id)?;
         if next_start.author != id.author || next_block.len() >= BLOCK_ENTRIES_MAX {
@@ -94,7 +94,7 @@ impl WriteIndex {
         }
     }
 
-    /// Returns an author's entries with sequence numbers from `first` to `last`, inclusive.
+    /// Returns the entries that `author` wrote with sequence numbers from `first` to `last`, inclusive.
     pub fn range(&self, author: Author, (first, last): (u64, u64)) -> impl Iterator<Item = &Entry> {
         let first_id = WriteId { author, counter: first };
         let last_id = WriteId { author, counter: last };
@@ -109,7 +109,7 @@ impl WriteIndex {
         self.len
     }
 
-    /// Returns the block that is responsible for a write id, together with the block's start.
+    /// Returns the block in which a write id belongs, together with the id at which that block starts.
     fn block_for(&mut self, id: WriteId) -> Option<(WriteId, &mut Vec<Entry>)> {
         let (start, block) = self.blocks.get_prev_mut(&id)?;
         // Each block contains the entries of only one author.

@@ -5,7 +5,7 @@ use super::random::Random;
 use crate::clock::Now;
 use crate::crdt::{Envelope, MemberId};
 
-/// Inputs of one call to a replica's gossip logic, and the messages that the call sends.
+/// Context for one call to a replica's gossip logic: the time, the live members, and the messages to send.
 pub(super) struct CallContext<'a> {
     pub now: Now,
     /// Other members that the failure detector does not report as down, sorted by id.

@@ -45,7 +45,7 @@ pub(super) struct Disseminator {
     pusher: Pusher,
     fetcher: Fetcher,
     lag_trackers: BTreeMap<MemberId, LagTracker>,
-    /// Current position in the round-robin order in which members receive summaries.
+    /// Member that last received a hash of this replica's writes. The members take turns in the order of ids.
     last_summary_receiver: MemberId,
     gossip_round_due_ms: u64,
     summary_due_ms: u64,

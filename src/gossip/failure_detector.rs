@@ -35,7 +35,7 @@ const FORGET_AFTER: Duration = Duration::from_hours(24);
 /// Interval in milliseconds at which this node contacts one seed address to discover other nodes.
 const SEED_CONTACT_INTERVAL_MS: u64 = 10_000;
 
-/// Interval in milliseconds at which an isolated node contacts all seed addresses.
+/// Interval in milliseconds at which this node contacts all seed addresses while it knows no running node.
 const ISOLATED_SEED_CONTACT_INTERVAL_MS: u64 = 500;
 
 /// Last known state of another node: its description, and whether it is running.
@@ -168,8 +168,9 @@ impl FailureDetector {
         self.malformed
     }
 
-    /// Asks one random seed address for its list of nodes. An isolated node asks all seed
-    /// addresses.
+    /// Asks one random seed address for its list of nodes.
+    ///
+    /// If this node knows no running node, it asks all seed addresses.
     fn contact_seeds(&mut self) {
         // An isolated node contacts all seeds, and more often.
         let is_isolated = !self.peers().any(|node| node.is_up);

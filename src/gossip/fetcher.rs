@@ -26,11 +26,11 @@ pub(super) struct Fetcher {
     scheduled: Option<ScheduledFetch>,
     /// Members that timed out, each with the time until which it is avoided.
     avoided_until_ms: BTreeMap<MemberId, u64>,
-    /// True if the replica has not started any fetch yet.
+    /// True until the replica has started to fetch missing writes for the first time.
     needs_initial_fetch: bool,
 }
 
-/// A planned fetch from a member that is ahead of this replica.
+/// Plan to fetch missing writes from a member that is ahead of this replica.
 #[derive(Debug)]
 struct ScheduledFetch {
     source: MemberId,
@@ -69,7 +69,7 @@ impl Fetcher {
         }
     }
 
-    /// Removes and returns the pending fetch if the replica has received all of its data.
+    /// Removes and returns the running fetch of missing writes, if the replica expects no more data for it.
     pub fn take_completed(&mut self, replica: &Replica) -> Option<PendingFetch> {
         if is_awaiting_data(replica) { None } else { self.pending.take() }
     }

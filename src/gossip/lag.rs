@@ -26,15 +26,17 @@ pub struct Lag {
 /// Measures the replication lag between the local replica and one peer.
 #[derive(Debug)]
 pub(super) struct LagTracker {
-    /// The tracked peer, identified by member id and incarnation.
+    /// Replica whose lag is measured. It gets a new identity each time it loses data.
     pub peer: Author,
     /// Ids of the writes that the peer has received, according to its reports.
     peer_writes: WriteIdSet,
     last_report_ms: u64,
-    /// Ids of all writes that existed on either side at the time `goal_set_ms`.
+    /// Ids of the writes that both replicas must receive to count as in sync at the time `goal_set_ms`.
+    ///
+    /// They are all writes that either replica had at that time.
     goal_writes: WriteIdSet,
     goal_set_ms: u64,
-    /// Time up to which both sides have received all of each other's writes.
+    /// Latest time for which the local replica and the peer have all of each other's writes.
     last_in_sync_ms: u64,
 }
 
@@ -72,7 +74,7 @@ impl LagTracker {
         self.update_in_sync_time(own_writes, now_ms);
     }
 
-    /// Advances the time up to which the local replica and the peer have each other's writes.
+    /// Updates the time at which the local replica and the peer were last in sync.
     pub fn update_in_sync_time(&mut self, own_writes: &WriteIdSet, now_ms: u64) {
         // While clients keep writing, the two sides are never equal. So also check whether both have
         // reached the goal: all writes that existed when the goal was set.

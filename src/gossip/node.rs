@@ -98,7 +98,7 @@ impl Node {
         }
     }
 
-    /// Writes a value.
+    /// Writes a value to the durable or the volatile replica, and starts to spread the write.
     ///
     /// # Errors
     /// If the replica rejects the write.
@@ -194,7 +194,7 @@ impl Node {
         });
     }
 
-    /// Returns the timestamp up to which the node wants to reserve timestamps for future writes.
+    /// Returns a new upper limit for the timestamps of this node's writes, to be reserved on disk.
     ///
     /// The caller saves this limit on disk, then passes it to [`Node::reserve`]. Returns None if
     /// the current limit is sufficient, or if the local clock is wrong.
@@ -213,8 +213,7 @@ impl Node {
         highest_limit
     }
 
-    /// Returns true if the node knows another member's clock to compare with, or is the only
-    /// member.
+    /// Returns true if this node can compare its clock with another member's, or is the only member.
     #[must_use]
     pub fn can_check_clock(&self, now: Now) -> bool {
         self.disseminators.values().any(|disseminator| disseminator.replica.can_check_clock(now))

@@ -43,14 +43,14 @@ const PACKET_FULL: DecodeError = DecodeError { what: "room for another part", of
 
 /// Identity, address and metadata of a node, as the node announces them through gossip.
 ///
-/// Of two versions for the same node, the one with the greater `(start, renewal)` is newer.
+/// Of two announcements of the same node, the one with the greater `(start, renewal)` is newer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer {
     /// Unique node id. Never 0.
     pub id: MemberId,
     /// Restart counter of the node: a number that grows each time the node starts.
     pub start: u64,
-    /// Number of times that the node has renewed its identity after being wrongly declared down.
+    /// Number of times that the node has announced itself anew, because others had wrongly declared it down.
     ///
     /// A restart resets it to 0.
     pub renewal: u64,

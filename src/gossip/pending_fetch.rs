@@ -24,12 +24,12 @@ pub(super) struct PendingFetch {
     pub source: MemberId,
     /// Ids of the writes that this replica already had when it started to fetch.
     pub write_ids_at_start: WriteIdSet,
-    /// Time at which the current request was last sent.
+    /// Time at which the current request for missing writes was last sent.
     sent_ms: u64,
-    /// Number of times that the current request was repeated.
+    /// Number of times that the current request for missing writes was repeated.
     retries: u32,
     timeout_ms: u64,
-    /// True if the source member has responded at least once.
+    /// True if the member from which the writes are fetched has responded at least once.
     has_responded: bool,
 }
 

@@ -23,10 +23,11 @@ pub(super) struct Pusher {
     recent_writes: RecentWrites,
     /// Writes requested in the current gossip round, so that none is requested twice.
     requested_writes: WriteIdSet,
-    /// Shuffled members that have not had their turn as a receiver yet.
+    /// Members that are next to receive gossip, in random order. Refilled when all have had a turn.
     next_receivers: Vec<MemberId>,
-    /// True if the next batch must include a list of all write ids, for example to announce a
-    /// large value.
+    /// True if a digest (the ids of all received writes) must be sent with the next batch of writes.
+    ///
+    /// Members learn from the digest about writes that are not pushed, such as large values.
     must_send_digest: bool,
     /// Earliest time at which the next batch of writes may be sent.
     next_push_ms: u64,

@@ -10,8 +10,9 @@ use super::FANOUT;
 use crate::crdt::{PushedWrite, WriteId, WriteIdSet};
 use crate::limits::{CRDT_CHUNK_BYTES, GOSSIP_CACHE_BYTES_MAX};
 
-/// Number of gossip rounds that a write stays cached after its last announcement, for late
-/// requests.
+/// Number of gossip rounds for which a write stays cached after its id was last announced.
+///
+/// Members whose requests arrive late can then still get the write.
 const ROUNDS_FOR_LATE_REQUESTS: u32 = 5;
 
 /// Cache of recently sent writes, oldest first. Its total size is limited.
@@ -45,7 +46,7 @@ impl RecentWrites {
         }
     }
 
-    /// Returns the cached writes that have one of the requested ids, or replace a write that has.
+    /// Returns the cached writes with the requested ids, and those that have overwritten a requested write.
     pub fn find(&self, requested: &WriteIdSet) -> Vec<PushedWrite> {
         let is_requested =
             |write: &&PushedWrite| own_and_superseded_ids(write).any(|id| requested.contains(id));
@@ -90,8 +91,7 @@ pub(super) fn announcement_rounds(other_members: usize) -> u32 {
     total_rounds - 1
 }
 
-/// Returns how many members each member must inform of a write, so that it reaches the whole
-/// cluster.
+/// Returns to how many members each member must gossip a write, so that it very likely reaches all.
 fn receivers_needed(cluster_size: usize) -> u32 {
     // If each of n members informs ln(n) + k others, some member is missed with probability e^-k.
     // With k = 7, that is 0.1%.

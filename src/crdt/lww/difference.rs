@@ -38,7 +38,9 @@ impl LwwMap {
         Box::new(matching.take(limit).map(|indexed| self.full_entry(indexed).clone()))
     }
 
-    /// Looks up writes by id, and returns the `limit` entries with the smallest keys after `after_key`.
+    /// Finds the entries of the given writes through the index by write id, and sorts them by key.
+    ///
+    /// Returns only the first `limit` entries after `after_key`.
     fn look_up_writes(
         &self,
         write_ids: &WriteIdSet,

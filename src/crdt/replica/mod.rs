@@ -41,7 +41,7 @@ pub struct Replica {
     restart_counter: u64,
     /// Newest state. A durable replica may not have saved all of it yet.
     state: ReplicaState,
-    /// Sequence number of this replica's latest write. It restarts with each incarnation.
+    /// Sequence number of this replica's latest write. It starts again at 0 when the member loses data.
     write_counter: u64,
     /// Clock that timestamps this replica's writes.
     clock: HybridClock,
@@ -51,35 +51,35 @@ pub struct Replica {
     journal: Option<Journal>,
     /// Ids of the new writes that wait to be pushed to other members, by key.
     push_queue: OrdMap<QualifiedKey, Vec<WriteId>>,
-    /// Exchange that is currently copying missing entries from another replica.
+    /// Progress of copying missing entries from another replica, or None if no copy is running.
     exchange: Option<Exchange>,
     exchanges_started: u64,
     postponed_writes: PostponedWrites,
     /// Tombstone after which the next garbage collection continues.
     tombstone_cursor: Option<Entry>,
-    /// Newer incarnation of this member, if another process has started with the same member id.
+    /// Set if a newer process runs with the same member id. Contains that process's incarnation number.
     superseded_by: Option<Incarnation>,
     /// Number of times that this replica rejected a timestamp as too far in the future.
     future_timestamp_count: u64,
-    /// Number of times that another replica's values differed despite equal writes, which indicates a bug.
+    /// Number of times that another replica had the same writes but different values, which indicates a bug.
     divergence_count: u64,
 }
 
 /// Writes that a replica has rejected for now, because their timestamps are too far in the future.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct PostponedWrites {
-    /// Time at which the replica may request each write again.
+    /// For each rejected write, the time at which the replica may request it again.
     retry_times: OrdMap<WriteId, UnixMillis>,
 }
 
 impl Replica {
     /// Starts a replica that has no data, or may have lost some of it.
     ///
-    /// The replica serves clients only after it has copied the data of another member. It begins a new
-    /// incarnation, so that other members discard its earlier reports.
+    /// The replica serves clients only after it has copied the data of another member. It gets a new
+    /// incarnation number, so that other members forget which writes it had before.
     ///
     /// `saved` is the state on disk, if there is any, and reduces the data to copy. The replica uses it only
-    /// if it belongs to `last_incarnation`, the incarnation directly before the new one.
+    /// if it was saved under `last_incarnation`, the member's previous incarnation number.
     ///
     /// # Panics
     /// If `saved` belongs to another member.
@@ -150,7 +150,7 @@ impl Replica {
     /// A call with the current list has no effect.
     ///
     /// # Panics
-    /// If the list has changed, but its epoch has not increased.
+    /// If the list has changed, but its version (`epoch`) has not increased.
     pub fn set_list(&mut self, list: MemberList, now: Now) {
         let old_list = Arc::clone(&self.state.member_list);
         if *old_list == list {
@@ -297,7 +297,7 @@ impl Replica {
     /// Checks that the replica accepts reads.
     ///
     /// # Errors
-    /// If the replica was removed or superseded, or has not joined the cluster yet.
+    /// If the replica was removed, was replaced by a newer process, or has not joined the cluster yet.
     pub fn check_readable(&self) -> Result<(), ReplicaRejection> {
         self.check_writable()?;
         // Reads use the committed state, which may contain deleted values until the join is on disk.
@@ -355,13 +355,13 @@ impl Replica {
         self.state.known_to_all()
     }
 
-    /// Returns the identity under which this replica writes: its member id and incarnation.
+    /// Returns the identity under which this replica writes. It changes each time the member loses data.
     #[must_use]
     pub fn author(&self) -> Author {
         self.state.author()
     }
 
-    /// Returns true if the author's member is known to have restarted with a newer incarnation.
+    /// Returns true if the replica `author` is known to have since lost data and restarted.
     #[must_use]
     pub fn is_outdated(&self, author: Author) -> bool {
         self.state.is_outdated(author)
@@ -415,7 +415,7 @@ impl PostponedWrites {
         self.retry_times.keys().copied()
     }
 
-    /// Removes the postponed writes that match a predicate, so that the replica requests them again.
+    /// Stops postponing the writes that match a predicate, so that the replica may request them again.
     fn remove_if(&mut self, should_remove: impl Fn(WriteId, UnixMillis) -> bool) {
         let writes = self.retry_times.iter().map(|(id, retry_time)| (*id, *retry_time));
         self.retry_times =

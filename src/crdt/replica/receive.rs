@@ -123,7 +123,9 @@ impl Replica {
         MessageResult::for_report(sender_writes.clone(), is_behind_sender)
     }
 
-    /// Returns true if this replica lacks any of the given writes, and has not postponed it.
+    /// Returns true if this replica lacks any of the given writes.
+    ///
+    /// Writes that it has postponed because of a timestamp in the future do not count.
     fn needs_any_of(&self, writes: &WriteIdSet) -> bool {
         let missing = writes.difference(&self.state.received_writes);
         if missing.is_empty() {
@@ -182,9 +184,9 @@ impl Replica {
         Some(self.envelope(requester.member, Body::Answer(Box::new(response)), now))
     }
 
-    /// Handles a server's response in the running exchange, and returns the next request.
+    /// Handles a response to this replica's request for missing entries, and returns the next request.
     ///
-    /// Returns None if the exchange has ended, or if the response is ignored.
+    /// Returns None if the copying has ended, or if the response is ignored.
     fn handle_response(
         &mut self,
         server: Author,
@@ -222,7 +224,7 @@ impl Replica {
         self.continue_exchange(exchange, response, now)
     }
 
-    /// Applies a valid response to the exchange, and returns the next request unless the exchange is over.
+    /// Applies a valid response with missing data. Returns the next request, or None if the copying is over.
     fn continue_exchange(
         &mut self,
         mut exchange: Exchange,
@@ -250,9 +252,9 @@ impl Replica {
         }
     }
 
-    /// Merges the entries of a response whose exchange cannot be completed, as far as that is safe.
+    /// Merges the acceptable entries of a response that has a timestamp too far in the future.
     ///
-    /// A later exchange requests the skipped entries again.
+    /// The replica requests the skipped entries again later.
     fn merge_usable_entries(&mut self, response: &ExchangeResponse, now: Now) {
         // A replica that is still joining the cluster must not merge a partial copy of the data.
         if !self.state.has_joined {
@@ -272,7 +274,7 @@ impl Replica {
         }
     }
 
-    /// Postpones the entries whose timestamps are too far in the future.
+    /// Stops requesting, for now, those entries whose timestamps are too far in the future.
     fn postpone_future_entries(&mut self, entries: &[Entry], now: Now) {
         for entry in entries {
             let is_too_far_ahead = self.clock.check(entry.stamp().time, now.wall).is_err();

@@ -10,13 +10,13 @@ use crate::clock::{Now, UnixMillis};
 use crate::crdt::saved_state::SavedState;
 
 impl Replica {
-    /// Returns true if this replica knows a peer's clock to check its own against, or has no peers.
+    /// Returns true if this replica can compare its clock with another member's, or is the only member.
     #[must_use]
     pub fn can_check_clock(&self, now: Now) -> bool {
         self.state.is_only_member() || self.peer_clocks.is_any_known(now)
     }
 
-    /// Returns the time up to which the caller should reserve timestamps next.
+    /// Returns a new upper limit for this replica's timestamps, which the caller should reserve on disk.
     ///
     /// The caller saves this time on disk, then passes it to [`Replica::reserve`]. Returns None if enough
     /// reserved timestamps are left, or if the clock is wrong.
@@ -60,7 +60,7 @@ impl Replica {
         }
     }
 
-    /// Returns a snapshot of the durable state, preceded by the number of the last log record in it.
+    /// Returns a snapshot of the state on disk, as `(number of the last log record in it, bytes)`.
     #[must_use]
     pub fn snapshot(&self) -> (u64, Bytes) {
         let saved = match &self.journal {
@@ -73,8 +73,8 @@ impl Replica {
 
     /// Returns a snapshot that the caller may save in place of a very large log record.
     ///
-    /// The snapshot includes all records so far, and is preceded by the number of the newest record. Returns
-    /// None for an in-memory replica.
+    /// The result is `(number of the newest log record, bytes)`, and the snapshot includes that record.
+    /// Returns None for an in-memory replica.
     #[must_use]
     pub fn snapshot_for_record(&self) -> Option<(u64, Bytes)> {
         let newest = self.journal.as_ref()?.newest_state();

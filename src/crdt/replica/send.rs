@@ -104,9 +104,9 @@ impl Replica {
         state.has_joined && state.is_member()
     }
 
-    /// Starts an exchange that copies all missing entries from `server`, and returns the first request.
+    /// Starts to copy all missing entries from the member `server`, and returns the first request.
     ///
-    /// The new exchange replaces any running exchange.
+    /// Any copy that is still running is abandoned.
     pub fn start_exchange(&mut self, server: MemberId, now: Now) -> Envelope {
         self.exchanges_started += 1;
         // The member's restart counter keeps the id unique across restarts.
@@ -125,9 +125,9 @@ impl Replica {
         request
     }
 
-    /// Returns the current request of the running exchange, so that the caller can retransmit it.
+    /// Returns the unanswered request for missing entries again, so that the caller can retransmit it.
     ///
-    /// Returns None if no exchange is running.
+    /// Returns None if the replica is not copying entries from another replica.
     #[must_use]
     pub fn repeat_request(&self, now: Now) -> Option<Envelope> {
         let exchange = self.exchange.as_ref()?;
@@ -178,7 +178,7 @@ impl Replica {
 }
 
 impl PushedWrite {
-    /// Creates the push for a key from its newest entry and the ids of its queued writes.
+    /// Creates a write to push from a key's newest entry. The other ids in `queued_ids` count as superseded.
     fn new(newest: &Entry, queued_ids: Vec<WriteId>) -> Self {
         let newest_id = newest.write_id();
         let superseded = queued_ids.into_iter().filter(|id| *id != newest_id).collect();

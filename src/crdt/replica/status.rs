@@ -6,7 +6,7 @@ use crate::crdt::stamp::{Author, MemberId};
 /// State of a replica, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Member id and incarnation of the replica.
+    /// Identity of the replica: its member id, and a number that grows each time it loses data.
     pub author: Author,
     /// Version of the current member list.
     pub epoch: u64,

@@ -13,7 +13,7 @@ use crate::limits::{CRDT_CHUNK_BYTES, CRDT_CLOCK_BOUND_MS_DEFAULT, CRDT_TOMBSTON
 pub struct Options {
     /// Maximum difference between the clocks of two members, in milliseconds.
     pub clock_bound_ms: u64,
-    /// Maximum number of tombstones. At this limit, the replica rejects writes to new keys.
+    /// Maximum number of tombstones. At this limit, writes to new keys are rejected, as they could add more.
     pub tombstones_max: usize,
     /// Maximum size of the entries in one message. A larger entry gets a message of its own.
     pub chunk_bytes: usize,
@@ -65,7 +65,7 @@ pub enum ReplicaRejection {
     Removed,
     /// The replica has not joined the cluster yet: it must first copy the data of another member.
     NotJoined,
-    /// Another process runs as the same member, with this newer incarnation.
+    /// A newer process runs with the same member id. Contains that process's incarnation number.
     Superseded(Incarnation),
     /// The replica cannot timestamp the write: a clock is wrong, or the reserved timestamps are used up.
     Clock(ClockRejection),
@@ -73,16 +73,16 @@ pub enum ReplicaRejection {
     Tombstones,
 }
 
-/// Result of handling a message.
+/// Result of handling a message from another replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageResult {
     /// Message that the caller must send in response.
     pub reply: Option<Envelope>,
     /// True if the sender has writes that this replica lacks.
     ///
-    /// The caller starts an exchange if these writes do not arrive soon.
+    /// If these writes do not arrive soon, the caller makes the replica request them from the sender.
     pub is_behind: bool,
-    /// Ids of the writes that the sender reports as received, or None if the message is not a report.
+    /// Ids of all writes that the sender has received, or None if the message does not report them.
     pub told: Option<WriteIdSet>,
 }
 
@@ -91,7 +91,7 @@ impl StartOptions {
         self.number
     }
 
-    /// Returns the incarnation of a replica that has lost data before this start.
+    /// Returns the number that distinguishes the member's new writes from those before it lost data.
     pub(super) const fn new_incarnation(&self) -> Incarnation {
         Incarnation(self.restart_counter())
     }

@@ -14,14 +14,15 @@ use super::ReplicaState;
 use crate::crdt::message::ReplicaReport;
 use crate::crdt::stamp::{Author, Incarnation, MemberId};
 
-/// Members that have responded "I have not joined yet", in each of two rounds of requests.
+/// Members that have responded that they are still waiting for the cluster's data.
 ///
-/// If all members respond so twice, the whole cluster is starting, and there is no joined member to wait for.
+/// A starting replica asks all members in two rounds. If all are waiting in both rounds, the whole cluster
+/// is starting, and no member has more data to wait for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::crdt) struct UnjoinedMembers {
-    /// Members that have responded at least once, with the incarnation of their latest response.
+    /// Members that have responded at least once, each with its incarnation number, to detect data loss.
     first_round: OrdMap<MemberId, Incarnation>,
-    /// Members that have responded since the first round was complete.
+    /// Members that have responded after every other member had responded at least once.
     second_round: OrdSet<MemberId>,
 }
 
@@ -37,7 +38,7 @@ impl UnjoinedMembers {
 }
 
 impl ReplicaState {
-    /// Joins the cluster if possible. Called after this replica has copied a server's data.
+    /// Marks this replica as joined if it has enough data. Called after it has copied another replica's data.
     pub(super) fn try_to_join(&mut self, server_report: &ReplicaReport) {
         if !server_report.has_joined {
             self.record_unjoined_member(server_report.from);
@@ -58,7 +59,7 @@ impl ReplicaState {
         self.other_members().all(|member| self.unjoined_members.second_round.contains(&member))
     }
 
-    /// Records a member's response that it has not joined the cluster yet.
+    /// Records a member's response that it, too, is still waiting for the cluster's data.
     fn record_unjoined_member(&mut self, Author { member, incarnation }: Author) {
         // To learn that no member has joined the cluster yet, this replica asks all members in two
         // rounds. One round is not enough, because a member may join right after it has responded.
@@ -85,7 +86,7 @@ impl ReplicaState {
         self.other_members().filter(|member| !finished_members.contains(member))
     }
 
-    /// Returns true if this replica has completed an exchange with every other member.
+    /// Returns true if this replica has copied the missing entries from every other member.
     pub fn has_exchanged_with_all(&self) -> bool {
         self.other_members().all(|member| self.exchanged_with.contains(&member))
     }
