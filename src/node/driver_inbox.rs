@@ -22,8 +22,7 @@ pub(super) enum Input {
     JoinRequest(JoinRequest),
     /// The leader has rejected the request of this node to join the cluster.
     JoinRejected(JoinRejection),
-    /// Another node has connected to this one, and reported the address at which it accepts
-    /// connections.
+    /// Another node has connected to this one. Contains that node's id and its advertised address.
     Connected(RaftId, String),
     /// Messages to this member could not be sent.
     Unreachable(RaftId),
@@ -39,7 +38,7 @@ pub(super) enum Input {
 /// Request that waits for the Raft node to execute it.
 pub(super) struct PendingRequest {
     pub request: Request,
-    /// Time at which the request fails, on the monotonic clock.
+    /// Time at which the request times out, in milliseconds on the monotonic clock.
     pub deadline_ms: u64,
     pub response_sender: ResponseSender,
 }

@@ -33,15 +33,15 @@ pub(super) struct RaftEvents {
     role: Role,
     term: u64,
     has_leader: bool,
-    /// Term and id of the last known leader, even if that leader is lost now.
+    /// Term and id of the most recent leader. They are kept while the cluster has no leader.
     last_leader: Option<(u64, RaftId)>,
     /// Members at the last tick. None before the first tick.
     members: Option<BTreeMap<RaftId, ObservedMember>>,
     /// True if the cluster has removed this node.
     is_removed: bool,
-    /// True if this node must not lead because its clock differs from the majority.
+    /// True if this node's clock differs too much from most other clocks. The node then must not lead.
     has_wrong_clock: bool,
-    /// True if this node leads although no majority of the members agrees on the wall clock time.
+    /// True if this node is the leader, although the members' clocks differ too much to agree on the time.
     leads_without_clock_majority: bool,
 }
 
@@ -103,7 +103,7 @@ impl RaftEvents {
         }
     }
 
-    /// Logs and counts a new leader. Also logs that there is no leader, or that there is one again.
+    /// Logs when this node gains or loses a leader, and counts leader changes in the metrics.
     fn report_leader(&mut self, node: &Node, metrics: &Metrics) {
         let term = node.term();
         let Some(leader) = node.leader_id() else {
@@ -129,7 +129,7 @@ impl RaftEvents {
         self.last_leader = Some((term, leader));
     }
 
-    /// Logs changes of the members and of the clock status.
+    /// Logs membership changes, and changes in whether this node's clock agrees with the other clocks.
     ///
     /// These checks are too expensive to run after every input, so they run once per tick.
     pub fn on_tick(&mut self, node: &Node, now: Now) {

@@ -41,14 +41,14 @@ pub struct PublishedState {
     pub machine: StateMachine,
     /// Index of the last log entry that the state machine has applied.
     pub applied: u64,
-    /// Number of received snapshots that have replaced the state machine since the start.
+    /// Number of snapshots from the leader that this node has installed since it started.
     pub installs: u64,
     /// Reason why the node has stopped. None while it runs.
     pub stopped: Option<String>,
 }
 
 impl PublishedState {
-    /// Returns the state that readers see until the node has recovered its state machine.
+    /// Returns an empty placeholder state, which readers see while the node starts.
     pub(super) fn empty() -> Self {
         let placeholder_epoch = 0;
         Self {
@@ -90,7 +90,7 @@ impl NodeHandle {
         response.await.unwrap_or(Err(stopped))
     }
 
-    /// Executes a command. Returns its result, and whether the node may have proposed it twice.
+    /// Executes a write through Raft. Returns the result, and true if the write may have been proposed twice.
     pub(crate) async fn write(
         &self,
         command: Command,

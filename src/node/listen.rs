@@ -30,15 +30,15 @@ use crate::transport::{FrameReceiver, Greeting, Role, Secret, accept, turn_away}
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
 /// Time without a frame after which the connection of another node is closed.
 const SILENCE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(4);
-/// Maximum number of concurrent notices that tell excess connections that the node is busy.
+/// Maximum number of rejected connections to which the node is sending a "busy" notice at one time.
 ///
 /// Beyond this limit, the node closes excess connections without a notice.
 const BUSY_NOTICES_MAX: usize = 64;
-/// Time limit for telling an excess connection that the node is busy.
+/// Time limit for sending a "busy" notice on a connection that exceeds the connection limit.
 const BUSY_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of listening sockets: one for nodes, one for clients.
 const LISTENERS: usize = 2;
-/// Number of open files reserved for storage, outgoing connections, rejected connections and HTTP.
+/// Number of file descriptors reserved for storage, HTTP, and outgoing and rejected connections.
 const RESERVED_FILES: usize = 256;
 /// Minimum time between two warnings about rejected connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ pub(super) struct WarningLimiter {
 }
 
 impl WarningLimiter {
-    /// Takes the permission to log a warning. Returns false if the last warning is too recent.
+    /// Returns true if a warning may be logged now, and if so, starts the wait for the next one.
     fn try_acquire(&self) -> bool {
         let mut last_warning = self.last_warning.lock().unwrap_or_else(PoisonError::into_inner);
         let is_allowed = last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
@@ -112,7 +112,7 @@ impl Acceptor {
         }
     }
 
-    /// Checks the other side of a new connection, and then serves it until the connection ends.
+    /// Authenticates the node or client that has connected, and serves it until the connection ends.
     async fn serve_connection(self, stream: TcpStream, from: SocketAddr) {
         let cluster = self.members.borrow().cluster;
         let greeting = Greeting { cluster, ..self.greeting.clone() };

@@ -38,7 +38,8 @@ pub(super) struct NodeMetadata {
 pub(super) struct PublishedMetadata {
     pub name: String,
     pub node: NodeMetadata,
-    /// Configured durability of the node's CRDT namespaces, encoded by [`published_settings`].
+    /// For each CRDT namespace, whether the node is configured to store it on disk. See
+    /// [`published_settings`].
     pub namespaces: Vec<u64>,
 }
 

@@ -142,13 +142,13 @@ pub struct Metrics {
     pub connects_failed: Counter,
     /// Number of running watches, both of remote clients and of this process.
     pub watches: Gauge,
-    /// Commands that the state machine of this node has applied.
+    /// Number of commands that this node has applied to its state machine.
     pub applied: Counter,
-    /// Elections that this node started. Retries of an undecided election do not count again.
+    /// Number of elections that this node has started. Repeated attempts in one election count once.
     pub elections_started: Counter,
     /// Elections that this node won.
     pub elections_won: Counter,
-    /// Changes of the leader or its term.
+    /// Number of times that this node has seen a new leader, or the same leader in a new term.
     pub leader_changes: Counter,
     /// Snapshots that this node saved.
     pub snapshots_taken: Counter,
@@ -160,7 +160,7 @@ pub struct Metrics {
     pub durable_times: Histogram,
     /// Number of log entries in a batch. Empty batches do not count.
     pub batch_entries: Histogram,
-    /// Duration of each step of the Raft node in which it applied log entries.
+    /// Time that the node took to handle an event, for those events that made it apply log entries.
     pub apply_times: Histogram,
 }
 

@@ -121,8 +121,9 @@ pub struct RandomNumbers {
     pub id: RaftId,
     /// Cluster id, used only if this node bootstraps a new cluster.
     pub cluster: ClusterId,
-    /// Random tag for the versions of a new cluster's entries, so that versions of different
-    /// clusters never match.
+    /// Random number that a new cluster includes in the version of each key.
+    ///
+    /// It ensures that versions from different clusters never match.
     pub epoch: u64,
     /// Seed for random numbers such as the election timeouts.
     pub seed: u64,
@@ -295,7 +296,7 @@ fn report_node_start(options: &NodeOptions, identity: &Identity) {
     );
 }
 
-/// Opens the storage of the Raft log, and saves the identity of the node with a new start number.
+/// Opens the storage of the Raft log, and increments the saved count of this node's starts.
 ///
 /// A node that starts for the first time gets the id `new_id`.
 async fn open_storage<D: SharedDisk + Send + 'static>(
@@ -350,7 +351,7 @@ fn new_links(options: &NodeOptions, identity: &Identity, node: &NodeHandle) -> L
     Links::new(options, greeting, node.inbox.downgrade(), Arc::clone(&node.metrics))
 }
 
-/// Returns the description of this node that it sends when it connects to another node.
+/// Returns the handshake message with which this node introduces itself to another node.
 fn greeting(options: &NodeOptions, identity: &Identity) -> Greeting {
     Greeting {
         role: Role::Peer,

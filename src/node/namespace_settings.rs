@@ -18,7 +18,7 @@ use crate::limits::CRDT_CLAIMS_MAX;
 /// Hash of a namespace's name. The bit [`DURABLE_FLAG`] is always clear.
 pub(super) type NameHash = u64;
 
-/// A namespace's name hash and its durability flag, packed into one number.
+/// Setting of one CRDT namespace as a single number: a hash of its name, and one bit for "stored on disk".
 pub(super) type PackedSetting = u64;
 
 /// Bit that is set in the packed setting of a durable namespace.

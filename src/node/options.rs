@@ -54,7 +54,7 @@ pub struct NodeOptions {
     ///
     /// If members disagree about a namespace, the setting of the majority applies.
     pub namespaces: BTreeMap<Keyspace, ReplicaKind>,
-    /// Minimum size of the durable replica's log, in bytes, before a snapshot replaces it.
+    /// Size in bytes that the on-disk log of CRDT changes must reach before it is compacted into a snapshot.
     pub crdt_snapshot_bytes_min: u64,
     /// Options of the storage.
     pub storage: StorageOptions,
@@ -82,8 +82,8 @@ pub trait NodeObserver: Send + Sync {
     ) {
     }
 
-    /// Lets the observer inspect the CRDT replicas after each step, before the node publishes them
-    /// or sends responses.
+    /// Called with the node's CRDT replicas after each batch of events, before readers or clients
+    /// see the changes.
     ///
     /// `list` contains the members of the cluster, once the replicas know them.
     fn replicas(
@@ -195,7 +195,7 @@ impl Clock for RuntimeClock {
     }
 }
 
-/// Connection timeout, as a multiple of the election timeout.
+/// Time after which an unresponsive connection counts as dead, in Raft election timeouts.
 ///
 /// The factor lets Raft notice a failed member before the connection is replaced.
 const CONNECTION_TIMEOUT_ELECTIONS: u64 = 2;

@@ -17,7 +17,7 @@ use crate::kv::{KeyPage, PageQuery, QualifiedKey};
 use crate::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
 use crate::raft::{Failure, FailureReason};
 
-/// Maximum number of deleted or filtered keys that a scan may step over on an async worker thread.
+/// Maximum number of deleted or filtered-out keys that a scan may skip while it runs on the async runtime.
 ///
 /// This takes about a millisecond. A longer scan runs on a blocking thread.
 const INLINE_SKIPPED_KEYS_MAX: usize = 1_000;

@@ -19,8 +19,9 @@ pub enum SavedMachine {
     /// The whole state machine, with every acknowledged write. Only a single-member cluster can be
     /// read this way.
     Whole(Box<StateMachine>),
-    /// The data is shared with other members. One directory cannot show which entries are
-    /// committed.
+    /// The state cannot be read, because the cluster has other members.
+    ///
+    /// One node's directory does not show which log entries are committed.
     Shared,
 }
 

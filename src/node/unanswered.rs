@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use crate::raft::RaftId;
 
-/// A connection counts as dead only after this many messages have gone unanswered.
+/// Minimum number of unanswered Raft messages before a connection counts as dead.
 ///
 /// One is not enough: a member that has a leader ignores a vote request.
 const UNANSWERED_THRESHOLD: u32 = 2;

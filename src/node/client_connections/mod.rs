@@ -74,7 +74,7 @@ pub(super) async fn serve(node: NodeHandle, sender: FrameSender, receiver: Frame
     }
 }
 
-/// Permits that count a running request towards the limits of its connection.
+/// Semaphore permits that a request holds while it runs. They limit the load of one connection.
 struct RequestPermits {
     _slot: OwnedSemaphorePermit,
     _bytes: OwnedSemaphorePermit,
@@ -232,7 +232,7 @@ struct RunningRequest {
 }
 
 impl RunningRequest {
-    /// Executes the request and returns the response that completes it.
+    /// Executes the client's request, and returns the final response.
     ///
     /// Watches and backups stream further responses to the client before that.
     async fn execute(&self, request: ClientRequest) -> Result<ClientResponse, Failure> {
@@ -295,8 +295,9 @@ impl RunningRequest {
         self.node.linearizable_state(time_left(self.deadline)).await
     }
 
-    /// Sends a snapshot of the state machine in chunks. Returns the last response, which contains
-    /// the length and the digest of the snapshot.
+    /// Streams a backup (a snapshot of the state machine) to the client in chunks.
+    ///
+    /// Returns the final response, which contains the length and the checksum of the snapshot.
     async fn backup(&self) -> Result<ClientResponse, Failure> {
         let Ok(_permit) = self.node.backup_permits.try_acquire() else {
             let message = format!("this node already sends {CLIENT_BACKUPS_MAX} backups");
@@ -346,7 +347,7 @@ fn execute_read(machine: &StateMachine, read: Read) -> ClientResponse {
     }
 }
 
-/// Executes a read, and adds the log position of the state machine to the response.
+/// Executes a read. The response also has the index of the last log entry applied before the read.
 fn read_with_position(published: &PublishedState, read: Read) -> ClientResponse {
     let machine = &published.machine;
     let index = published.applied;

@@ -17,7 +17,7 @@ use crate::transport::FrameSender;
 
 /// Maximum number of responses that the node sends together.
 const FLUSH_FRAMES_MAX: usize = 256;
-/// Time after which the connection is closed if the client reads none of the waiting responses.
+/// Time for which a client may leave its responses unread before the node closes the connection.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which the node sends a keepalive if it has had nothing to send to the client.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ pub(super) struct ResponseQueue {
     free_bytes: Arc<Semaphore>,
 }
 
-/// Encoded response. It counts towards the limit of the queue until its permit is dropped.
+/// Encoded response that waits to be sent to the client. Its permit reserves room in the queue.
 pub(super) struct QueuedResponse {
     bytes: Bytes,
     permit: OwnedSemaphorePermit,
@@ -111,7 +111,7 @@ async fn flush(sender: &mut FrameSender) -> Result<(), CloseConnection> {
     }
 }
 
-/// Waits until a semaphore that counts bytes has room, and takes that many permits.
+/// Reserves `size_bytes` of a memory budget. Waits until that many bytes are free.
 pub(super) async fn reserve_bytes(
     free_bytes: &Arc<Semaphore>,
     size_bytes: usize,

@@ -26,15 +26,16 @@ use crate::raft::{Failure, FailureReason};
 
 /// Maximum number of changes that the node copies from the state machine at once.
 const BATCH_MAX: usize = 256;
-/// Interval at which an idle watch sends the latest revision, so that the client can resume from a
-/// recent position.
+/// Interval at which a watch with no changes to send reports the latest revision to the client.
+///
+/// After a reconnect, the client can then resume from a recent revision.
 const PROGRESS_UPDATE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Reason why a watch ends.
 enum WatchEnd {
     /// The node could not confirm that its state machine is up to date.
     ReadFailed(Failure),
-    /// The state machine does not have the changes after the requested version.
+    /// The changes that the client asked for are not in the state machine's history.
     ChangesUnavailable(Error),
     /// The node has stopped, or the connection to the client is closed.
     Stopped,
@@ -126,8 +127,9 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Advances past a change. Sends the change if it has events, or as a progress update if the
-    /// watch has been idle.
+    /// Sends a change to the client, or skips it if it concerns no watched key.
+    ///
+    /// After a long pause, even such a change is sent, so that the client learns the latest revision.
     async fn send_or_skip(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
         self.scanned_revision = change.revision;
         let is_progress_due = self.last_sent_at.elapsed() >= PROGRESS_UPDATE_PERIOD;
@@ -144,7 +146,7 @@ impl<'a> Watch<'a> {
         self.request.respond(response).await.map_err(|_| WatchEnd::Stopped)
     }
 
-    /// Waits until the state machine changes, or until a progress update is due and has been sent.
+    /// Waits until the state machine changes, or until it is time to send the client the latest revision.
     async fn wait_for_changes(&mut self) -> Result<(), WatchEnd> {
         let client_knows_latest_revision = self.sent_revision == self.scanned_revision;
         if client_knows_latest_revision {
@@ -164,7 +166,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// Returns the revision from which a watch resumes, or the latest revision for a new watch.
+/// Returns the revision at which a watch starts: the one in `after`, or by default the latest.
 ///
 /// # Errors
 /// If the state machine does not have all changes since the version `after`.
@@ -192,8 +194,9 @@ fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64>
     Ok(revision)
 }
 
-/// Returns up to [`BATCH_MAX`] changes after the revision `after`. Returns None if the state
-/// machine no longer has them, or if it belongs to another epoch.
+/// Returns up to [`BATCH_MAX`] changes that follow the revision `after`.
+///
+/// Returns None if the state machine no longer has them, or if its epoch differs, as after a restore.
 fn next_changes(machine: &StateMachine, epoch: u64, after: u64) -> Option<Vec<RevisionChange>> {
     if machine.epoch() != epoch {
         return None;
@@ -202,7 +205,7 @@ fn next_changes(machine: &StateMachine, epoch: u64, after: u64) -> Option<Vec<Re
     Some(changes.take(BATCH_MAX).cloned().collect())
 }
 
-/// Returns a copy of a revision's change that keeps only the events of the watched keys.
+/// Returns a copy of `change` with only the events whose keys are in `keyspace` and start with `prefix`.
 fn filter_events(change: &RevisionChange, keyspace: &Keyspace, prefix: &[u8]) -> RevisionChange {
     let is_watched = |event: &&KeyEvent| {
         event.key.keyspace() == keyspace.as_str() && event.key.key().as_bytes().starts_with(prefix)

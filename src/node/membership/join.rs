@@ -13,10 +13,10 @@ use crate::raft::{Member, Now};
 ///
 /// A node that still wants to join has repeated its request by then.
 pub const JOIN_EXPIRY_MS: u64 = 3_000;
-/// Time for which the leader must keep rejecting a name before the node treats the conflict as
-/// permanent, in milliseconds.
+/// Time in milliseconds after which a joining node gives up replacing a member of the same name.
 ///
-/// A shorter rejection may only mean that the leader has not noticed the loss of the old member.
+/// The leader must reject the name for this whole time. A shorter rejection may only mean that the
+/// leader has not yet noticed the loss of the old member.
 const NAME_CONFLICT_MS: u64 = 30_000;
 
 /// Request to join the cluster, or to update the sender's name or address in the Raft log.
@@ -38,13 +38,13 @@ pub struct JoinRequest {
 /// Response to a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinResponse {
-    /// The request is not decided yet. The sender gets no response and repeats the request.
+    /// The leader has not decided yet. The joining node gets no response, and asks again.
     Pending,
-    /// This node does not lead. It must forward the request to the leader, which decides.
+    /// This node is not the leader, and must forward the join request to the leader.
     Forward {
         leader_address: String,
     },
-    /// The sender was a member and has been removed.
+    /// The node that asks to join is a former member, which the cluster has removed.
     Removed,
     Rejected(JoinRejection),
 }
@@ -53,7 +53,7 @@ pub enum JoinResponse {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinRejection {
     ClusterFull,
-    /// Address of the member that already uses the sender's name.
+    /// Another member already has the joining node's name. Contains that member's address.
     NameTaken(String),
 }
 

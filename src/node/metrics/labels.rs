@@ -46,7 +46,7 @@ impl RequestKind {
 pub enum RequestResult {
     /// The request succeeded.
     Done,
-    /// A condition did not hold, or the request is not allowed.
+    /// The request was rejected: it is not allowed, or the condition of a conditional write was false.
     Refused,
     /// The deadline passed.
     Timeout,

@@ -24,7 +24,7 @@ use crate::storage::{Recovered, SharedDisk, SnapshotMeta, Storage, StorageOption
 
 /// Time between two messages in which this node introduces itself to the others, in milliseconds.
 const HELLO_INTERVAL_MS: u64 = 100;
-/// Time after which a node that sends no messages no longer counts as present, in milliseconds.
+/// Time in milliseconds after which a silent node is considered gone while a cluster is being formed.
 const PEER_TIMEOUT_MS: u64 = 2_000;
 
 /// Everything that a node needs to start as a member of its cluster.
@@ -32,7 +32,7 @@ pub(super) struct MemberStart<D> {
     pub storage: Storage<D>,
     /// Snapshot and log entries that were read from the storage.
     pub recovered: Recovered,
-    /// Address of the member to ask first, if this node has just discovered an existing cluster.
+    /// Address of a member to send the join request to. None unless this node has just found its cluster.
     pub join_address: Option<String>,
     /// Requests that arrived before the node had a cluster.
     pub pending_requests: Vec<PendingRequest>,
@@ -240,14 +240,14 @@ impl Driver {
     }
 }
 
-/// Fails requests for this reason. The responses say that the requests have had no effect.
+/// Fails each request with `reason`, and reports to its caller that the request had no effect.
 fn fail_requests(requests: impl IntoIterator<Item = PendingRequest>, reason: &FailureReason) {
     for request in requests {
         let _ = request.response_sender.send(Err(Failure::without_effect(reason.clone())));
     }
 }
 
-/// Saves a snapshot and then the identity.
+/// Saves the snapshot, if there is one, and then this node's identity (such as its node and cluster ids).
 async fn save<D: SharedDisk + Send + 'static>(
     mut storage: Storage<D>,
     identity: Identity,

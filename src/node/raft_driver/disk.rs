@@ -25,7 +25,7 @@ use crate::storage::{Disk, SharedDisk, SnapshotSaver, Storage, StorageError};
 /// Work for the task that writes the Raft log and the snapshots to disk.
 #[derive(Debug)]
 pub(super) enum DiskWork {
-    /// Makes log entries durable, or a snapshot that was received from the leader.
+    /// Writes and syncs log entries, or a snapshot that was received from the leader.
     Write(DiskWrite),
     /// Encodes and saves a snapshot of the state machine.
     SaveSnapshot(Box<SnapshotJob>),
@@ -94,7 +94,7 @@ struct BackgroundJobs {
 /// Result of a successful background job.
 enum JobResult {
     SnapshotSaved(SavedSnapshot),
-    /// An empty log segment is ready for use when the current one is full.
+    /// An empty log file has been created in advance, for use when the current one is full.
     SpareSegmentReady,
 }
 

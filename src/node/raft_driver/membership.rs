@@ -9,7 +9,8 @@ use crate::node::membership::{JoinRejection, JoinRequest, JoinResponse, Proposed
 use crate::raft::{Body, Envelope, Hello, Member, Now, Request};
 
 impl RunningMember {
-    /// Proposes the next membership change if this node leads, or sends its own request to join.
+    /// Proposes the next membership change if this node is the leader. Otherwise sends a join
+    /// request if needed.
     pub(super) fn manage_membership(&mut self, now: Now) {
         let actions = {
             let gossip = self.driver.gossip.borrow();
@@ -32,7 +33,7 @@ impl RunningMember {
         }
     }
 
-    /// Reports the cluster of this node to a node that looks for one.
+    /// Responds with this node's cluster id to a node that is looking for a cluster to join.
     pub(super) fn handle_hello(&mut self, hello: Hello, now: Now) {
         // A hello that names a cluster is already a response, so do not respond again.
         let is_response = hello.cluster.is_some();
@@ -44,7 +45,7 @@ impl RunningMember {
         self.driver.links.send_frame(&hello.member.address, Frame::Hello(response));
     }
 
-    /// Returns a hello that names this node's cluster.
+    /// Returns the message with which this node introduces itself and its cluster to a new node.
     fn member_hello(&self, now: Now) -> Hello {
         Hello {
             member: self.driver.own_member(),

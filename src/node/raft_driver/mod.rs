@@ -47,12 +47,12 @@ use crate::storage::{Recovered, SharedDisk, Storage};
 use bootstrap::MemberStart;
 use disk::{DiskEvent, DiskTask, DiskWork};
 
-/// Reason that callers see after the node was stopped on request, not by a failure.
+/// Stop reason that is reported when the node was shut down normally.
 const STOPPED_ON_REQUEST: &str = "it was closed";
 /// Maximum number of inputs that the driver passes to the Raft node at once.
 const INPUTS_MAX: usize = 1_024;
 
-/// Task of a node: bootstraps or joins a cluster if necessary, then runs as a member.
+/// Main task of a node. It creates or joins a cluster if necessary, and then runs Raft.
 pub(super) struct Driver {
     pub options: NodeOptions,
     pub identity: Identity,
@@ -87,7 +87,7 @@ enum Event<'a> {
     /// Report of the disk task, or None if the task has ended.
     Disk(Option<DiskEvent>),
     Tick,
-    /// Messages and requests from the inbox. Handling them empties the buffer.
+    /// Batch of messages and requests that the node has received.
     Inputs(&'a mut Vec<Input>),
 }
 
@@ -352,7 +352,7 @@ impl RunningMember {
         RequestId(self.last_request_id)
     }
 
-    /// Stops the Raft node for any reason, which fails its waiting requests.
+    /// Stops the Raft node with the reason `why`. Its pending requests fail.
     fn stop_raft_node(&mut self, why: &str) {
         // The Raft node has no stop method, but a storage error has the same effect.
         self.node.handle_storage_error(why);

@@ -81,7 +81,8 @@ impl RunningMember {
         }
     }
 
-    /// Publishes the state machine and the members if the node has applied log entries.
+    /// Makes the latest state machine and member list visible to other tasks, if new log entries
+    /// were applied.
     fn publish_changes(&self) {
         let has_applied_entries = self.node.applied() != self.driver.published.borrow().applied;
         if !has_applied_entries {
@@ -95,12 +96,12 @@ impl RunningMember {
         }
     }
 
-    /// Publishes the current state machine for reads.
+    /// Makes a copy of the current state machine available to readers.
     pub(super) fn publish_state(&self) {
         self.driver.published.send_replace(self.current_state());
     }
 
-    /// Publishes the state machine for the last time, with the reason why the node has stopped.
+    /// Gives readers a final copy of the state machine, together with the reason why the node has stopped.
     pub(super) fn publish_final_state(&self, why: String) {
         let state = PublishedState { stopped: Some(why), ..self.current_state() };
         self.driver.published.send_replace(state);
@@ -115,7 +116,7 @@ impl RunningMember {
         }
     }
 
-    /// Publishes the cluster of this node and its current members, if they have changed.
+    /// Notifies the node's other tasks if the cluster id or the members have changed.
     pub(super) fn publish_members(&self) {
         let mut addresses = BTreeMap::new();
         for (id, member) in self.node.members() {

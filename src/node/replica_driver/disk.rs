@@ -39,10 +39,10 @@ pub(super) enum DiskCommand {
     SaveSnapshot(Box<SnapshotSource>),
 }
 
-/// Copy of the durable replica, from which the disk task saves a snapshot.
+/// Copy of a CRDT replica, to be written to disk as a snapshot.
 pub(super) struct SnapshotSource {
     pub replica: Replica,
-    /// Offset that converts the replica's record numbers to log indexes.
+    /// Offset between the numbers of the replica's change records and their indexes in the on-disk log.
     pub log_base_index: u64,
 }
 
@@ -57,11 +57,11 @@ impl SnapshotSource {
 
 /// Report of the disk task about finished or failed work.
 pub(super) enum DiskEvent {
-    /// This metadata is durable.
+    /// The metadata of the CRDT replicas has been synced to disk.
     MetadataSaved(ReplicaMetadata),
     /// A new log has been saved, beginning with a snapshot of `snapshot_bytes` bytes.
     LogStarted { snapshot_bytes: u64 },
-    /// All records up to this log index are durable.
+    /// The log has been synced to disk up to `last_index`.
     RecordsSaved { last_index: u64 },
     /// A snapshot has been saved. `bytes` is its size.
     SnapshotSaved { bytes: u64 },
@@ -129,7 +129,7 @@ type SnapshotJob = JoinHandle<Result<SavedSnapshot, String>>;
 struct DiskWorker<D> {
     storage: AsyncStorage<D>,
     options: StorageOptions,
-    /// Metadata that is durable.
+    /// Metadata of the CRDT replicas, as last saved to disk.
     metadata: ReplicaMetadata,
     events: mpsc::UnboundedSender<DiskEvent>,
     /// Hooks of the simulation that runs this node, or None in production.
@@ -188,8 +188,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         }
     }
 
-    /// Executes the first command of the backlog. Consecutive appends or metadata updates are
-    /// batched.
+    /// Executes the next queued disk command. Consecutive commands share one write where possible.
     async fn execute_next(&mut self, backlog: &mut VecDeque<DiskCommand>) -> Result<(), String> {
         let Some(command) = backlog.pop_front() else { return Ok(()) };
         match command {
@@ -291,7 +290,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         Ok(())
     }
 
-    /// Marks the directory as failed, if the disk still accepts writes.
+    /// Records on disk that a disk operation has failed, if the disk still accepts writes.
     ///
     /// The next start then knows that records may be missing.
     async fn mark_failed(self) {
@@ -335,8 +334,7 @@ fn take_newest_metadata(
     metadata
 }
 
-/// Batches a log entry with the appends that directly follow in the backlog, to share one disk
-/// sync.
+/// Collects `first` and the log entries queued directly after it into one batch, to share one disk sync.
 fn take_batch(first: StoredEntry, backlog: &mut VecDeque<DiskCommand>) -> Batch {
     let mut batch_bytes = first.data.len();
     let mut entries = vec![first];

@@ -31,8 +31,7 @@ use crate::protocol::DurabilityConflict;
 #[cfg(test)]
 mod tests;
 
-/// Configurations of all members, from which a node decides whether each CRDT namespace is durable
-/// or volatile.
+/// The members' settings for which CRDT namespaces are stored on disk (durable) or only in memory.
 #[derive(Debug)]
 pub(super) struct MemberSettings<'a> {
     pub own_id: MemberId,
@@ -40,9 +39,9 @@ pub(super) struct MemberSettings<'a> {
     pub own_settings: &'a BTreeMap<Keyspace, ReplicaKind>,
     /// Namespace settings (durable or volatile) received from each of the other members.
     pub other_settings: BTreeMap<MemberId, &'a [PackedSetting]>,
-    /// Number of other members whose settings have not arrived since this node started.
+    /// Number of other members from which this node has received no namespace settings since it started.
     pub unheard_members: usize,
-    /// The durability that this node last used for each namespace, as saved on disk.
+    /// This node's saved decisions on which CRDT namespaces are stored on disk.
     pub earlier_decisions: &'a BTreeSet<PackedSetting>,
     /// True if this node has joined an existing cluster, and has not yet received every member's
     /// settings.
@@ -51,7 +50,7 @@ pub(super) struct MemberSettings<'a> {
     pub is_newcomer: bool,
 }
 
-/// The durability (durable or volatile) that applies to each CRDT namespace.
+/// The decision for each CRDT namespace: stored on disk (durable) or only in memory (volatile).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct DurabilityDecisions {
     by_namespace: BTreeMap<NameHash, Decision>,
@@ -62,7 +61,7 @@ pub(in crate::node) struct DurabilityDecisions {
 struct Decision {
     votes: Votes,
     durability: ReplicaKind,
-    /// True if the decision must survive a restart.
+    /// True if this node must save the decision to disk.
     ///
     /// False if the decision is provisional, or if this node has not configured the namespace.
     must_survive_restart: bool,
@@ -138,8 +137,7 @@ impl MemberSettings<'_> {
         Some(Decision { votes, durability, must_survive_restart: are_all_votes_in })
     }
 
-    /// Returns the durability that this node has saved for a namespace, or None for a new
-    /// namespace.
+    /// Returns whether this node last decided to keep a namespace on disk or in memory, or None if it is new.
     fn earlier_decision(&self, name_hash: NameHash) -> Option<ReplicaKind> {
         let is_saved = |durability: &ReplicaKind| {
             self.earlier_decisions.contains(&pack(name_hash, *durability))
@@ -147,7 +145,7 @@ impl MemberSettings<'_> {
         [ReplicaKind::Durable, ReplicaKind::Volatile].into_iter().find(is_saved)
     }
 
-    /// Chooses the durability of a new CRDT namespace from the votes received so far.
+    /// Decides whether a new CRDT namespace is stored on disk, from the members' settings known so far.
     fn initial_durability(&self, votes: &Votes) -> ReplicaKind {
         // The other members may already have data in the namespace, so a newcomer follows them.
         if self.is_newcomer {
@@ -163,13 +161,13 @@ impl MemberSettings<'_> {
     }
 }
 
-/// Returns the durability with the most votes received so far, or None in case of a tie.
+/// Returns the setting (on disk or in memory) that has the most votes so far, or None for a tie.
 fn majority_so_far(votes: &Votes) -> Option<ReplicaKind> {
     let outstanding_votes = 0;
     majority(votes, outstanding_votes)
 }
 
-/// Returns the durability that most members have voted for.
+/// Returns the setting (on disk or in memory) that most members have configured for a namespace.
 ///
 /// Returns None in case of a tie, or if the outstanding votes could change the result.
 fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
@@ -205,7 +203,8 @@ impl DurabilityDecisions {
         }
     }
 
-    /// Returns the namespaces for which this node's durability setting conflicts with the cluster.
+    /// Returns the namespaces that this node is configured to keep on disk and other members in
+    /// memory, or vice versa.
     pub fn conflicts(
         &self,
         own_settings: &BTreeMap<Keyspace, ReplicaKind>,

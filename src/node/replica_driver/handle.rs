@@ -46,7 +46,7 @@ pub(super) enum Request {
 #[derive(Clone, Debug, Default)]
 pub(in crate::node) struct PublishedReplicas {
     pub replicas: BTreeMap<ReplicaKind, Replica>,
-    /// The durability (durable or volatile) that applies to each CRDT namespace.
+    /// The decision for each CRDT namespace: stored on disk (durable) or only in memory (volatile).
     pub durability: Arc<DurabilityDecisions>,
     /// Reason why the replicas have stopped. None while they run.
     pub stop_reason: Option<String>,
@@ -174,7 +174,7 @@ impl CrdtHandle {
         _ = self.published.clone().wait_for(is_readable_or_stopped).await;
     }
 
-    /// Returns the time of this node's wall clock, which decides what has expired.
+    /// Returns the current wall-clock time of this node, which is used to expire keys.
     #[must_use]
     pub fn wall(&self) -> UnixMillis {
         self.clock.now()

@@ -113,8 +113,9 @@ pub(super) struct ReplicaDisk {
     persister: Persister,
 }
 
-/// Creates the channels to the replica driver. Returns the handle for callers, and the driver's
-/// ends.
+/// Creates the channels to the task that runs the CRDT replicas.
+///
+/// Returns the handle for callers, and the channel ends for the task.
 pub(super) fn channels(options: &NodeOptions, has_disk: bool) -> (CrdtHandle, Channels) {
     let (request_sender, request_receiver) = mpsc::channel(CRDT_INBOX_MAX);
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();

@@ -24,7 +24,7 @@ use crate::raft::FIRST_INDEX;
 /// At this limit, further changes of the replica accumulate in one larger record.
 const RECORDS_IN_FLIGHT_MAX: u64 = 2;
 
-/// Stands for the previous incarnation of a replica that starts without saved data.
+/// Placeholder incarnation (generation number) for a replica that starts with no saved data.
 pub(super) const NO_PREVIOUS_INCARNATION: Incarnation = Incarnation(0);
 
 /// Sends changes of the CRDT replicas to the disk task, and keeps track of what is durable.
@@ -34,24 +34,23 @@ pub(super) struct Persister {
     pub durable_metadata: ReplicaMetadata,
     /// Newest metadata of the replicas. It was sent to the disk task, and may not be durable yet.
     newest_metadata: ReplicaMetadata,
-    /// Data recovered from disk at startup. None once the replica has started from it.
+    /// Replica state that was read from disk at startup. None once the replica has taken it over.
     recovered: Option<RecoveredLog>,
-    /// A replica that waits to start until its new log is on disk.
+    /// CRDT replica that cannot start until its new log file has been written to disk.
     starting_replica: Option<Replica>,
-    /// Incarnation of the durable replica. It grows whenever the replica may have lost data.
+    /// Generation number of the on-disk CRDT replica. It grows whenever the replica may have lost data.
     incarnation: u64,
-    /// Offset that converts the replica's record numbers to log indexes.
+    /// Offset between the numbers of the replica's change records and their indexes in the on-disk log.
     log_base_index: u64,
     /// Number of the last record that was sent to the disk task.
     last_record_sent_to_disk: u64,
     /// Number of the last record that is durable.
     last_durable_record: u64,
-    /// Size of the last snapshot.
+    /// Size of the last snapshot, in bytes.
     snapshot_bytes: u64,
-    /// Size of the records that no snapshot has replaced yet.
+    /// Size of the log records written since the last snapshot, in bytes.
     log_bytes: u64,
-    /// Size of the log that the snapshot in progress will replace. None if no snapshot is in
-    /// progress.
+    /// Number of log bytes that the snapshot being saved will replace. None if no snapshot is being saved.
     log_bytes_being_compacted: Option<u64>,
     /// Size in bytes that the log must reach before a snapshot replaces it.
     snapshot_threshold_bytes_min: u64,
@@ -86,7 +85,7 @@ impl Persister {
         }
     }
 
-    /// Starts the durable replica, and returns it if it can be used at once.
+    /// Starts the on-disk CRDT replica, and returns it if it can continue its existing log.
     ///
     /// Returns None if the replica needs a new log first. [`Persister::handle_log_started`] then
     /// returns the replica.
@@ -123,7 +122,7 @@ impl Persister {
         Replica::resume(options, saved_state)
     }
 
-    /// Creates a new incarnation of the replica, and starts its log with a snapshot.
+    /// Starts a new log, beginning with a snapshot, for a replica that is new or may have lost data.
     fn start_new_log(
         &mut self,
         options: StartOptions,
@@ -174,7 +173,7 @@ impl Persister {
         }
     }
 
-    /// Returns true if this node has ever been in a member list.
+    /// Returns true if this node is or has ever been a member of the cluster.
     pub const fn has_ever_been_member(&self) -> bool {
         self.newest_metadata.member_list.epoch > 0
     }
@@ -217,9 +216,9 @@ impl Persister {
         self.newest_metadata.is_newcomer
     }
 
-    /// Saves the durability of each CRDT namespace, if anything has changed.
+    /// Saves which CRDT namespaces are stored on disk and which only in memory, if that has changed.
     ///
-    /// A node that has heard the settings of all members also stops counting as a newcomer.
+    /// Once the settings of all members have arrived, also records that this node is no longer new.
     pub fn save_durability_decisions(
         &mut self,
         decisions: BTreeSet<PackedSetting>,
@@ -237,7 +236,7 @@ impl Persister {
         self.save_metadata();
     }
 
-    /// Raises the limit below which writes get their timestamps, and saves the limit on disk.
+    /// Reserves timestamps up to `limit` for future writes, by saving the limit to disk.
     ///
     /// A restarted node continues at the saved limit, so no timestamp is used twice.
     pub fn raise_timestamp_limit(&mut self, limit: UnixMillis) {
@@ -246,7 +245,7 @@ impl Persister {
         self.save_metadata();
     }
 
-    /// Lowers the saved limit for the timestamps of writes when the node stops.
+    /// Releases reserved but unused timestamps at shutdown, by lowering the limit that is saved on disk.
     ///
     /// `limit` must be later than every timestamp used so far.
     pub fn lower_timestamp_limit(&mut self, limit: UnixMillis) {
@@ -256,12 +255,12 @@ impl Persister {
         }
     }
 
-    /// Returns true if a new limit for the timestamps of writes is not on disk yet.
+    /// Returns true while a changed upper limit for write timestamps is being saved to disk.
     pub fn is_saving_timestamp_limit(&self) -> bool {
         self.newest_metadata.reserved_until != self.durable_metadata.reserved_until
     }
 
-    /// Returns true if the disk task has room for another record.
+    /// Returns true if another log record may be queued for the disk, because few enough are in flight.
     pub const fn accepts_record(&self) -> bool {
         self.last_record_sent_to_disk - self.last_durable_record < RECORDS_IN_FLIGHT_MAX
     }
@@ -286,7 +285,7 @@ impl Persister {
         self.disk_task.send(DiskCommand::AppendRecord(log_entry(index, self.incarnation, bytes)));
     }
 
-    /// Records that the log is on disk up to `last_index`. Returns that index as a record number.
+    /// Notes that the log is on disk up to `last_index`. Returns the number of the last saved change record.
     pub const fn handle_records_saved(&mut self, last_index: u64) -> u64 {
         self.last_durable_record = last_index - self.log_base_index;
         self.last_durable_record

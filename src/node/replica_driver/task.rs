@@ -35,9 +35,9 @@ use crate::node::driver_inbox;
 const REQUESTS_PER_BATCH_MAX: usize = 1_024;
 /// Maximum number of gossip messages that the driver handles in one batch.
 const MESSAGES_PER_BATCH_MAX: usize = 64;
-/// Minimum interval in milliseconds at which the driver logs events and publishes peer liveness.
+/// Minimum time between two status reports (log events, and which peers are up), in milliseconds.
 const REPORT_INTERVAL_MS: u64 = 100;
-/// Delay between the last write and shutdown, in milliseconds, so that other nodes get the write.
+/// Time in milliseconds for which a stopping node stays up after its last write, to replicate that write.
 ///
 /// The slowest case is a large value, which other nodes request after about 0.6 s.
 const SHUTDOWN_LINGER_MS: u64 = 1_500;
@@ -52,7 +52,7 @@ pub(super) struct ReplicaDriver {
     /// Member list that the replicas use. None until they start.
     member_list: Option<MemberList>,
     writes: PendingWrites,
-    /// The durability (durable or volatile) that applies to each CRDT namespace.
+    /// The decision for each CRDT namespace: stored on disk (durable) or only in memory (volatile).
     durability: Arc<DurabilityDecisions>,
     logger: EventLogger,
     /// Time at which gossip started, on the monotonic clock.
@@ -296,7 +296,7 @@ impl ReplicaDriver {
         self.save_final_timestamp_limit().await
     }
 
-    /// Saves the first unused timestamp as the time at which the clock resumes after a restart.
+    /// Saves the first unused write timestamp at shutdown, so that a restarted node continues from there.
     async fn save_final_timestamp_limit(&mut self) -> Result<(), String> {
         // To never repeat a timestamp, the node keeps a limit on disk that lies in the future, and
         // resumes there after a restart. Lower the limit, so that the clock will not run ahead.

@@ -37,7 +37,7 @@ pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, ReplicaReject
 /// Holds client writes from their arrival until their result is sent.
 #[derive(Default)]
 pub(super) struct PendingWrites {
-    /// Writes that cannot get a timestamp until the node has saved a higher timestamp limit.
+    /// Writes that wait for a timestamp, because the node must first reserve more timestamps on disk.
     blocked_on_timestamp_limit: VecDeque<Write>,
     /// Executed writes that are not on disk yet, oldest first.
     waiting_for_disk: VecDeque<UnsyncedWrite>,

@@ -40,7 +40,7 @@ impl ClusterView<'_> {
         Some(format!("{name} is unreachable and loses its vote in {remaining_s} s"))
     }
 
-    /// Names a learner that must catch up with the log before it can fill a vacant voter seat.
+    /// Returns a status message if a voter is missing and a learner must catch up before its promotion.
     fn lagging_learner_message(&self) -> Option<String> {
         if self.voters.len() >= self.config.max_voters {
             return None;
@@ -57,7 +57,7 @@ impl ClusterView<'_> {
         None
     }
 
-    /// Names a learner that has been unreachable for longer than the failure timeout.
+    /// Returns a status message if a learner has been unreachable for the failure timeout.
     ///
     /// Such a learner costs memory: CRDT stores keep deleted keys until every member has the
     /// delete.

@@ -9,8 +9,9 @@ use crate::node::frames::Frame;
 use crate::node::replica_driver::REPLICA_KINDS;
 use crate::node::replica_driver::handle::PublishedReplicas;
 
-/// Time in milliseconds that a starting node waits for other nodes' clocks before it trusts its
-/// own.
+/// Time in milliseconds for which a starting node waits to compare its clock with those of other nodes.
+///
+/// After this time, the node trusts its own clock.
 const CLOCK_CHECK_TIMEOUT_MS: u64 = 3_000;
 
 /// Time without writes, in milliseconds, after which a node counts as idle.
@@ -19,8 +20,9 @@ const CLOCK_CHECK_TIMEOUT_MS: u64 = 3_000;
 const IDLE_AFTER_MS: u64 = 1_000;
 
 impl ReplicaDriver {
-    /// Saves changes, sends gossip messages, makes changes visible to readers, and responds to
-    /// writes.
+    /// Carries out the pending work of the CRDT replicas: disk writes, gossip messages and responses.
+    ///
+    /// Changes become visible to readers before the responses are sent.
     pub(super) fn process_output(&mut self) {
         self.raise_timestamp_limit_if_needed();
         self.save_records();
@@ -30,8 +32,7 @@ impl ReplicaDriver {
         self.writes.respond();
     }
 
-    /// Saves a higher limit for the timestamps of writes, before the clock reaches the current
-    /// limit.
+    /// Reserves more timestamps for writes before they run out, by saving a higher upper limit to disk.
     ///
     /// A restarted node continues at the saved limit, so no timestamp is used twice.
     fn raise_timestamp_limit_if_needed(&mut self) {
