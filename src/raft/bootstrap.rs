@@ -40,8 +40,9 @@ use crate::clock::UnixMillis;
 use crate::limits::RAFT_FOUNDERS_MAX;
 use crate::storage::SnapshotMeta;
 
-/// Startup protocol of a node without a cluster: it forms a new cluster with its peers, or finds an
-/// existing cluster to join.
+/// Startup protocol of a node that belongs to no cluster yet.
+///
+/// The node forms a new cluster with its peers, or finds an existing cluster to join.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     own_member: Member,
@@ -50,13 +51,14 @@ pub struct Bootstrap {
     founder_count: usize,
     /// Random cluster id to use if this node is the one that proposes the new cluster.
     proposed_cluster: ClusterId,
-    /// Random epoch (part of every key's version) to use if this node proposes the new cluster.
+    /// Random number that becomes part of every key's version, if this node proposes the new cluster.
     proposed_epoch: u64,
     /// Time after which a silent peer counts as unreachable, in milliseconds.
     peer_timeout_ms: u64,
     peers: BTreeMap<RaftId, Peer>,
-    /// Agreement that this node has accepted but not saved yet. Peers must not see it before it is
-    /// durable.
+    /// Proposal for the new cluster that this node has accepted, but not saved to disk yet.
+    ///
+    /// Peers must not learn of the acceptance before it is durable.
     unsaved_agreement: Option<BootstrapAgreement>,
     /// New content of the node's identity file, which [`Bootstrap::poll_save`] returns next.
     identity_to_save: Option<Identity>,
@@ -87,17 +89,16 @@ pub struct Hello {
     pub member: Member,
     /// Cluster of the sender, or None.
     pub cluster: Option<ClusterId>,
-    /// Bootstrap agreement (id and founders of a new cluster) that the sender has saved, or None.
+    /// Id and founding members of the new cluster that the sender has durably agreed to form, or None.
     pub pledge: Option<BootstrapAgreement>,
     /// Sender's wall clock at the time of sending.
     pub wall: UnixMillis,
-    /// True if the sender is a founder, which helps to form a new cluster. False if it only joins
-    /// an existing cluster.
+    /// True if the sender wants to found a new cluster, false if it only joins an existing one.
     pub founds: bool,
 }
 
 impl Hello {
-    /// Returns the bootstrap agreement that the sender has saved, or None.
+    /// Returns the new cluster that the sender has durably agreed to form, or None.
     pub(super) const fn agreement(&self) -> Option<&BootstrapAgreement> {
         self.pledge.as_ref()
     }
@@ -107,7 +108,7 @@ impl Hello {
         self.founds
     }
 
-    /// Returns the first message of a founder, which has neither a cluster nor an agreement yet.
+    /// Returns the first message of a node that wants to form a new cluster, and has not agreed to one yet.
     #[cfg(test)]
     pub(crate) const fn from_founder(member: Member, wall: UnixMillis) -> Self {
         let is_founder = true;
@@ -123,14 +124,12 @@ pub enum BootstrapStatus {
         /// Number of nodes seen, including this one.
         seen: usize,
     },
-    /// The node has agreed to start a certain cluster, and waits until all its founding members
-    /// have agreed to the same one.
+    /// The node has agreed to form a new cluster, and waits for the other founding members to agree.
     Pledged {
         /// Number of founding members that have agreed, including this node.
         agreed: usize,
     },
-    /// The bootstrap has failed for good, because two nodes have accepted conflicting member lists
-    /// or cluster ids.
+    /// The bootstrap has failed permanently, because two nodes have agreed to form different clusters.
     Split,
     /// A cluster exists already, and this node must join it.
     Join {
@@ -177,7 +176,7 @@ impl Bootstrap {
         }
     }
 
-    /// Creates a node that starts no cluster and waits until it sees an existing one.
+    /// Starts the bootstrap of a node that never forms a new cluster, and only looks for one to join.
     ///
     /// # Panics
     /// If the node already belongs to a cluster.
@@ -226,8 +225,9 @@ impl Bootstrap {
         }
     }
 
-    /// Reports that the data from [`Bootstrap::poll_save`] is durable, so that the node may send
-    /// its bootstrap agreement to its peers.
+    /// Reports that the data from [`Bootstrap::poll_save`] is durable.
+    ///
+    /// The node may then announce to its peers which new cluster it has agreed to form.
     pub fn handle_saved(&mut self, now: Now) {
         if let Some(agreement) = self.unsaved_agreement.take() {
             self.identity = self.identity.with_bootstrap_agreement(agreement);
@@ -255,22 +255,21 @@ impl Bootstrap {
         self.founder_count > 0
     }
 
-    /// Returns the next hello to send with its receiver, or None.
+    /// Returns the next bootstrap message to send, together with its receiver, or None.
     pub fn poll_transmit(&mut self) -> Option<(Member, Hello)> {
         self.unsent_hellos.pop_front()
     }
 
     /// Returns the node's updated [`Identity`] if the caller must save it to disk, or None.
     ///
-    /// The identity changes when the node accepts a bootstrap agreement.
+    /// The identity changes when the node agrees to form a new cluster.
     pub fn poll_save(&mut self) -> Option<Identity> {
         self.identity_to_save.take()
     }
 
-    /// Returns the identity and the first snapshot (metadata and bytes) with which this node starts
-    /// as a member of the new cluster.
+    /// Returns the identity and the snapshot with which this node starts as a member of the new cluster.
     ///
-    /// Returns None until all founders have agreed on that cluster.
+    /// Returns None until all founding members have agreed to form the cluster.
     #[must_use]
     pub fn initial_state(&self) -> Option<(Identity, SnapshotMeta, Bytes)> {
         let agreement = self.identity.bootstrap_agreement()?;
@@ -326,7 +325,7 @@ impl Bootstrap {
         self.unsaved_agreement = Some(agreement);
     }
 
-    /// Returns an agreement from a reachable peer that lists this node as a founder, or None.
+    /// Returns a reachable peer's proposal for a new cluster that includes this node, or None.
     fn agreement_from_peers(&self, now: Now) -> Option<BootstrapAgreement> {
         self.recent_hellos(now)
             .filter_map(|received| received.hello.agreement())
@@ -334,8 +333,10 @@ impl Bootstrap {
             .cloned()
     }
 
-    /// Creates the agreement for a new cluster, if exactly the configured number of founders is
-    /// reachable and this node has the lowest id among them.
+    /// Creates this node's proposal for the new cluster: its id, start time and founding members.
+    ///
+    /// Returns None unless exactly the configured number of founding nodes is reachable, and this
+    /// node has the lowest id among them.
     fn propose_agreement(&self, now: Now) -> Option<BootstrapAgreement> {
         let mut founders = self.reachable_founders(now);
         founders.sort_unstable();
@@ -354,7 +355,7 @@ impl Bootstrap {
         })
     }
 
-    /// Returns the median wall clock of this node and the other reachable founders.
+    /// Returns the median wall clock time of the reachable nodes that form the cluster, including this node.
     fn median_founder_clock(&self, now: Now) -> UnixMillis {
         let mut clocks = vec![now.wall];
         for ReceivedHello { hello, received_ms } in self.recent_hellos(now) {
@@ -377,8 +378,7 @@ impl Bootstrap {
         hellos.filter(move |received| received.received_ms >= oldest_ms)
     }
 
-    /// Returns the founders (nodes that want to form a new cluster) among this node and the peers
-    /// that it has recently heard from.
+    /// Returns the reachable nodes that want to form a new cluster. This node counts as reachable.
     fn reachable_founders(&self, now: Now) -> Vec<Member> {
         let mut founders = Vec::new();
         for ReceivedHello { hello, .. } in self.recent_hellos(now) {
@@ -400,19 +400,19 @@ impl Bootstrap {
         })
     }
 
-    /// Returns the last hello of a node, regardless of its age.
+    /// Returns the last bootstrap message from a peer, regardless of its age.
     fn last_hello(&self, id: RaftId) -> Option<&Hello> {
         let received = self.peers.get(&id)?.last_hello.as_ref()?;
         Some(&received.hello)
     }
 
-    /// Returns the bootstrap agreement that a peer has sent, or None.
+    /// Returns the new cluster that a peer has agreed to form, or None if the peer has reported none.
     fn peer_agreement(&self, id: RaftId) -> Option<&BootstrapAgreement> {
         // An old message counts too, because a node never changes its agreement.
         self.last_hello(id)?.agreement()
     }
 
-    /// Returns how many founders, including this node, are known to have accepted an agreement.
+    /// Returns how many founding members, including this node, are known to have agreed to the new cluster.
     fn agreed_founder_count(&self, agreement: &BootstrapAgreement) -> usize {
         let has_agreed = |founder: &Member| {
             *founder == self.own_member || self.peer_agreement(founder.id) == Some(agreement)

@@ -64,16 +64,15 @@ impl ClientSession {
         *self = Self { id: Some(id), next_seq: 0, retryable_writes: BTreeMap::new() };
     }
 
-    /// Discards a session that the cluster no longer knows. The outcome of its running writes stays
-    /// unknown.
+    /// Discards the session after the cluster has expired it. Running writes keep an unknown outcome.
     pub fn mark_expired(&mut self) {
         *self = Self::default();
     }
 
     /// Starts a new write, and returns the stamp (session id and sequence number) to send with it.
     ///
-    /// If the session is full and its oldest write has an unknown outcome, that write is abandoned:
-    /// the client can no longer retry it.
+    /// The cluster remembers a limited number of writes per session. To stay within the limit, the
+    /// client gives up retrying its oldest write with an unknown outcome.
     ///
     /// # Errors
     /// `RATE_LIMITED` if [`SESSION_REPLIES_MAX`] writes are running.
@@ -103,9 +102,9 @@ impl ClientSession {
         Ok(())
     }
 
-    /// Returns the session id and sequence number to send with the retry of a write.
+    /// Returns the stamp (session id and sequence number) to send with the retry of a write.
     ///
-    /// The stamp also reports which earlier writes the client will never retry.
+    /// The stamp also carries the lowest sequence number that the client may still retry.
     ///
     /// Returns None if the write is finished or abandoned, or if it belongs to an earlier session.
     #[must_use]

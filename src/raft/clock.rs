@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Now, RaftId};
 use crate::clock::UnixMillis;
 
-/// Clocks of the other members, as they last reported them.
+/// Wall clock times that the other members last reported, used to estimate their current clocks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clocks {
     readings: BTreeMap<RaftId, ClockReading>,
@@ -30,7 +30,7 @@ struct ClockReading {
     received_ms: u64,
 }
 
-/// Limits within which the clocks of the voters count towards an agreed time.
+/// Limits for deciding whether the voters' clocks agree: how far apart and how old the readings may be.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClockLimits {
     /// Largest difference between two clocks that count as agreeing.
@@ -39,7 +39,7 @@ pub(super) struct ClockLimits {
     pub max_reading_age_ms: u64,
 }
 
-/// Current wall clock of a voter, as far as this node knows it. Ordered by time.
+/// Estimate of a voter's current wall clock time. Estimates sort by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct VoterClock {
     time: UnixMillis,
@@ -56,7 +56,7 @@ pub(super) struct Voters {
 }
 
 impl Voters {
-    /// Returns true if these members can make decisions for the cluster.
+    /// Returns true if `members` form a quorum.
     ///
     /// They must be a majority of the voters. While the voters are being changed, they must be a
     /// majority of both the old and the new voters.
@@ -122,10 +122,10 @@ impl Clocks {
     }
 }
 
-/// Returns the median of the largest group of clocks that differ by at most `max_difference_ms`, or
-/// None if no group contains a majority of the voters.
+/// Returns the median time of a majority of voters whose clocks agree, or None if there is no such majority.
 ///
-/// Among groups of equal size, the earliest group wins.
+/// Clocks agree if they differ by at most `max_difference_ms`. If several groups of clocks qualify,
+/// the largest wins, and among equally large groups the one with the earliest time.
 fn median_of_agreeing_majority(
     sorted_clocks: &[VoterClock],
     voters: &Voters,

@@ -29,7 +29,7 @@ use crate::limits::RAFT_FOUNDERS_MAX;
 pub struct Identity {
     /// Raft id of the node that uses this directory.
     pub id: RaftId,
-    /// Restart counter (incarnation) of the node: it grows by one at every start.
+    /// Counter that grows by one each time the node starts.
     pub start: u64,
     /// Cluster of the node, or None before the node has started or joined one.
     pub cluster: Option<ClusterId>,
@@ -40,7 +40,7 @@ pub struct Identity {
     pub pledge: Option<BootstrapAgreement>,
 }
 
-/// Id and founding members of a new cluster, on which all these members must agree.
+/// Agreement between nodes to form a new cluster, with its id and its founding members.
 ///
 /// Each node saves the agreement to disk and never accepts a different one, so it cannot become a
 /// member of two new clusters.
@@ -73,7 +73,7 @@ impl Identity {
         Self { pledge: Some(agreement), ..self.clone() }
     }
 
-    /// Returns a copy of this identity for a member of `cluster`, without a bootstrap agreement.
+    /// Returns a copy of this identity for a node that has finished bootstrap as a member of `cluster`.
     pub(super) const fn as_member_of(&self, cluster: ClusterId) -> Self {
         Self { id: self.id, start: self.start, cluster: Some(cluster), pledge: None }
     }
@@ -91,7 +91,7 @@ impl Identity {
         writer.finish()
     }
 
-    /// Counts one more start of the node, which begins a new incarnation.
+    /// Increments the counter of how often the node has started.
     #[cfg(feature = "node")]
     pub(crate) const fn increment_start_count(&mut self) {
         self.start += 1;

@@ -36,8 +36,9 @@ pub struct Log {
     configuration: ConfState,
     /// Snapshot for followers that need entries from before the start of the log.
     sendable_snapshot: Option<SendableSnapshot>,
-    /// True if a follower needs a snapshot and none is ready. A `Cell`, because raft-rs asks for
-    /// snapshots through a shared reference.
+    /// True if a follower needs a snapshot and none is ready.
+    ///
+    /// This is a `Cell`, because raft-rs asks for snapshots through a shared reference.
     follower_needs_snapshot: Cell<bool>,
 }
 

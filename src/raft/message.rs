@@ -96,8 +96,9 @@ pub enum Body {
     },
     /// Rejection of a forwarded request: the sender has not appended the request to its log.
     Decline {
-        /// Restart counter of the follower when it forwarded the request. The follower ignores the
-        /// response if it has restarted since.
+        /// Restart counter that the follower had when it forwarded the request.
+        ///
+        /// The follower ignores the rejection if it has restarted since.
         start: u64,
         /// Id of the rejected request.
         request: RequestId,
@@ -123,14 +124,13 @@ pub enum Body {
     },
     /// Notice that the receiver of this message is no longer a member of the cluster.
     NotMember {
-        /// Last log index that the sender had applied when it found the receiver missing from the
-        /// members.
+        /// Last log index that the sender has applied. At this index, the receiver is not a member.
         index: u64,
     },
 }
 
 impl Body {
-    /// Creates the message that rejects the forwarded request from `origin`.
+    /// Creates the message that rejects a request that another member has forwarded to this node.
     pub(super) const fn rejection(origin: RequestOrigin, reason: ForwardRejection) -> Self {
         Self::Decline { start: origin.start, request: origin.request, why: reason }
     }
@@ -177,7 +177,7 @@ impl SnapshotId {
         self.bytes
     }
 
-    /// Returns a snapshot for raft-rs that carries this id in place of the data.
+    /// Returns a raft-rs `Snapshot` that contains only this id. The snapshot's data is sent separately.
     pub(super) fn to_raft_snapshot(self, configuration: ConfState) -> Snapshot {
         // Give raft-rs only this snapshot id as data. The real data travels separately, in chunks.
         let mut encoded_id = Writer::with_capacity(SNAPSHOT_ID_BYTES_MAX);
@@ -191,7 +191,7 @@ impl SnapshotId {
         snapshot
     }
 
-    /// Decodes the id that a snapshot of raft-rs carries in place of the data.
+    /// Decodes the snapshot id that a raft-rs `Snapshot` contains instead of the actual data.
     pub(super) fn from_raft_snapshot(snapshot: &Snapshot) -> Option<Self> {
         Self::read(&mut Reader::new(snapshot.data.clone())).ok()
     }

@@ -94,7 +94,7 @@ pub use crate::old_names::raft::*;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub u64);
 
-/// Random id of a cluster. A new id is drawn at bootstrap and at every forced recovery.
+/// Random id of a cluster. A cluster gets a new id when it is recovered by force or restored from a backup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 

@@ -26,8 +26,9 @@ pub struct Options {
     /// Size of the log in memory, in bytes, at which the node takes a snapshot regardless of the
     /// number of entries.
     pub log_bytes_max: usize,
-    /// Largest snapshot, in bytes, that stays in memory for members that may need it. A larger one
-    /// is in memory only while the node sends it.
+    /// Size limit in bytes up to which a snapshot stays cached in memory for lagging followers.
+    ///
+    /// A larger snapshot is in memory only while the node sends it.
     pub snapshot_kept_bytes: u64,
     /// Number of snapshot bytes in one message.
     pub chunk_bytes: usize,

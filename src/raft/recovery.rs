@@ -22,15 +22,16 @@ use super::{ClusterId, Member, RaftId, StartError};
 use crate::kv::{LogEntry, StateMachine};
 use crate::storage::{Batch, HardState, Recovered, SnapshotMeta, StoredEntry};
 
-/// Data with which a node restarts as the only member of a new cluster, after a loss of the
-/// majority or from a backup.
+/// Data with which a node restarts as the only member of a new cluster.
+///
+/// It is used to recover from the loss of a majority, or to restore a backup.
 ///
 /// The caller must save the snapshot first, then the batch, then the identity.
 #[derive(Clone, Debug)]
 pub struct Recovery {
     /// Snapshot with the complete state.
     pub snapshot: (SnapshotMeta, Bytes),
-    /// Write that discards the old log and sets the new term and commit index.
+    /// Log write that discards the old Raft log, and sets the new term and commit index.
     pub batch: Batch,
     /// Raft id of the node and id of the new cluster.
     pub identity: Identity,
@@ -108,7 +109,7 @@ fn replay_whole_log(recovered: Recovered) -> Result<SnapshotState, StartError> {
     Ok(state)
 }
 
-/// Returns the state machine of a cluster with one member, from the storage of this member.
+/// Rebuilds the state machine of a single-member cluster from the data on that member's disk.
 ///
 /// Returns None if the cluster has or may have other members. The storage of one member then does
 /// not show which log entries are committed.
@@ -133,8 +134,9 @@ pub fn machine_of_only_member(
     Ok(is_only_member.then_some(state.machine))
 }
 
-/// Returns true if a log entry is a membership change that concerns another node, or an
-/// unreadable one.
+/// Returns true if a log entry changes the membership of a node other than `own_id`.
+///
+/// A membership change that cannot be decoded also counts.
 fn may_involve_other_members(entry: &StoredEntry, own_id: RaftId) -> bool {
     let entry = from_stored(entry.clone());
     if entry.get_entry_type() == EntryType::EntryNormal {

@@ -24,8 +24,9 @@ pub enum Request {
     /// The node may propose the command several times. A command that must be applied only once
     /// needs a client session.
     Write(kv::Command),
-    /// Waits until the state machine of this node includes every write that was acknowledged before
-    /// this request. The caller then reads from the state machine.
+    /// Prepares a linearizable read, after which the caller reads from this node's state machine.
+    ///
+    /// The request waits until the state machine includes every previously acknowledged write.
     Read,
     /// Transfers leadership to the given voter.
     Transfer(RaftId),
@@ -44,8 +45,7 @@ pub enum MemberChange {
     Demote(RaftId),
     /// Removes a member for good. Its raft id is never used again.
     Remove(RaftId),
-    /// Updates the address or name of a member that has moved. Voters stay voters, and learners
-    /// stay learners.
+    /// Updates the address or name of a member, without changing whether it votes.
     Move(Member),
 }
 
@@ -66,7 +66,7 @@ pub enum Success {
         /// Log index at which the command was executed. For a retried command, this is the index of
         /// the first execution.
         index: u64,
-        /// Time of the state machine (the latest command timestamp) after it executed the command.
+        /// Clock of the state machine after the command: the highest timestamp of all commands so far.
         log_time: UnixMillis,
         /// Reply of the state machine.
         reply: kv::CommandResult,
@@ -155,8 +155,8 @@ impl fmt::Display for Failure {
 
 /// Identifies the node that received a request, and the request on that node.
 ///
-/// The log entry of a request contains its origin. The node can therefore respond to the client
-/// when it applies the entry, even if another node has proposed it.
+/// The origin is stored in the request's log entry. When the receiving node applies the entry, it
+/// recognizes the request and responds to the client, even if another node was the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestOrigin {
     /// Node that received the request.
@@ -175,7 +175,7 @@ pub struct AppliedCommand {
     pub index: u64,
     /// Term of the log entry.
     pub term: u64,
-    /// Time of the state machine (the latest command timestamp) after it executed the command.
+    /// Clock of the state machine after the command: the highest timestamp of all commands so far.
     pub log_time: UnixMillis,
     /// Node and client request that the command came from, or None if no client requested it.
     pub origin: Option<RequestOrigin>,

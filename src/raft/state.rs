@@ -35,7 +35,7 @@ pub(super) struct SnapshotState {
     pub index: u64,
     /// Term of the last log entry that is included in the state.
     pub term: u64,
-    /// Ids of the voters and learners, in the form of raft-rs.
+    /// Ids of the voters and learners, as raft-rs represents them.
     pub configuration: ConfState,
     /// Names and addresses of the voters and learners.
     pub members: BTreeMap<RaftId, Member>,
@@ -159,7 +159,7 @@ impl SnapshotState {
         }
     }
 
-    /// Returns the index and term that a snapshot of this state covers.
+    /// Returns the index and term of the last log entry that this state includes.
     pub fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { index: self.index, term: self.term }
     }

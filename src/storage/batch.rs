@@ -38,8 +38,7 @@ pub struct StoredEntry {
     pub term: u64,
     /// Kind of the entry, for example a command or a membership change.
     pub kind: u8,
-    /// Information about the entry in addition to its data, for example which node received the
-    /// command from a client.
+    /// Metadata of the entry, for example which node received the command from a client.
     pub context: Bytes,
     /// Data of the entry, for example an encoded command.
     pub data: Bytes,
@@ -52,15 +51,15 @@ pub struct StoredEntry {
 pub struct Batch {
     /// New term, vote and commit index, or None if they have not changed.
     pub hard_state: Option<HardState>,
-    /// Resets the log to a snapshot with this last index and term, or None to keep the log.
+    /// Last index and term of a snapshot that replaces all log entries, or None to keep the log.
     ///
-    /// A reset drops all log entries. Save the snapshot before you write the reset.
+    /// The snapshot must be saved before this batch is written.
     pub reset: Option<(u64, u64)>,
     /// Consecutive entries to append. The log is first truncated at the first entry's index.
     pub entries: Vec<StoredEntry>,
 }
 
-/// Log index and the term of its entry.
+/// Position in the Raft log: the index and term of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
     pub index: u64,
@@ -80,7 +79,7 @@ pub(super) struct StoredBatch {
     pub entries: Vec<StoredEntry>,
 }
 
-/// Encodes a batch. `previous_entry` is the last log entry before the batch.
+/// Encodes a batch of log entries for a log file. `previous_entry` is the last entry before the batch.
 pub(super) fn encode(
     previous_entry: Position,
     hard_state: HardState,
@@ -111,7 +110,7 @@ fn encode_entries(writer: &mut Writer, entries: &[StoredEntry]) {
     }
 }
 
-/// Encodes the batch that marks the end of a segment.
+/// Encodes the marker that ends a log file and shows that the log continues in the next file.
 pub(super) fn encode_end_marker(previous_entry: Position, hard_state: HardState) -> Writer {
     let mut writer = Writer::with_capacity(BATCH_OVERHEAD_BYTES);
     encode_header(&mut writer, KIND_END_MARKER, previous_entry, hard_state);
@@ -135,7 +134,7 @@ pub(super) fn encode_hard_state(writer: &mut Writer, hard_state: HardState) {
     }
 }
 
-/// Decodes a batch. The entries are slices of the input and keep it in memory.
+/// Decodes a batch of log entries. The entries share the buffer of `bytes` instead of copying it.
 pub(super) fn decode(bytes: Bytes) -> Result<StoredBatch, DecodeError> {
     let mut reader = Reader::new(bytes);
     let is_end_marker = match reader.byte("kind of a batch")? {

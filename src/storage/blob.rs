@@ -21,7 +21,7 @@ use super::sector::FORMAT_VERSION;
 use super::{Damage, SnapshotMeta, StorageError};
 use crate::codec::{DecodeError, Reader, Writer};
 
-/// File name of the identity.
+/// Name of the identity file, which holds the Raft member's id and cluster.
 pub(super) const IDENTITY: &str = "identity";
 
 /// Temporary name of the identity file while it is being written.

@@ -64,7 +64,7 @@ pub trait Disk {
 
 /// Disk that two threads can use at the same time, as long as they use different files.
 pub trait SharedDisk: Disk + Sized {
-    /// Returns a second handle to the same folder, for use beside this one.
+    /// Returns a second handle to the same folder, which another thread can use beside this handle.
     ///
     /// [`Disk::sync_names`] on either handle syncs the folder for both.
     #[must_use]

@@ -37,7 +37,7 @@ pub enum StorageError {
     Failed,
 }
 
-/// Damage in a file.
+/// Location and description of corrupted data in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// Name of the damaged file.

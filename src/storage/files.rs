@@ -22,7 +22,7 @@ pub(crate) enum FileRole {
     Snapshot(u64),
     /// Log segment with this number.
     Segment(u64),
-    /// Unfinished file, which gets its final name when it is complete. Recovery ignores its content.
+    /// Temporary file, such as a half-written snapshot. Recovery ignores its content.
     Temporary,
     /// File of another program.
     Foreign,

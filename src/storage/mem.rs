@@ -31,11 +31,11 @@ pub struct MemDisk {
     files: BTreeMap<FileId, File>,
     /// Current file names.
     names: BTreeMap<String, FileId>,
-    /// File names as of the last crash or successful sync of the folder.
+    /// File names that are certain to be on disk: those at the last crash or successful sync of the folder.
     durable_names: BTreeMap<String, FileId>,
     /// Files that were created, renamed or removed since the last sync of the folder.
     name_changes: Vec<NameChange>,
-    /// True if a sync of the folder has failed, so a crash may restore or remove files.
+    /// True if a sync of the folder has failed, so a crash may undo the creation or removal of files.
     has_folder_sync_failed: bool,
     next_file: FileId,
     /// Number of writes, syncs, renames and removals since the disk was created.
@@ -50,7 +50,7 @@ pub enum UnsyncedChange<'a> {
     Sector {
         /// Name of the file.
         name: &'a str,
-        /// Index of the write among the file's unsynced writes, oldest first.
+        /// Position of the write in the list of the file's unsynced writes. The oldest has position 0.
         write: usize,
         /// Index of the sector in the file.
         sector: usize,
@@ -78,7 +78,7 @@ enum NameChange {
     Removed { name: String, file: FileId },
 }
 
-/// Faults that tests have requested, and that the simulated disk still has to produce.
+/// Faults that a test has injected into the simulated disk, for upcoming operations.
 #[derive(Clone, Debug, Default)]
 struct Faults {
     next_write_fails: bool,
@@ -134,7 +134,7 @@ impl MemDisk {
 
     /// Returns the number of writes, syncs, renames and removals so far, including failed ones.
     ///
-    /// The count stops at the limit that [`MemDisk::stop_after`] sets.
+    /// Operations after the disk has broken (see [`MemDisk::stop_after`]) do not count.
     #[must_use]
     pub const fn operations(&self) -> u64 {
         self.operations
@@ -167,7 +167,7 @@ impl MemDisk {
         self.has_folder_sync_failed
     }
 
-    /// Makes the write, sync, rename or removal with this number fail. The disk's first is number 0.
+    /// Makes one disk operation fail. Writes, syncs, renames and removals are numbered together, from 0.
     ///
     /// A write or sync fails as in [`MemDisk::fail_next_write`] or [`MemDisk::fail_next_sync`]. A
     /// rename or removal has no effect.
@@ -185,14 +185,14 @@ impl MemDisk {
         self.faults.misdirected_offset = Some(offset);
     }
 
-    /// Simulates silent corruption: flips the bits `xor` of the middle byte of a sector.
+    /// Simulates silent corruption: XORs the middle byte of a sector with the mask `xor`.
     ///
     /// Returns false if the file is missing or too short.
     pub fn corrupt(&mut self, name: &str, sector: usize, xor: u8) -> bool {
         self.corrupt_byte(name, sector * SECTOR_BYTES + SECTOR_BYTES / 2, xor)
     }
 
-    /// Simulates silent corruption: flips the bits `xor` of the byte at `offset`.
+    /// Simulates silent corruption: XORs the byte at `offset` with the mask `xor`.
     ///
     /// Returns false if the file is missing or too short.
     pub fn corrupt_byte(&mut self, name: &str, offset: usize, xor: u8) -> bool {
@@ -224,7 +224,7 @@ impl MemDisk {
         digest.digest128()
     }
 
-    /// Assigns the next number to a write, sync, rename or removal. Fails if the disk has stopped.
+    /// Counts a disk operation and returns its number. Fails if the disk is simulating a permanent failure.
     fn begin_operation(&mut self, action: &str, name: &str) -> Result<u64, DiskError> {
         if self.faults.operations_max.is_some_and(|max| self.operations >= max) {
             let what = format!("stopped ({action} {name})");
@@ -366,13 +366,13 @@ impl Faults {
         self.failing_operation == Some(number)
     }
 
-    /// Returns whether the write with this operation number must fail, and clears a one-time fault.
+    /// Returns true if a test has injected a failure for this write. Resets `next_write_fails`.
     fn take_write_failure(&mut self, operation: u64) -> bool {
         let was_requested = std::mem::take(&mut self.next_write_fails);
         was_requested || self.fails_operation(operation)
     }
 
-    /// Returns whether the sync with this operation number must fail, and clears a one-time fault.
+    /// Returns true if a test has injected a failure for this sync. Resets `next_sync_fails`.
     fn take_sync_failure(&mut self, operation: u64) -> bool {
         let was_requested = std::mem::take(&mut self.next_sync_fails);
         was_requested || self.fails_operation(operation)
@@ -407,7 +407,7 @@ impl NameChange {
     }
 }
 
-/// Returns the first half of a write at `offset`, cut back to the previous sector boundary.
+/// Returns the bytes that a failing write still stores: its first half, rounded down to a sector boundary.
 fn first_half_in_whole_sectors(offset: usize, bytes: &[u8]) -> &[u8] {
     let middle = offset + bytes.len() / 2;
     let sector_boundary = middle - middle % SECTOR_BYTES;

@@ -74,7 +74,7 @@ impl Default for StorageOptions {
     }
 }
 
-/// Log index and term that a snapshot covers.
+/// Index and term of the last log entry that a snapshot covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotMeta {
     /// Last log index that the snapshot covers.
@@ -198,11 +198,9 @@ impl<D: Disk> Storage<D> {
         SnapshotSaver { disk: self.disk.beside() }
     }
 
-    /// Returns a handle that can create a spare segment on another thread, or None if no spare is
-    /// needed.
+    /// Returns a handle to preallocate the next log file on another thread, or None if none is needed now.
     ///
-    /// A spare segment is a file of zeros that can become the next segment of the log. Writing the
-    /// zeros takes time, so it is better done before the log needs the segment.
+    /// Filling this spare segment with zeros takes time, so it is best done before the log needs it.
     pub fn spare_segment_writer(&self) -> Option<SpareSegmentWriter<D>>
     where
         D: SharedDisk,
@@ -222,7 +220,7 @@ impl<D: Disk> Storage<D> {
         Ok(())
     }
 
-    /// Reports that a [`SpareSegmentWriter`] has created a spare segment.
+    /// Records that a [`SpareSegmentWriter`] has preallocated the next log file, so that the log can use it.
     pub fn adopt_spare(&mut self) {
         self.wal.adopt_spare();
     }
@@ -235,8 +233,9 @@ impl<D: Disk> Storage<D> {
         }
     }
 
-    /// Removes all snapshots except the newest, and all log segments that contain only entries up
-    /// to `index`.
+    /// Frees disk space by removing old snapshots, and the log files that have no entries after `index`.
+    ///
+    /// The newest snapshot and the current log file always stay.
     ///
     /// # Errors
     /// If the disk fails.
@@ -294,7 +293,7 @@ impl<D: Disk> Storage<D> {
     }
 }
 
-/// Saves snapshots while the log is being written. It saves one snapshot at a time, in parts.
+/// Handle that saves snapshots on another thread, one at a time, while the log is being written.
 #[derive(Debug)]
 pub struct SnapshotSaver<D> {
     disk: D,
@@ -303,9 +302,9 @@ pub struct SnapshotSaver<D> {
 impl<D: Disk> SnapshotSaver<D> {
     /// Saves a snapshot of `length` bytes. It is durable when this method returns.
     ///
-    /// `write_content` passes the bytes to the [`SnapshotSink`], in parts. Call [`Storage::adopt_snapshot`]
-    /// afterwards. If another snapshot was installed in the meantime, the one with the higher index
-    /// counts.
+    /// `write_content` passes the bytes to the [`SnapshotSink`], in parts. Call
+    /// [`Storage::adopt_snapshot`] afterwards. If another snapshot was saved in the meantime, the
+    /// storage uses the one with the higher index.
     ///
     /// # Errors
     /// If the disk fails or is full, or if `write_content` returns an error.

@@ -25,17 +25,16 @@ pub(super) struct RecoveredLog {
     pub last_segment_sectors: u32,
     /// Whether the last segment ends cleanly or with a half-written batch, and at which sector.
     pub last_segment_end: SegmentEnd,
-    /// Id of a segment after the end of the log that was created but never used, or None.
+    /// Number of a log file that was created just before a crash and never used, or None.
     pub unused_segment: Option<u64>,
     pub max_batch_number: u64,
     /// Last complete batch, or None.
     pub last_batch: Option<LastBatch>,
     pub content: LogContent,
     pub entries_after_snapshot: Vec<StoredEntry>,
-    /// Last index and term of the snapshot to which the log must still be reset, or None.
+    /// Last index and term of a snapshot that must still replace the log entries, or None.
     ///
-    /// A *reset* drops all entries, so that the log continues after a snapshot. A crash interrupts
-    /// the reset if the snapshot is saved, and the batch with the reset is not.
+    /// This is set if the node crashed after saving the snapshot, but before discarding the old entries.
     pub interrupted_reset: Option<Position>,
 }
 
@@ -47,7 +46,7 @@ pub(super) struct Segment {
     pub previous_entry: Position,
 }
 
-/// Last complete batch of the log, with its location.
+/// Last batch of log entries that was completely written to disk, with its location in the log files.
 #[derive(Debug)]
 pub(super) struct LastBatch {
     /// Number of the segment that contains the batch.
@@ -60,15 +59,15 @@ pub(super) struct LastBatch {
 /// Log entries, term, vote and commit index that recovery has replayed so far.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogContent {
-    /// Index and term of the entry directly before `entries`.
+    /// Index and term of the log entry just before the first one in `entries`.
     preceding_entry: Position,
-    /// False if the term of `preceding_entry` is unknown, because its segment file was removed.
+    /// False if the term of `preceding_entry` is unknown, because compaction removed that entry's log file.
     is_preceding_term_known: bool,
     entries: Vec<StoredEntry>,
     pub hard_state: HardState,
 }
 
-/// Relation between the log and the newest snapshot.
+/// Result of comparing the recovered log with the newest snapshot: which log entries remain valid.
 enum LogAfterSnapshot {
     /// The log agrees with the snapshot, and has these later entries.
     Entries(Vec<StoredEntry>),
@@ -145,12 +144,12 @@ impl RecoveredLog {
         }
     }
 
-    /// Returns true before the first segment, and after a segment with an end marker.
+    /// Returns true if another log file must follow: none was read yet, or the last one has an end marker.
     fn expects_next_segment(&self) -> bool {
         self.last_segment_end == SegmentEnd::Sealed
     }
 
-    /// Processes the next segment file of the folder.
+    /// Adds the next log file to the recovered log: replays its entries, or records that it was never used.
     fn add_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
         if self.expects_next_segment() {
             self.replay_segment(file)
@@ -160,7 +159,7 @@ impl RecoveredLog {
         }
     }
 
-    /// Applies the batches of the next segment file to the log.
+    /// Replays the batches of entries in the next log file, and adds them to the recovered log.
     fn replay_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
         // A segment's header repeats the state at the end of the previous segment.
         let header = file.header()?;
@@ -194,8 +193,8 @@ impl RecoveredLog {
 
     /// Records a segment file that was created just before a crash, and never became part of the log.
     ///
-    /// Returns an error unless the file is empty and is the only such file. The log creates a segment
-    /// only after all earlier batches are durable, and fills it only after sealing the previous one.
+    /// Returns an error if the file contains entries, is the second such file, or follows a
+    /// half-written batch. A crash cannot cause these cases, so they indicate damage.
     fn record_unused_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
         if self.has_torn_batch() || self.unused_segment.is_some() {
             return Err(file.damaged(HEADER_SECTOR, "the previous segment has no end marker"));
@@ -217,7 +216,7 @@ impl RecoveredLog {
 }
 
 impl LogContent {
-    /// Returns an empty log that starts after a position.
+    /// Returns an empty log whose first entry will follow `preceding_entry`.
     pub const fn starting_after(preceding_entry: Position, hard_state: HardState) -> Self {
         Self { preceding_entry, is_preceding_term_known: true, entries: Vec::new(), hard_state }
     }

@@ -42,7 +42,7 @@ pub(super) enum Sector {
     Damaged(&'static str),
 }
 
-/// Number of a batch, and the first and last sector that it occupies in its segment.
+/// Location of a batch of log entries: its sequence number, and its first and last sector in the log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchSectors {
     pub number: u64,
@@ -50,7 +50,7 @@ pub(super) struct BatchSectors {
     pub last_sector: u32,
 }
 
-/// Returns the number of sectors for a batch of `bytes` bytes.
+/// Returns how many disk sectors are needed to store `bytes` bytes of log data.
 pub(super) const fn count_for(bytes: usize) -> usize {
     bytes.div_ceil(PAYLOAD_BYTES)
 }
@@ -89,7 +89,9 @@ pub(super) fn encode(
     }
 }
 
-/// Verifies the checksum and header of the sector at `index` of a log file, and classifies it.
+/// Determines whether a sector of a log file is empty, valid, damaged or of an unknown format version.
+///
+/// `segment_number` and `index` are the file and the position from which the sector was read.
 pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector {
     if sector == ZEROS {
         return Sector::Empty;

@@ -39,7 +39,7 @@ pub(super) const FIRST_BATCH_SECTOR: u32 = HEADER_SECTOR + 1;
 pub(super) struct Header {
     /// Number of sectors in the segment, including the header.
     pub sectors: u32,
-    /// Sequence number that the next batch had when the segment was created.
+    /// Sequence number of the next batch of log entries, at the time when this segment was created.
     pub next_batch_number: u64,
     /// Last log entry before the segment.
     pub previous_entry: Position,
@@ -55,10 +55,10 @@ pub(super) struct SegmentFile {
     bytes: Bytes,
 }
 
-/// How a log segment ends, after its last complete batch.
+/// State of the end of a log file: closed, open for more entries, or half-written because of a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum SegmentEnd {
-    /// An end marker seals the segment, and the log continues in the next segment.
+    /// The segment is closed by an end marker, and the log continues in the next segment.
     #[default]
     Sealed,
     /// The segment is empty from this sector on, so the next batch can be written there.
@@ -67,11 +67,11 @@ pub(super) enum SegmentEnd {
     Torn(u32),
 }
 
-/// Summary of the batches in a segment.
+/// Result of reading a log file: how it ends, and which batch of entries is its last.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentSummary {
     pub end: SegmentEnd,
-    /// Highest batch number so far, including that of a half-written batch.
+    /// Highest sequence number of any batch read so far, including a batch that a crash left half-written.
     pub max_batch_number: u64,
     /// Sectors of the last complete batch, or None if the segment has no complete batch.
     pub last_batch_sectors: Option<Range<u32>>,
@@ -147,7 +147,7 @@ impl SegmentFile {
         Ok(header)
     }
 
-    /// Checks that the segment contains no batch.
+    /// Checks that this log file contains nothing but its header and empty sectors.
     ///
     /// The header may be missing, because a crash can interrupt the creation of a segment.
     pub fn check_unused(&self) -> Result<(), StorageError> {
@@ -227,7 +227,7 @@ impl SegmentFile {
     }
 }
 
-/// Passes the complete batches of a segment to `apply` in order, each with its first sector.
+/// Reads a log file, and calls `apply` with the first sector and content of each completely written batch.
 ///
 /// `max_batch_number` is the highest batch number in the segments before this one.
 pub(super) fn read_batches(

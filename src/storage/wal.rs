@@ -39,18 +39,19 @@ pub(super) struct Wal {
     last_segment_sectors: u32,
     /// First unused sector of the last segment.
     next_sector: u32,
-    /// Number of the next batch.
+    /// Sequence number of the next batch of log entries to be written.
     next_batch_number: u64,
     hard_state: HardState,
     /// Index and term of the last log entry.
     last_entry: Position,
-    /// Last index and term of the snapshot to which the log must still be reset, or None.
+    /// Last index and term of a snapshot that must still replace the log entries, or None.
     ///
-    /// A crash has interrupted this reset, and the next batch completes it.
+    /// This is set if the node crashed after saving the snapshot, but before discarding the old
+    /// entries. The next write discards them.
     interrupted_reset: Option<Position>,
     /// True if a batch was written and is not durable yet.
     has_unsynced_batch: bool,
-    /// True if a file of zeros is ready to become the next segment.
+    /// True if the next log file is already preallocated (filled with zeros).
     has_spare: bool,
     /// Buffer in which batches are split into sectors.
     buffer: Vec<u8>,
@@ -65,7 +66,7 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Repairs a recovered log, makes it durable, and opens it for writing.
+    /// Opens an existing log for writing, after repairing the effects of a crash and syncing the log.
     ///
     /// `has_zeroing_marker` is true if an earlier repair was interrupted (see [`ZEROING_MARKER`]).
     pub fn resume<D: Disk>(
@@ -97,7 +98,8 @@ impl Wal {
 
     /// Appends a batch of log entries, without syncing it.
     ///
-    /// `snapshot_index` is the newest snapshot's last index. It only serves to check the commit index.
+    /// `snapshot_index` is the newest snapshot's last index. The commit index must not exceed both
+    /// this index and the end of the log.
     pub fn write<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -137,7 +139,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns the last index and term of the snapshot to which a batch resets the log, or None.
+    /// Returns the last index and term of the snapshot that replaces the log when `batch` is
+    /// written, or None.
     fn reset_position_for(&self, batch: &Batch) -> Option<Position> {
         match batch.reset {
             Some((index, term)) => Some(Position { index, term }),
@@ -165,7 +168,7 @@ impl Wal {
         Some(self.segment_sectors)
     }
 
-    /// Records that a spare segment exists and is durable.
+    /// Records that the next log file has been preallocated and synced, so that the log can use it.
     pub const fn adopt_spare(&mut self) {
         self.has_spare = true;
     }
@@ -196,7 +199,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Seals the current segment file and starts the next, with room for `batch_sectors` sectors.
+    /// Closes the current log file and starts a new one, large enough for a batch of `batch_sectors` sectors.
     fn start_next_segment<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -314,7 +317,7 @@ fn erase_torn_batch<D: Disk>(
     write_zeros(disk, &log.last_segment_name(), rest_of_segment)
 }
 
-/// Rewrites the last batch of a recovered log, and syncs the end of the log.
+/// Makes the end of a recovered log durable, by writing its last batch again and syncing it.
 fn make_tail_durable<D: Disk>(disk: &mut D, log: &RecoveredLog) -> Result<(), StorageError> {
     // After a failed sync, Linux treats the unwritten pages as clean, and no later sync writes
     // them. Only the last batch can be affected, so write that batch again.
@@ -337,7 +340,9 @@ pub(super) fn create_spare<D: Disk>(disk: &mut D, sectors: u32) -> Result<(), St
     Ok(disk.sync(SPARE)?)
 }
 
-/// Durably creates the file [`ZEROING_MARKER`], which makes the next start repeat an unfinished repair.
+/// Creates and syncs the file [`ZEROING_MARKER`], which shows that a half-written batch is being erased.
+///
+/// If the repair is interrupted, the file makes the next start repeat it.
 fn create_zeroing_marker<D: Disk>(disk: &mut D) -> Result<(), StorageError> {
     disk.write(ZEROING_MARKER, 0, b"cutting")?;
     disk.sync(ZEROING_MARKER)?;
@@ -379,7 +384,7 @@ const HEADER_SECTORS: u32 = 1;
 /// Number of sectors of the marker that ends a log file.
 const END_MARKER_SECTORS: u32 = 1;
 
-/// File name of the spare segment.
+/// Name of the preallocated file that becomes the next log segment.
 pub(super) const SPARE: &str = "spare.new";
 
 /// Name of the marker file that exists while recovery overwrites a half-written batch with zeros.

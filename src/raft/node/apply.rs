@@ -109,8 +109,9 @@ impl Node {
         }
     }
 
-    /// Takes the membership change that a client requested at this node, once joint consensus has
-    /// ended.
+    /// Takes the membership change whose client waits at this node, if the change is complete.
+    ///
+    /// Returns None while the cluster is still in joint consensus.
     pub(super) fn take_completed_change(&mut self) -> Option<CompletedChange> {
         if self.is_in_joint_consensus() {
             return None;
@@ -119,8 +120,9 @@ impl Node {
         Some(CompletedChange { request, index: self.applied_index })
     }
 
-    /// Returns the id of the client request behind a log entry, if the client sent the request to
-    /// this node and the node has not restarted since.
+    /// Returns the id of the client request behind a log entry, if this node received that request.
+    ///
+    /// Requests from before the node's last restart do not count.
     fn own_request(&self, origin: Option<RequestOrigin>) -> Option<RequestId> {
         let RequestOrigin { node, start: incarnation, request } = origin?;
         let is_own = node == self.id && incarnation == self.incarnation;

@@ -16,8 +16,9 @@ const CLOCK_READING_MAX_AGE_TIMEOUTS: u64 = 4;
 const CAMPAIGN_PAUSE_TIMEOUTS: u64 = 4;
 
 impl Node {
-    /// Returns true if a majority of the voters agree on the time, and this node's clock is far
-    /// from that time. A node with a wrong clock neither leads nor campaigns.
+    /// Returns true if this node's wall clock is far from the time that a majority of the voters agree on.
+    ///
+    /// A node with a wrong clock neither leads nor campaigns.
     #[must_use]
     pub fn is_clock_wrong(&self, now: Now) -> bool {
         let Some(agreed_time) = self.agreed_time(now) else { return false };

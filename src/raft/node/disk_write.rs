@@ -7,7 +7,7 @@ use crate::storage::{Batch, SnapshotMeta};
 /// Data that a node needs on disk: an optional snapshot, followed by a batch of log entries.
 #[derive(Clone, Debug)]
 pub struct DiskWrite {
-    /// Sequence number of this write. Reporting a write as durable also covers all lower numbers.
+    /// Sequence number of this write. Once the write is durable, so are all writes with lower numbers.
     pub number: u64,
     /// Snapshot received from the leader. It must be saved before the log entries of this write.
     pub snapshot: Option<(SnapshotMeta, Bytes)>,
@@ -16,10 +16,9 @@ pub struct DiskWrite {
 }
 
 impl DiskWrite {
-    /// Merges the following write into this write, so that one sync makes both durable.
+    /// Merges the `next` disk write into this one, so that one sync makes both durable.
     ///
-    /// Returns the write that is left over: None after a merge, or `next` if either write contains
-    /// a snapshot, which prevents the merge.
+    /// Returns None on success. If either write contains a snapshot, returns `next` unmerged.
     #[must_use]
     pub fn join(&mut self, next: Self) -> Option<Self> {
         // A write with a snapshot is never merged, to keep snapshots and log entries in order.

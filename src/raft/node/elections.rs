@@ -105,9 +105,9 @@ impl Node {
         let _ = self.raw_node.step(message);
     }
 
-    /// Returns true if a message responds to this node's current candidacy or leadership.
+    /// Returns true if the sender's wall clock time in a message is known to be recent.
     ///
-    /// Only then is the sender's clock reading in the message known to be recent. Other messages
+    /// This holds only for responses to this node's current campaign or leadership. Other messages
     /// may have been delayed for any time.
     fn has_fresh_clock_reading(&self, from: RaftId, message: &Message) -> bool {
         // Every message carries a reading of the sender's wall clock. The reading is known to be

@@ -33,14 +33,15 @@ pub(super) struct Leadership {
     start_time: UnixMillis,
     /// Monotonic time of the election in milliseconds.
     elected_ms: u64,
-    /// True if a majority of the voters had similar clocks, from which `start_time` was derived.
+    /// True if the clocks of a majority of the voters agreed on the time when this leader was elected.
     had_agreed_time: bool,
     /// Monotonic time at which the leader last proposed a command, in milliseconds.
     last_proposal_ms: u64,
-    /// True while a command that only advances log time is proposed but not applied yet.
+    /// True while the leader waits for a time update (a command with only a timestamp) to be applied.
     is_time_update_pending: bool,
-    /// Monotonic time in milliseconds at which the leader last tried to transfer leadership because
-    /// of its wrong clock.
+    /// Monotonic time of the leader's last attempt to hand over leadership, in milliseconds.
+    ///
+    /// Only attempts that the leader made because its wall clock was wrong count.
     last_transfer_ms: Option<u64>,
 }
 
@@ -87,8 +88,7 @@ impl Node {
         self.stop_snapshot_transfers();
     }
 
-    /// Returns true if this node is the leader, and the voters' clocks were too far apart to
-    /// determine the time at its election.
+    /// Returns true if this node is the leader, and no majority of clocks agreed on the time at its election.
     pub(super) fn leads_without_agreed_time(&self) -> bool {
         self.leadership.is_some_and(|leadership| !leadership.had_agreed_time)
     }
@@ -150,8 +150,9 @@ impl Node {
         next_expiry <= election_time && self.machine.log_time() < election_time
     }
 
-    /// Proposes a command that carries only a timestamp, if a key has reached its deadline or the
-    /// leader has been idle for long.
+    /// Proposes a command that only advances the state machine's clock, so that keys expire without writes.
+    ///
+    /// The command is due when a key's expiry time has passed, or the leader has been idle for long.
     fn propose_time_update_if_due(&mut self, now: Now) {
         let Some(leadership) = self.leadership else { return };
         let Some(next_expiry) = self.machine.next_deadline() else { return };
@@ -174,7 +175,7 @@ impl Node {
         }
     }
 
-    /// Lets the leader propose its next time update, because one from `term` has been applied.
+    /// Records that a time update (a command with only a timestamp) was applied, so the next may follow.
     pub(super) fn finish_time_update(&mut self, term: u64) {
         if let Some(leadership) = &mut self.leadership
             && leadership.term == term
@@ -217,8 +218,9 @@ impl Node {
         self.transfer_leadership_to_best(candidates);
     }
 
-    /// Transfers leadership to the reachable candidate that has replicated most of the log. Does
-    /// nothing if no other candidate is reachable.
+    /// Transfers leadership to the reachable member of `candidates` with the most up-to-date log.
+    ///
+    /// Does nothing if no other member of `candidates` is reachable.
     pub(super) fn transfer_leadership_to_best(&mut self, candidates: BTreeSet<RaftId>) {
         let replicated_index =
             |id: &RaftId| self.replication_progress(*id).map(|progress| progress.matched);

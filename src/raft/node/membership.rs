@@ -84,7 +84,7 @@ impl Node {
         self.check_quorum(self.voters().current, self.voters_after(changes))
     }
 
-    /// Returns the number of members that the cluster has while the changes are in progress.
+    /// Returns the highest number of members that the cluster has while it applies membership changes.
     fn peak_member_count(&self, changes: &[MemberChange]) -> usize {
         let voters = self.voters();
         let mut count = self.members.len();
@@ -115,7 +115,7 @@ impl Node {
         voters
     }
 
-    /// Checks whether a member can be changed in this way, regardless of the other changes.
+    /// Checks whether the change of one member is allowed, ignoring the other changes in the same request.
     fn check_single_change(&self, change: &MemberChange) -> Result<(), String> {
         let id = change.id();
         let is_member = self.is_member(id);
@@ -192,7 +192,9 @@ impl Node {
         ))
     }
 
-    /// Returns whether each other member responds and keeps up. Empty except on the leader.
+    /// Returns the leader's view of which other members respond and keep up with the log.
+    ///
+    /// The map is empty if this node is not the leader.
     #[must_use]
     pub fn member_activity(&self) -> BTreeMap<RaftId, MemberActivity> {
         // Only the leader receives responses from all members.
@@ -212,16 +214,15 @@ impl Node {
 
     /// Returns true if this node is the leader and has applied an entry of its own term.
     ///
-    /// It has then applied all earlier changes too. Before that, it may not know a recently added
-    /// member.
+    /// Only then is the leader sure to have applied all membership changes of earlier terms.
     #[must_use]
     pub fn has_applied_own_term(&self) -> bool {
         self.is_leader() && self.term_at(self.applied_index) == Some(self.term())
     }
 
-    /// Makes a new leader end a joint consensus that its predecessor has left open.
+    /// Makes a new leader finish a membership change that the previous leader left in joint consensus.
     ///
-    /// Without a change of leader, raft-rs ends a joint consensus itself.
+    /// If the leader stays the same, raft-rs leaves joint consensus automatically.
     pub(super) fn leave_joint_consensus(&mut self) {
         if self.is_leader()
             && self.is_in_joint_consensus()
@@ -282,7 +283,7 @@ impl MemberChange {
     }
 }
 
-/// Converts a membership change to the form of raft-rs. `voters` are the current voters.
+/// Converts membership changes to the type that raft-rs uses. `voters` are the current voters.
 fn to_conf_change(changes: &[MemberChange], voters: &BTreeSet<RaftId>) -> ConfChangeV2 {
     let mut single_changes = Vec::new();
     for change in changes {

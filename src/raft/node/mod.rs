@@ -94,14 +94,14 @@ pub struct Node {
 
     writes: Writes,
     reads: Reads,
-    /// Client request for a membership change that this node answers once joint consensus ends.
+    /// Id of the client request whose membership change is in progress. The client waits at this node.
     own_change_in_progress: Option<RequestId>,
 
     snapshots: Snapshots,
     snapshot_sender: SnapshotSender,
     snapshot_receiver: SnapshotReceiver,
 
-    /// Batches of work from raft-rs whose disk writes are not durable yet, oldest first.
+    /// Work from raft-rs, such as messages to send, that waits for disk writes to be synced. Oldest first.
     unsynced_batches: VecDeque<UnsyncedBatch>,
 
     // Queues that the `poll_*` methods drain.
@@ -262,7 +262,7 @@ impl Node {
         self.process_pending_work(now);
     }
 
-    /// Starts a request. `id` must be unique until the node restarts.
+    /// Starts to process a client request. `id` must be unique until the node restarts.
     ///
     /// A request that is still waiting at `deadline_ms` (monotonic time) fails at the next tick.
     pub fn handle_request(&mut self, id: RequestId, request: Request, deadline_ms: u64, now: Now) {
@@ -271,8 +271,8 @@ impl Node {
 
     /// Starts several requests, each with its id and deadline as in [`Node::handle_request`].
     ///
-    /// All commands are persisted and sent in one step, and all reads share one confirmation of
-    /// leadership.
+    /// The writes among them are persisted and replicated together, and the reads share one check
+    /// that the leader still has a quorum.
     pub fn handle_requests(
         &mut self,
         requests: impl IntoIterator<Item = (RequestId, Request, u64)>,
@@ -310,9 +310,9 @@ impl Node {
         }
     }
 
-    /// Stops the node after a failed write or sync. All waiting requests fail.
+    /// Stops the node after a failed disk write or sync. All waiting requests fail.
     ///
-    /// If another member may have received a write, its outcome is unknown.
+    /// A client's write fails with an unknown outcome if it may already be in the log of a member.
     pub fn handle_storage_error(&mut self, why: &str) {
         self.stop(why);
     }
@@ -373,7 +373,7 @@ impl Node {
 
     /// Returns true if this node knows that it was removed from the cluster.
     ///
-    /// Another member may have reported the removal before this node received the log entry.
+    /// The node learns of its removal from its own log, or from a message of another member.
     #[must_use]
     pub const fn is_removed(&self) -> bool {
         self.is_removed
@@ -443,7 +443,7 @@ impl Node {
         self.waiting_request_count() >= RAFT_REQUESTS_MAX
     }
 
-    /// Returns the failure reason for a request that has reached its deadline.
+    /// Returns the error for a timed-out request: `NoLeader` if no leader is known, otherwise `Timeout`.
     fn timeout_reason(&self) -> FailureReason {
         if self.leader_id().is_some() { FailureReason::Timeout } else { FailureReason::NoLeader }
     }

@@ -19,7 +19,9 @@ use crate::raft::request::{Failure, FailureReason, RequestId, Success};
 /// Number of heartbeat intervals after which an unanswered ReadIndex request counts as lost.
 const READ_INDEX_TIMEOUT_HEARTBEATS: u64 = 2;
 
-/// Reads that wait for a response. Each read moves from `queued` to `unconfirmed` to `confirmed`.
+/// Linearizable reads that wait for a response.
+///
+/// Each read moves from `queued` to `unconfirmed` (sent to the leader) to `confirmed` (by the leader).
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     /// Deadlines of all waiting reads, in milliseconds of monotonic time.
@@ -30,7 +32,7 @@ pub(super) struct Reads {
     unconfirmed: BTreeMap<Vec<u8>, UnconfirmedBatch>,
     /// Batches of reads that wait until this node has applied the log up to their read index.
     confirmed: Vec<ConfirmedBatch>,
-    /// Number of batches that this node has sent to a leader.
+    /// Number of ReadIndex requests that this node has sent, used to give each request a unique id.
     batch_count: u64,
 }
 
@@ -69,14 +71,14 @@ impl Reads {
         }
     }
 
-    /// Queues all reads again whose ReadIndex request the leader has not answered.
+    /// Moves all reads that the leader has not confirmed back to the queue, so that they are sent again.
     pub fn requeue_unconfirmed(&mut self) {
         for batch in std::mem::take(&mut self.unconfirmed).into_values() {
             self.queued.extend(batch.requests);
         }
     }
 
-    /// Queues the reads again whose ReadIndex request has been unanswered for `timeout_ms`.
+    /// Moves reads back to the queue if the leader has not confirmed them within `timeout_ms`.
     fn requeue_timed_out(&mut self, timeout_ms: u64, now: Now) {
         let timed_out = self
             .unconfirmed
@@ -111,7 +113,7 @@ impl Reads {
         expired
     }
 
-    /// Removes and returns the reads whose read index the state machine has reached.
+    /// Removes and returns the reads that can be served, because the log is applied up to their read index.
     fn take_answerable(&mut self, applied_index: u64) -> Vec<RequestId> {
         let mut answerable = Vec::new();
         for batch in self.confirmed.extract_if(.., |batch| batch.read_index <= applied_index) {
@@ -127,7 +129,7 @@ impl Reads {
 }
 
 impl Node {
-    /// Starts a read. It fails if the node has too many waiting requests.
+    /// Queues a linearizable read, or rejects the read if too many requests are waiting at this node.
     pub(super) fn start_read(&mut self, id: RequestId, deadline_ms: u64) {
         if self.has_too_many_requests() {
             return self.respond(id, Err(Failure::without_effect(FailureReason::Busy)));
@@ -136,7 +138,7 @@ impl Node {
         self.reads.queued.push(id);
     }
 
-    /// Sends one ReadIndex request to the leader for all queued reads.
+    /// Asks the leader for its commit index, in one ReadIndex request that serves all queued reads.
     pub(super) fn send_read_index_request(&mut self, now: Now) {
         if self.reads.queued.is_empty() || self.has_stopped() {
             return;
@@ -172,7 +174,7 @@ impl Node {
         writer.finish().to_vec()
     }
 
-    /// Responds to the reads for which the state machine is up to date.
+    /// Responds to each waiting read whose read index the state machine has reached.
     pub(super) fn respond_to_reads(&mut self) {
         for request in self.reads.take_answerable(self.applied_index) {
             self.respond(request, Ok(Success::Read { index: self.applied_index }));

@@ -23,14 +23,15 @@ use crate::raft::request::{RequestId, Success};
 use crate::raft::{Now, RaftId};
 use crate::storage::{Batch, HardState};
 
-/// Work from one `Ready` of raft-rs that must wait until the disk has caught up.
+/// Work from one raft-rs `Ready` (a batch of output) that must wait until disk writes are synced.
 #[derive(Debug)]
 pub(super) struct UnsyncedBatch {
     number: u64,
-    /// True if the `Ready` caused a disk write. If false, it waits only for earlier disk writes.
+    /// True if this batch has its own disk write. If false, the batch waits only for earlier disk writes.
     has_disk_write: bool,
-    /// True if the node must hold back all messages until the disk write is durable, because the
-    /// write changes the term, the vote or the members.
+    /// True if the node must send no messages until this batch is durable.
+    ///
+    /// This is the case if the batch changes the term, the vote or the membership.
     blocks_messages: bool,
     /// Messages to send once the disk write is durable.
     held_messages: Vec<Message>,
@@ -40,7 +41,7 @@ pub(super) struct UnsyncedBatch {
     completed_change: Option<CompletedChange>,
 }
 
-/// Messages of one `Ready`, divided by when they may be sent.
+/// Messages that raft-rs wants to send, split into those to send now and those to send after a disk sync.
 struct OutgoingMessages {
     immediate: Vec<Message>,
     after_sync: Vec<Message>,
@@ -144,7 +145,7 @@ impl Node {
         }
     }
 
-    /// Takes the messages of a `Ready`, and decides which of them wait until `batch` is durable.
+    /// Takes the outgoing messages from raft-rs, and decides which must wait until `batch` is synced to disk.
     fn take_outgoing_messages(&self, ready: &mut Ready, batch: &UnsyncedBatch) -> OutgoingMessages {
         let mut immediate = ready.take_messages();
         let mut after_sync = Vec::new();
@@ -173,7 +174,7 @@ impl Node {
         }
     }
 
-    /// Finishes the batches that have no disk write, and do not wait for an earlier one.
+    /// Finishes the queued work from raft-rs that no longer waits for any disk write.
     fn finish_batches_without_disk_write(&mut self, now: Now) {
         // Without a newly durable write, only the batches before the oldest disk write can finish.
         let newly_durable_write = None;
@@ -210,7 +211,7 @@ impl Node {
         }
     }
 
-    /// Delays the response to a membership change until the newest disk write is durable.
+    /// Delays the response to a membership change until the disk write that records its commit is durable.
     pub(super) fn respond_to_change_when_durable(&mut self, change: CompletedChange) {
         let newest =
             self.unsynced_batches.back_mut().expect("a committed change is written to disk");

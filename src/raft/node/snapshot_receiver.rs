@@ -109,7 +109,9 @@ impl Node {
         Some(ReceivedSnapshot { id, bytes, state })
     }
 
-    /// Returns true if a Raft message would install a snapshot that this node cannot install yet.
+    /// Returns true if the leader's message to install a snapshot must be dropped.
+    ///
+    /// This is the case if the snapshot's data has not arrived yet, or too many disk writes are pending.
     pub(super) fn must_drop_snapshot_message(&self, message: &Message) -> bool {
         // An outdated snapshot is harmless: raft-rs responds without installing it.
         let snapshot = message.get_snapshot();

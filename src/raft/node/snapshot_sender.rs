@@ -26,7 +26,7 @@ const TRANSFER_ABORT_TIMEOUTS: u64 = 5;
 /// Snapshot transfers from this node to its followers.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotSender {
-    /// Newest snapshot, ready to send. A large snapshot is dropped when its transfers have ended.
+    /// Newest snapshot, kept in memory for sending. A large one is dropped when its transfers have ended.
     cached: Option<EncodedSnapshot>,
     /// Running transfers, by follower.
     transfers: BTreeMap<RaftId, Transfer>,
@@ -80,8 +80,9 @@ impl Transfer {
 }
 
 impl Node {
-    /// Keeps a new snapshot in memory for followers that are far behind. Without `bytes`, the
-    /// node only drops its previous snapshot.
+    /// Keeps a new snapshot in memory, so that the leader can send it to followers that are far behind.
+    ///
+    /// If `bytes` (the encoded snapshot) is None, the node only drops the previously cached snapshot.
     pub(super) fn cache_snapshot_for_followers(
         &mut self,
         meta: SnapshotMeta,

@@ -12,11 +12,10 @@ use crate::raft::Now;
 use crate::raft::state::SnapshotState;
 use crate::storage::SnapshotMeta;
 
-/// Number of groups into which the members are divided, so that they take snapshots at different
-/// times.
+/// Number of groups of members. Each group takes its snapshots at a slightly different log size.
 const STAGGER_GROUPS: u64 = 4;
 
-/// Copy of a node's state that the caller must save as a snapshot. The copy is cheap.
+/// Cheap copy of a node's state, which the caller must encode and save to disk as a snapshot.
 #[derive(Clone, Debug)]
 pub struct SnapshotJob {
     state: SnapshotState,
@@ -27,7 +26,7 @@ pub struct SnapshotJob {
 }
 
 impl SnapshotJob {
-    /// Returns the index and term that the snapshot covers.
+    /// Returns the index and term of the last log entry that the snapshot covers.
     #[must_use]
     pub fn meta(&self) -> SnapshotMeta {
         self.state.meta()
@@ -50,9 +49,10 @@ impl SnapshotJob {
         self.state.parts()
     }
 
-    /// Returns true if the caller must hand the encoded snapshot back in [`SavedSnapshot::bytes`].
+    /// Returns true if the node needs the encoded snapshot in memory after it is saved.
     ///
-    /// The node needs the bytes if a follower waits for them, or if they are small enough to cache.
+    /// The caller must then fill in [`SavedSnapshot::bytes`]. The node needs the bytes if a
+    /// follower waits for them, or if they are small enough to cache.
     #[must_use]
     pub const fn needs_bytes(&self, snapshot_size: u64) -> bool {
         self.is_needed_by_follower || snapshot_size <= self.cache_limit_bytes
@@ -62,15 +62,15 @@ impl SnapshotJob {
 /// Snapshot that has been saved to disk.
 #[derive(Clone, Debug)]
 pub struct SavedSnapshot {
-    /// Index and term that the snapshot covers.
+    /// Index and term of the last log entry that the snapshot covers.
     pub meta: SnapshotMeta,
     /// Size of the snapshot in bytes.
     pub length: u64,
-    /// Encoded snapshot for sending to followers, or None unless [`SnapshotJob::needs_bytes`].
+    /// Encoded snapshot to send to followers. None if [`SnapshotJob::needs_bytes`] returned false.
     pub bytes: Option<Bytes>,
 }
 
-/// Newest snapshot of a node, and the snapshot that it is saving.
+/// Tracks a node's newest snapshot, and the next snapshot while it is being saved.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     /// Last log index that the newest snapshot covers, or 0 without a snapshot.
@@ -129,7 +129,7 @@ impl Node {
         Some(meta.index)
     }
 
-    /// Removes most of the entries that a snapshot covers from the log in memory.
+    /// Removes the entries that a snapshot covers from the in-memory log, except a tail for slow followers.
     fn compact_log(&mut self, snapshot_index: u64) {
         // Retain a tail of the covered entries, for followers that lag only slightly.
         let max_tail_entries = self.options.snapshot_threshold / 2;
@@ -167,7 +167,7 @@ impl Node {
         self.snapshots.save_in_progress = Some(SaveInProgress { configuration });
     }
 
-    /// Returns true if a new snapshot is worth its cost, or if the log in memory is too large.
+    /// Returns true if the log has grown enough since the last snapshot to justify a new one.
     fn is_snapshot_due(&self) -> bool {
         let new_entry_count = self.applied_index - self.snapshots.newest_index;
         let log_bytes = self.log().bytes() as u64;
@@ -181,8 +181,9 @@ impl Node {
         is_worth_its_cost || is_log_too_large
     }
 
-    /// Lowers a size limit by up to a quarter, depending on the node's id, so that the members do
-    /// not all take their snapshots at the same time.
+    /// Lowers a log size that triggers snapshots by up to a quarter, depending on the node's id.
+    ///
+    /// This keeps the members from all taking their snapshots at the same time.
     fn stagger_limit(&self, limit: u64) -> u64 {
         // Each group of nodes gets a slightly different limit, so they snapshot at different times.
         let group = self.id.0 % STAGGER_GROUPS;

@@ -48,10 +48,11 @@ pub struct Status {
     pub outgoing: BTreeSet<RaftId>,
     /// Members that do not vote.
     pub learners: BTreeSet<RaftId>,
-    /// True if the node is the leader, and the voters' clocks were too far apart to determine the
-    /// time at its election. Keys may then expire late.
+    /// True if the node is the leader, and no majority of clocks agreed on the time at its election.
+    ///
+    /// Keys may then expire late.
     pub clock_unresolved: bool,
-    /// Number of changes that wait for the disk.
+    /// Number of batches of Raft work, such as new log entries, that wait for a disk sync.
     pub unsynced: usize,
     /// Number of client requests that wait for a response of this node.
     pub waiting: usize,

@@ -72,7 +72,7 @@ impl Writes {
         self.waiting.remove(&request).is_some()
     }
 
-    /// Removes and returns all writes, each with whether it may still take effect.
+    /// Removes all waiting writes. Returns the id of each, and whether the write may still take effect.
     pub fn drain(&mut self) -> Vec<(RequestId, Outcome)> {
         let waiting = std::mem::take(&mut self.waiting);
         waiting.into_iter().map(|(request, write)| (request, write.failure_outcome())).collect()
@@ -86,11 +86,10 @@ impl Writes {
         }
     }
 
-    /// Retries the writes that this node proposed as leader, but that the applied log does not
-    /// show.
+    /// Schedules a retry of the writes that this node proposed as leader, and that may have been lost.
     ///
-    /// A later leader may have overwritten such a write. A snapshot may also have skipped its
-    /// index, which leaves open whether the write was committed.
+    /// A write may be lost if a later leader has overwritten its log entry, or if this node has
+    /// skipped the entry by installing a snapshot.
     pub fn retry_lost_proposals(&mut self, applied_index: u64, applied_term: u64) {
         while let Some(oldest) = self.proposed.first_entry()
             && *oldest.key() <= applied_index
@@ -113,12 +112,15 @@ impl Writes {
 }
 
 impl WaitingWrite {
-    /// Returns whether the write may still take effect if the node reports a failure now.
+    /// Returns the outcome to report if this write fails now: unknown if it may be in the log, else
+    /// no effect.
     const fn failure_outcome(&self) -> Outcome {
         if self.may_be_in_log { Outcome::Unknown } else { Outcome::None }
     }
 
-    /// Schedules the write for the next tick, unless it is a membership change that is under way.
+    /// Schedules a retry of this write for the next tick.
+    ///
+    /// A membership change that was already sent is not retried, because it could be applied twice.
     fn schedule_retry_if_safe(&mut self) {
         if self.next_attempt_ms.is_some() {
             self.next_attempt_ms = Some(ALREADY_DUE_MS);
@@ -198,7 +200,7 @@ impl Node {
         self.record_sent(id, now);
     }
 
-    /// Records that a request was proposed or forwarded, and schedules the next attempt.
+    /// Records that a write was proposed or forwarded to the leader, and schedules a retry if that is safe.
     fn record_sent(&mut self, id: RequestId, now: Now) {
         let Some(write) = self.writes.waiting.get_mut(&id) else { return };
         write.may_be_in_log = true;

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use super::UnsyncedChange;
 use crate::storage::disk::SECTOR_BYTES;
 
-/// File with its current content, and the content that a simulated power failure restores.
+/// File on the simulated disk, with its current content and the content that survives a power failure.
 #[derive(Clone, Debug, Default)]
 pub(super) struct File {
     /// Current content. Clones of the disk share it until one of them writes.
     pub bytes: Arc<Vec<u8>>,
     /// Content that remains if a simulated power failure loses all unsynced writes.
     durable_bytes: Arc<Vec<u8>>,
-    /// Offset and bytes of each write since the last sync, successful or not. Oldest first.
+    /// Offset and bytes of each write since the last attempt to sync the file, oldest first.
     unsynced_writes: Vec<(usize, Vec<u8>)>,
     /// True if a sync has failed since the last simulated power failure.
     has_sync_failed: bool,
