@@ -9,10 +9,10 @@ use std::time::Duration;
 use super::{BACKOFF_MAX, BACKOFF_MIN};
 use crate::transport::TransportError;
 
-/// Failed attempts to connect to a cluster, which decide when the client tries again.
+/// Backoff state of a client: its failed attempts to connect, and the pause before the next one.
 pub struct ConnectAttempts {
     address_count: usize,
-    /// Addresses that failed in the latest round, each with its error.
+    /// Addresses that failed in the latest pass over all addresses, each with its error.
     failures: Vec<(String, TransportError)>,
     next_pause: Duration,
 }
@@ -67,7 +67,7 @@ impl fmt::Display for ConnectAttempts {
     }
 }
 
-/// Returns true if another attempt would fail with the same error.
+/// Returns true if retrying to connect cannot fix this error, for example a wrong secret.
 fn is_permanent(error: &TransportError) -> bool {
     use TransportError::{Foreign, Greeting, GreetingTooLong, Secret, Version};
     matches!(error, Secret | Version { .. } | Foreign | Greeting(_) | GreetingTooLong { .. })

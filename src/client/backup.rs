@@ -19,10 +19,10 @@ use crate::protocol::time_left;
 use crate::protocol::{ClientFrame, ClientRequest, ClientResponse, NodeFrame};
 use crate::transport::{Connection, TransportError, connect};
 
-/// Id of the only request on the connection of a backup.
+/// Id of the backup request. A backup has its own connection, so a fixed id is enough.
 const REQUEST_ID: u64 = 1;
 
-/// Backup in progress, returned by [`Client::backup`](super::Client::backup).
+/// Download of a backup from a node, returned by [`Client::backup`](super::Client::backup).
 pub struct Backup {
     connection: Connection,
     /// Time limit of each call of `next`.
@@ -30,9 +30,9 @@ pub struct Backup {
     next_keepalive_at: Instant,
     /// Total length of the received chunks in bytes.
     received_bytes: u64,
-    /// Digest of the received chunks.
+    /// Checksum of the chunks received so far, to detect a damaged backup.
     received_digest: Xxh3,
-    /// True if the node has sent the end of the backup, and length and digest were correct.
+    /// True once the whole backup has arrived with the correct length and checksum.
     is_complete: bool,
 }
 

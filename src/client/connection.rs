@@ -44,7 +44,7 @@ const RESPONSE_GRACE_PERIOD: Duration = Duration::from_millis(100);
 /// While the cluster has no leader, all nodes fail requests, and another node would not help.
 const CONNECTION_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Time for which the task sleeps if no request has a time limit.
+/// Time for which the connection task sleeps if no request can time out.
 const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// Message from a [`Client`](super::Client) to a [`ConnectionTask`].
@@ -67,7 +67,7 @@ pub struct ConnectionTask {
     unsent_cancels: Vec<u64>,
     /// Index of the address to use, modulo the number of addresses. Each failure increments it.
     address_index: usize,
-    /// Errors of the last attempts to connect, for the message of requests that time out.
+    /// Errors of the last attempts to connect. A request that times out unsent reports them.
     connect_errors: String,
     is_connected: bool,
 }
@@ -139,8 +139,9 @@ impl ConnectionTask {
         }
     }
 
-    /// Connects to the first node that responds. Returns None if all pending requests have ended in
-    /// the meantime, so that no connection is needed.
+    /// Connects to the first node that responds.
+    ///
+    /// Returns None if no request is left that needs a connection.
     async fn connect(&mut self) -> Result<Option<Connection>, ClientDropped> {
         let options = self.options.clone();
         let greeting = options.greeting();
@@ -256,8 +257,7 @@ impl ConnectionTask {
         }
     }
 
-    /// Handles a message and all messages queued behind it, so that their requests are sent
-    /// together.
+    /// Handles the message `first` and all other queued messages, so that their requests are sent together.
     fn handle_message_batch(&mut self, first: Message) {
         self.handle_message(first);
         while let Ok(message) = self.messages.try_recv() {
@@ -292,7 +292,7 @@ impl ConnectionTask {
         }
     }
 
-    /// Moves cancellations and unsent requests into the buffer of the connection until it is full.
+    /// Queues cancellations and unsent requests for sending. Stops when the send buffer is full.
     fn send_requests(&mut self, sender: &mut FrameSender) -> Result<(), TransportError> {
         for id in self.unsent_cancels.drain(..) {
             sender.push(&ClientFrame::Cancel(id).encode())?;
@@ -374,8 +374,9 @@ impl ConnectionTask {
         }
     }
 
-    /// Forwards a response to a watch. Cancels the request if the watch was dropped or reads too
-    /// slowly.
+    /// Passes a node's response on to the reader of a watch.
+    ///
+    /// Cancels the watch request if the reader has gone away or is too slow.
     fn forward_to_watch(&mut self, id: u64, response: ClientResponse) {
         let Some(pending) = self.pending.get(id) else { return };
         let ResponseSender::Watch { responses, unread_bytes } = &pending.response_sender else {
@@ -398,8 +399,9 @@ impl ConnectionTask {
         }
     }
 
-    /// Fails all requests that have timed out. Decides to switch nodes if the connected node has
-    /// left a request unanswered.
+    /// Fails all requests that have timed out.
+    ///
+    /// Returns `DrainAndSwitchNode` if a request that was already sent has timed out.
     fn expire_requests(&mut self) -> ConnectionVerdict {
         let now = Instant::now();
         let mut verdict = ConnectionVerdict::Keep;
@@ -432,7 +434,7 @@ impl ConnectionTask {
         format!("no connection to {addresses} in time: {}", self.connect_errors)
     }
 
-    /// Fails a request with this reason. If the request was sent, its outcome is unknown.
+    /// Fails a pending request. If it was already sent, the caller learns that it may have been executed.
     fn fail(&mut self, id: u64, reason: FailureReason) {
         let Some(pending) = self.pending.remove(id) else { return };
         let outcome = if pending.was_sent() { Outcome::Unknown } else { Outcome::None };
@@ -445,8 +447,7 @@ impl ConnectionTask {
         }
     }
 
-    /// Prepares the pending requests for the next connection. Ends those that the client must not
-    /// send again.
+    /// Handles a closed connection: keeps the requests that are safe to resend, and ends the others.
     fn handle_disconnect(&mut self) {
         // The next connection goes to the next node.
         self.address_index += 1;

@@ -62,7 +62,7 @@ const KEEPALIVE_PERIOD: Duration = Duration::from_secs(5);
 /// a request can still succeed on another node.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// Error message for a connection task that has panicked or was shut down with its runtime.
+/// Error message for requests after the client's background task has panicked or was shut down.
 const TASK_ENDED: &str = "the background task of the client has ended";
 
 /// Options of a [`Client`].
@@ -96,9 +96,9 @@ pub trait ClientObserver: Send + Sync {
 struct SharedState {
     options: ClientOptions,
     observer: Option<Arc<dyn ClientObserver>>,
-    /// Channel to the task of the main connection. The first request starts the task.
+    /// Channel to the task that sends all requests except CRDT requests. Set at first use.
     main_connection: OnceLock<mpsc::UnboundedSender<Message>>,
-    /// Channel to the task of the connection for CRDT replicas.
+    /// Channel to the task that sends requests to CRDT replicas. Set at first use.
     replica_connection: OnceLock<mpsc::UnboundedSender<Message>>,
     /// Limits the number of requests that wait for a response at the same time.
     request_permits: Semaphore,
@@ -110,8 +110,9 @@ struct SharedState {
 pub struct WriteResponse {
     /// Result of the command, or the reason why it is not known.
     pub answer: Result<AppliedWrite, Failure>,
-    /// True if the cluster may have received several copies of the command. `answer` is then the
-    /// result of one of them, and may differ from the result of the first copy.
+    /// True if the command was retried, so the cluster may have received it more than once.
+    ///
+    /// `answer` may then differ from the result of the first attempt.
     pub was_repeated: bool,
 }
 
@@ -218,8 +219,10 @@ impl Client {
         }
     }
 
-    /// Watches the keys of a keyspace that start with `prefix`. Returns the changes after a
-    /// version, or from now on. `timeout` limits only the start of the watch.
+    /// Watches the keys of a keyspace that start with `prefix`.
+    ///
+    /// The watch reports the changes after the version `after`, or all future changes if that is
+    /// None. `timeout` limits only the start of the watch.
     ///
     /// # Errors
     /// `INVALID` if `after` is not a version of this cluster, or if `prefix` is longer than any
@@ -258,8 +261,9 @@ impl Client {
         }
     }
 
-    /// Makes several membership changes that take effect together. Returns the log index at which
-    /// they were complete.
+    /// Changes the cluster's membership, and returns the log index at which the change was complete.
+    ///
+    /// All `changes` take effect together.
     ///
     /// # Errors
     /// `INVALID` if the cluster rejects the changes. After other errors the outcome may be unknown.
@@ -340,8 +344,9 @@ impl Client {
         })
     }
 
-    /// Queues a request on a connection task, which starts at first use. Dropping the returned
-    /// guard cancels the request.
+    /// Passes a request to the background task that sends it, and starts that task if necessary.
+    ///
+    /// Dropping the returned guard cancels the request.
     fn send(
         &self,
         request: ClientRequest,
@@ -370,7 +375,7 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// Cancels a request when it is dropped, unless the request has completed.
+/// Guard that cancels an unfinished request when the guard is dropped.
 struct CancelGuard {
     id: u64,
     connection: mpsc::WeakUnboundedSender<Message>,
@@ -388,7 +393,7 @@ impl Drop for CancelGuard {
 }
 
 impl ClientOptions {
-    /// Returns the first message of the client on each connection.
+    /// Returns the handshake message with which the client introduces itself to a node.
     fn greeting(&self) -> Greeting {
         Greeting {
             role: Role::Client,
@@ -406,13 +411,12 @@ fn deadline_after(timeout: Duration) -> Instant {
     Instant::now() + timeout.min(Duration::from_millis(CLIENT_TIMEOUT_MS_MAX))
 }
 
-/// Returns the error of a failed read. Its outcome is always known, because a read changes nothing.
+/// Converts the failure of a read to an error. The error reports "no effect", as reads change nothing.
 fn failed_read_error(failure: &Failure) -> Error {
     Failure::without_effect(failure.reason.clone()).to_error()
 }
 
-/// Returns the error that a response contains, or an internal error if the response belongs to
-/// another kind of request.
+/// Converts an unexpected response to an error: the node's error if it sent one, or an internal error.
 fn response_to_error(response: ClientResponse) -> Error {
     match response {
         ClientResponse::Error(error) => error,

@@ -18,7 +18,7 @@ pub enum ResponseSender {
     /// Channel for the many responses of a watch.
     Watch {
         responses: mpsc::UnboundedSender<ClientResponse>,
-        /// Size of the responses that wait in the channel, to detect a slow reader.
+        /// Total size of the unread responses in the channel in bytes, to detect a slow reader.
         unread_bytes: Arc<AtomicUsize>,
     },
 }
@@ -129,13 +129,12 @@ impl PendingRequest {
         self.copies_sent > 0
     }
 
-    /// Returns true for a watch that has received its first response.
+    /// Returns true if this is a watch request that has received its first response.
     pub const fn is_running_watch(&self) -> bool {
         matches!(self.response_sender, ResponseSender::Watch { .. }) && self.timeout_at.is_none()
     }
 
-    /// Ends the request and passes the final response to the caller, unless the caller has gone
-    /// away.
+    /// Ends the request, and passes its final response to the waiting caller.
     pub fn complete(self, response: ClientResponse) {
         let sender = match self.response_sender {
             ResponseSender::Single(sender) => sender,

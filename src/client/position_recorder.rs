@@ -11,16 +11,16 @@ use crate::check::history::LogPosition;
 use crate::kv::{Command, SessionStamp};
 use crate::protocol::{AppliedWrite, ReadPosition};
 
-/// Observer of a client that keeps the log position of the client's last operation.
+/// Records the log position of a client's most recent read or write.
 #[derive(Debug, Default)]
 pub struct PositionRecorder(Mutex<Option<OperationPosition>>);
 
 /// Position in the log at which an operation was executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OperationPosition {
-    /// Log index of the operation, greatest timestamp in the log until then, and epoch of the data.
+    /// Log index of the operation, with the state machine's time and epoch at that index.
     pub label: LogPosition,
-    /// Number of the write in its client session. None for a read.
+    /// Client session and sequence number of a write. None for a read.
     pub stamp: Option<SessionStamp>,
 }
 

@@ -16,8 +16,9 @@ use crate::protocol::{ClientRequest, ClientResponse, ReplicaRequest, ReplicaWrit
 use crate::value::Encoded;
 
 impl Client {
-    /// Returns the entry of a key, or None if the key is absent, or expired by the clock of the
-    /// node.
+    /// Reads a key from the CRDT replica of the connected node.
+    ///
+    /// Returns None if the key is absent, or has expired by that node's clock.
     ///
     /// # Errors
     /// `UNAVAILABLE` if no node can be reached, or if its replica is not ready (with
@@ -35,7 +36,7 @@ impl Client {
         }
     }
 
-    /// Returns true if a key is present.
+    /// Returns true if the CRDT replica of the connected node contains a key.
     ///
     /// # Errors
     /// Returns the errors of [`Client::replica_get`].
@@ -52,7 +53,7 @@ impl Client {
         }
     }
 
-    /// Returns one page of the entries of a keyspace. The node reads the page atomically.
+    /// Lists one page of a keyspace from the connected node's CRDT replica. The page is read atomically.
     ///
     /// # Errors
     /// Returns the errors of [`Client::replica_get`].
@@ -70,8 +71,9 @@ impl Client {
         }
     }
 
-    /// Writes a value. The client never sends the write twice: if the connection breaks, its
-    /// outcome is unknown.
+    /// Writes a value to the CRDT replica of the connected node.
+    ///
+    /// The client never retries the write. If the connection breaks, the write may or may not have happened.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the node rejects the write, so that nothing was written. After other
@@ -88,8 +90,10 @@ impl Client {
         self.write_replica(kind, ReplicaRequest::Put { key, value, ttl }, timeout).await
     }
 
-    /// Deletes a key. Other nodes may have the key even if the connected one does not, so the node
-    /// always writes a deletion. The client never sends the request twice.
+    /// Deletes a key on the CRDT replica of the connected node.
+    ///
+    /// The node writes a tombstone even if it lacks the key, because other nodes may have the key.
+    /// The client never retries the request.
     ///
     /// # Errors
     /// Returns the errors of [`Client::replica_put`].
@@ -102,8 +106,7 @@ impl Client {
         self.write_replica(kind, ReplicaRequest::Delete(key), timeout).await
     }
 
-    /// Sends a write to the connected node. Every error contains the outcome: whether the write may
-    /// have been executed.
+    /// Sends a write to the connected node's CRDT replica. Errors state whether it may have happened.
     async fn write_replica(
         &self,
         kind: ReplicaKind,

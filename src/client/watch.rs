@@ -32,13 +32,13 @@ pub struct ClientWatch {
     client: Client,
     keyspace: Keyspace,
     prefix: Bytes,
-    /// Epoch of the data when the watch started. It changes when a backup is restored.
+    /// Random id of the cluster's state machine when the watch started. Restoring a backup changes it.
     epoch: u64,
     /// Revision up to which the client has received all changes.
     revision: u64,
     /// Responses from the connected node. None while the watch is interrupted.
     stream: Option<ResponseStream>,
-    /// Earliest time at which the client starts the watch again.
+    /// Earliest time at which the client may restart the watch after an interruption.
     next_restart_at: Instant,
     /// Error that has ended the watch. All later calls return it.
     error: Option<Error>,
@@ -114,7 +114,7 @@ impl ClientWatch {
         }
     }
 
-    /// Waits for the next response of a node. Starts the watch again if its stream has ended.
+    /// Waits for the next response to the watch request. Restarts the watch if it was interrupted.
     async fn next_response(&mut self) -> ClientResponse {
         loop {
             let Some(stream) = &mut self.stream else {
@@ -161,7 +161,7 @@ impl std::fmt::Debug for ClientWatch {
 /// Responses of one node to a watch request. Dropping the stream cancels the request.
 struct ResponseStream {
     responses: mpsc::UnboundedReceiver<ClientResponse>,
-    /// Size of the responses that wait in the channel, to detect a slow reader.
+    /// Total size of the unread responses in the channel in bytes, to detect a slow reader.
     unread_bytes: Arc<AtomicUsize>,
     _cancel_guard: CancelGuard,
 }

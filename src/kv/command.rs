@@ -46,7 +46,7 @@ pub enum Action {
         /// Whether to remove expired entries before writing, to free space in a full store.
         make_room: bool,
     },
-    /// Advances log time and removes expired entries, earliest deadlines first.
+    /// Advances the state machine's clock and removes expired entries, earliest expiry first.
     ///
     /// One command removes at most [`crate::limits::REMOVALS_MAX`] entries.
     Advance,
@@ -74,7 +74,7 @@ impl Action {
         }
     }
 
-    /// Returns this action with `make_room` set: it removes expired entries before it writes.
+    /// Returns this action, changed to remove expired entries before it writes, which frees space.
     #[must_use]
     pub fn making_room(mut self) -> Self {
         match &mut self {
@@ -135,7 +135,7 @@ impl Write {
     }
 }
 
-/// Identity of a client session: the epoch and log index at which it was opened.
+/// Unique id of a client session. It is derived from the log entry that opened the session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
     /// Random number that identifies the state machine. Restoring a backup changes it.
@@ -168,11 +168,11 @@ pub struct SessionStamp {
 pub struct Execution {
     /// Log index of the command.
     pub index: u64,
-    /// Time at which the command was executed, by the clock of the log, which never goes back.
+    /// State machine's clock when it executed the command: the greatest timestamp in the log so far.
     pub log_time: UnixMillis,
 }
 
-/// Result of a command. It never contains values, so it stays small.
+/// Result of a command. It contains no stored values, so it stays small.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandResult {
     /// Result of [`Action::Write`].
@@ -188,8 +188,8 @@ pub enum CommandResult {
 }
 
 impl CommandResult {
-    /// Returns true if the command was rejected because of an unknown session or an out-of-range
-    /// sequence number. The state machine has not executed such a command.
+    /// Returns true if the command was not executed because its client session or sequence number
+    /// was invalid.
     #[must_use]
     pub const fn is_session_rejection(&self) -> bool {
         matches!(
@@ -211,10 +211,10 @@ pub enum WriteResult {
     Put {
         /// Version of the new value.
         version: Version,
-        /// Time from which the entry counts as absent.
+        /// Time at which the new value expires, or None if it never does.
         deadline: Option<UnixMillis>,
     },
-    /// A delete was executed. True if the key was present.
+    /// The delete was executed. Contains true if the key existed.
     Deleted(bool),
     /// The condition of a [`Write::Check`] holds.
     Checked,
@@ -232,22 +232,24 @@ pub struct Rejection {
 /// Reason why the state machine rejected a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RejectionReason {
-    /// The key must be absent, but it is present with this version.
+    /// The write requires that the key does not exist, but the key exists with this version.
     Exists(Version),
-    /// The key must have a certain version, but it is absent.
+    /// The write requires a specific version of the key, but the key does not exist.
     Absent,
-    /// The key has this version instead of the required one.
+    /// The write requires a specific version of the key, but the key has this other version.
     OtherVersion(Version),
-    /// The client session was evicted, was never opened, or predates a restore from a backup.
+    /// The command's client session is unknown: it was evicted, never opened, or lost in a restore.
     SessionExpired,
-    /// The sequence number is too old: the client has promised not to retry this command.
+    /// The command's sequence number is below the lowest one that its client may still retry.
     SequenceTooLow,
-    /// The sequence number is too far ahead of the client's oldest unanswered command.
+    /// The command's sequence number is too far ahead of the client's oldest unanswered command.
+    ///
+    /// This limit bounds the number of results that a session caches for retries.
     SequenceTooHigh,
 }
 
 impl Rejection {
-    /// Creates a rejection that concerns no particular write of a transaction.
+    /// Creates a rejection of a command as a whole, not of one write in a transaction.
     pub(super) const fn for_whole_command(reason: RejectionReason) -> Self {
         Self { reason, index: None }
     }

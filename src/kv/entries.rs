@@ -21,7 +21,7 @@ use crate::clock::UnixMillis;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entries {
     map: OrdMap<QualifiedKey, Arc<Record>>,
-    /// Deadlines of entries and their keys, earliest deadline first.
+    /// Index of the keys that expire, sorted by expiry time.
     by_deadline: OrdSet<(UnixMillis, QualifiedKey)>,
     /// Sum of the hashes of all entries.
     digest: Digest,
@@ -96,7 +96,7 @@ impl Entries {
         expired.map(|(_, key)| key)
     }
 
-    /// Returns the earliest deadline, or None if no entry has one.
+    /// Returns the earliest expiry time of any entry, or None if no entry expires.
     pub fn next_deadline(&self) -> Option<UnixMillis> {
         self.by_deadline.get_min().map(|(deadline, _)| *deadline)
     }
@@ -106,7 +106,7 @@ impl Entries {
         self.map.len()
     }
 
-    /// Returns the number of entries with a deadline.
+    /// Returns the number of entries that have an expiry time.
     pub fn expiring_len(&self) -> usize {
         self.by_deadline.len()
     }

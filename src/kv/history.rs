@@ -101,7 +101,7 @@ struct StoredChange {
 pub(super) struct History {
     /// One element for each revision after `compacted_revision`, oldest first.
     changes: Vector<StoredChange>,
-    /// Newest revision that compaction has removed from the history.
+    /// Newest revision that was dropped from the history. The history starts right after it.
     compacted_revision: u64,
     /// Size of all keys and values in `changes`.
     size_bytes: usize,
@@ -110,12 +110,12 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns an empty history that continues after `revision`.
+    /// Returns an empty history whose first change will have the revision `revision + 1`.
     pub fn starting_after(revision: u64) -> Self {
         Self { compacted_revision: revision, ..Self::default() }
     }
 
-    /// Appends the next revision, and compacts the history if it exceeds its limits.
+    /// Appends the changes of the next revision. Drops the oldest revisions if the history is too large.
     pub fn push(&mut self, change: RevisionChange) {
         assert_eq!(change.revision, self.newest_revision() + 1, "revisions are consecutive");
         let stored = StoredChange { size_bytes: change.size_bytes(), hash: change.hash(), change };
@@ -156,7 +156,7 @@ impl History {
         self.changes.iter().map(|stored| &stored.change)
     }
 
-    /// Returns the newest revision that compaction has removed from the history.
+    /// Returns the newest revision that was dropped from the history. The history starts right after it.
     pub const fn compacted_revision(&self) -> u64 {
         self.compacted_revision
     }

@@ -22,17 +22,17 @@ use crate::clock::UnixMillis;
 use crate::entry::{EventKind, Version};
 use crate::limits::{REMOVALS_MAX, TTL_MS_MAX};
 
-/// Result of a check.
+/// Result of checking an invariant of a decoded snapshot.
 pub(super) type Validation = Result<(), Expected>;
 
-/// Error of a check: describes what a valid snapshot would contain instead.
+/// Violated invariant of a snapshot. The text describes what a valid snapshot would contain.
 pub(super) struct Expected(pub &'static str);
 
-/// Last event of each key in the history.
+/// Most recent change of each key, among the changes that are kept for watchers.
 type LastEvents<'a> = BTreeMap<&'a QualifiedKey, &'a KeyEvent>;
 
 impl StateMachine {
-    /// Checks all invariants. Takes O(n log n).
+    /// Checks that a state decoded from a snapshot is consistent. Takes O(n log n).
     pub(super) fn check_invariants(&self) -> Validation {
         for (_, record) in self.entries.iter() {
             self.check_version(record.version)?;
@@ -113,7 +113,7 @@ impl StateMachine {
         }
     }
 
-    /// Checks that the puts of one command have valid deadlines and share one valid version.
+    /// Checks the results of one command's puts: all need the same valid version, and valid expiry times.
     fn check_write_results(&self, results: &[WriteResult]) -> Validation {
         let mut first_version = None;
         for result in results {
@@ -131,7 +131,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Checks that a rejection in a session's result cache reports a failed condition.
+    /// Checks a rejection that a client session has cached. Only failed write conditions are ever cached.
     fn check_cached_rejection(&self, rejection: Rejection) -> Validation {
         let position_in_transaction = rejection.index;
         require(position_in_transaction != Some(0), Expected("a write position counted from 1"))?;
@@ -153,7 +153,7 @@ impl StateMachine {
         matches!(version, Version::Numbered { epoch, .. } if epoch == self.epoch)
     }
 
-    /// Checks that the recent changes lead to the current entries.
+    /// Checks that the history of recent changes agrees with the current entries.
     fn check_history(&self) -> Validation {
         let last_events = self.check_events_and_collect_last()?;
 
@@ -192,7 +192,7 @@ impl StateMachine {
         Ok(last_events)
     }
 
-    /// Checks that a record written at `revision` has that revision's version and a valid deadline.
+    /// Checks a put in the history: its version must match `revision`, and its expiry time must be valid.
     fn check_put(&self, revision: u64, record: &Record) -> Validation {
         let version = Version::Numbered { epoch: self.epoch, revision };
         require(record.version == version, Expected("a write with the version of its revision"))?;
@@ -216,7 +216,7 @@ impl StateMachine {
     }
 }
 
-/// Returns whether a log index lies after the opening of a session, and not after its last use.
+/// Returns true if a client session was in use at this log index: after its opening, up to its last command.
 const fn is_index_during_session(index: u64, id: SessionId, session: &ClientSession) -> bool {
     id.index < index && index <= session.last_used_index
 }

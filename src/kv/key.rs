@@ -55,12 +55,14 @@ impl QualifiedKey {
         self.0.as_bytes()
     }
 
-    /// Creates a key from a text that [`QualifiedKey::checked_text`] has accepted.
+    /// Creates a key without validating `text`. Validate it first with [`QualifiedKey::checked_text`].
     pub(crate) fn from_checked(text: &str) -> Self {
         Self(text.into())
     }
 
-    /// Returns `bytes` as text, or None unless they are a valid keyspace, a NUL byte and a valid key.
+    /// Validates an encoded key, and returns it as text, or None if it is invalid.
+    ///
+    /// A valid key consists of a keyspace, a NUL byte and a key name.
     pub(crate) fn checked_text(bytes: &[u8]) -> Option<&str> {
         let text = std::str::from_utf8(bytes).ok()?;
         let (keyspace, key) = text.split_once('\0')?;

@@ -32,8 +32,7 @@ use crate::entry::{Condition, Ttl, Version};
 use crate::limits::TRANSACTION_OPERATIONS_MAX;
 
 const FORMAT_VERSION: u8 = 1;
-/// Size of the fields before the command in an encoded log entry, in bytes: the format version and
-/// the timestamp.
+/// Size of a log entry's header (format version and timestamp), in bytes.
 const HEADER_BYTES: usize = 9;
 
 const ACTION_WRITE: u8 = 0;
@@ -58,7 +57,7 @@ type Decoded<T> = Result<T, DecodeError>;
 /// Entry of the replicated log: a command, and the time at which the leader proposed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Clock of the leader when it proposed the command.
+    /// Time on the leader's clock when it proposed the command.
     pub stamp: UnixMillis,
     /// Command to execute.
     pub command: Command,

@@ -44,16 +44,17 @@ pub struct ApplyResult {
     pub reply: CommandResult,
     /// Changed entries and their new revision, or None if the command changed no entry.
     pub change: Option<RevisionChange>,
-    /// Set if the command repeats an earlier one: where and when the original was executed.
+    /// Log index and time of the first execution if the command is a retry, otherwise None.
     ///
-    /// The command is then not executed again, and `reply` is the original result.
+    /// A retry is not executed again, and `reply` is the original result.
     pub repeats: Option<Execution>,
 }
 
 impl StateMachine {
     /// Returns an empty state machine.
     ///
-    /// `epoch` must be a random number: it distinguishes versions from those of other state machines.
+    /// `epoch` must be a random number. It becomes part of every version, so that two state
+    /// machines never create the same version.
     #[must_use]
     pub fn new(epoch: u64) -> Self {
         Self::with_log_time(epoch, UnixMillis::default())
@@ -87,7 +88,9 @@ impl StateMachine {
         }
     }
 
-    /// Executes a client's action, unless the client's session detects a retry or rejects the action.
+    /// Executes a client's action at most once. A retry gets the cached result of the first execution.
+    ///
+    /// Rejects the action if its session or sequence number is invalid.
     fn execute_once(&mut self, index: u64, session: SessionStamp, action: &Action) -> ApplyResult {
         match self.sessions.admit(index, session) {
             Admission::Execute => {
@@ -136,7 +139,9 @@ impl StateMachine {
         ApplyResult::new(result, self.record_revision(events))
     }
 
-    /// Returns the rejection that an action would get at `now`, or None if its conditions hold.
+    /// Checks the conditions of an action at time `now`, without executing the action.
+    ///
+    /// Returns the rejection for the first condition that fails, or None if all hold.
     #[must_use]
     pub fn rejection(&self, action: &Action, now: UnixMillis) -> Option<Rejection> {
         let is_transaction = matches!(action, Action::Transact { .. });
@@ -180,7 +185,7 @@ impl StateMachine {
         keys.into_iter().map(|key| KeyEvent::removal(EventKind::Expire, key)).collect()
     }
 
-    /// Executes a write whose condition holds, and adds an event for each change.
+    /// Executes a write without checking its condition, and adds its changes to `events` for watchers.
     fn execute_write(&mut self, write: &Write, events: &mut Vec<KeyEvent>) -> WriteResult {
         match write {
             Write::Check { .. } => WriteResult::Checked,
@@ -248,22 +253,21 @@ impl StateMachine {
         self.entries.next_deadline()
     }
 
-    /// Returns the epoch: a random number that identifies this state machine.
+    /// Returns the random id of this state machine, called its epoch.
     ///
-    /// Each entry's version contains an epoch. Restoring a backup picks a new epoch, so versions
-    /// are never reused.
+    /// Every version contains an epoch. Restoring a backup picks a new one, so versions are never reused.
     #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Returns the number of commands that have changed an entry.
+    /// Returns the current revision: the number of commands that have changed an entry.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Returns the greatest timestamp of all applied commands.
+    /// Returns the state machine's clock: the greatest timestamp of all applied commands.
     #[must_use]
     pub const fn log_time(&self) -> UnixMillis {
         self.log_time
@@ -281,7 +285,7 @@ impl StateMachine {
         self.len() == 0
     }
 
-    /// Returns the number of entries with a deadline.
+    /// Returns the number of entries that have an expiry time.
     #[must_use]
     pub fn expiring_len(&self) -> usize {
         self.entries.expiring_len()

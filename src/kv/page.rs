@@ -13,7 +13,7 @@ use crate::limits::PAGE_BYTES_MAX;
 /// Size of an entry's value in bytes.
 type ValueBytes = usize;
 
-/// Part of a sorted list of keys, with data of type `T` for each key.
+/// One page of a sorted key listing, with data of type `T` for each key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPage<T> {
     /// Entries, in key order.

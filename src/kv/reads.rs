@@ -24,7 +24,7 @@ pub type MachinePage = KeyPage<Arc<Record>>;
 pub enum FreeSpace {
     /// The writes fit.
     Enough,
-    /// The writes fit once expired entries are removed.
+    /// The writes fit only after expired entries are removed.
     ///
     /// [`Action::making_room`](super::Action::making_room) requests that removal.
     AfterRemovals,

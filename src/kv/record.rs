@@ -6,14 +6,14 @@ use crate::clock::UnixMillis;
 use crate::entry::Version;
 use crate::value::Encoded;
 
-/// Value of a key, with its version and deadline.
+/// Stored value of a key, with its version and expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The value.
     pub value: Encoded,
     /// Version of the write that created this record.
     pub version: Version,
-    /// Time from which the entry counts as absent. None if it does not expire.
+    /// Time at which the entry expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
     /// Cached hash of the whole entry: its key, value, version and deadline.
     hash: Digest,
@@ -30,15 +30,15 @@ impl Record {
         Self { value, version, deadline, hash }
     }
 
-    /// Returns the record with a copy of its value.
+    /// Returns the record with its value copied into a buffer of its own.
     ///
-    /// A decoded value is a slice of the message or snapshot that contained it, and keeps all of that in
-    /// memory. The copy does not.
+    /// A decoded value points into the message or snapshot that contained it, and would keep that
+    /// whole buffer in memory.
     pub(super) fn detached(self) -> Self {
         Self { value: self.value.detached(), ..self }
     }
 
-    /// Returns whether the entry has not expired at `now`.
+    /// Returns true if the entry has not yet expired at `now`.
     #[must_use]
     pub fn is_live(&self, now: UnixMillis) -> bool {
         self.deadline.is_none_or(|deadline| now < deadline)

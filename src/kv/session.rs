@@ -23,7 +23,7 @@ use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX};
 
-/// State of a client session.
+/// Client session: remembers the results of a client's commands, so that retries are not executed twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClientSession {
     /// Lowest sequence number that the client may still retry.
@@ -55,7 +55,7 @@ pub(super) enum Admission {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sessions {
     sessions: OrdMap<SessionId, Arc<ClientSession>>,
-    /// Log index of each session's last command, to find the least recently used session.
+    /// Sessions sorted by the log index of their last command, to evict the least recently used one.
     by_last_use: OrdSet<(u64, SessionId)>,
     /// Sum of the hashes of all sessions and their cached results.
     digest: Digest,
@@ -70,7 +70,7 @@ impl Sessions {
         }
     }
 
-    /// Decides whether to execute the client command at `index` of the log.
+    /// Decides whether a client's command is new, is a retry, or must be rejected. `index` is its log index.
     ///
     /// Also marks the session as used, and drops the cached results that the client no longer needs.
     pub fn admit(&mut self, index: u64, stamp: SessionStamp) -> Admission {
@@ -129,7 +129,7 @@ impl Sessions {
         self.digest
     }
 
-    /// Adds or replaces a session. The caller updates the digest for the session's cached results.
+    /// Adds or replaces a session. Does not update the digest for its cached results; the caller must.
     fn upsert(&mut self, id: SessionId, session: ClientSession) {
         let last_used_index = session.last_used_index;
         self.digest.add_hash(session_hash(id, &session));
@@ -153,7 +153,7 @@ impl Sessions {
 }
 
 impl ClientSession {
-    /// Returns whether `seq` is among the sequence numbers that the client may currently use.
+    /// Returns true if `seq` is in the range of sequence numbers that the client may currently use.
     pub const fn is_in_window(&self, seq: u64) -> bool {
         seq >= self.min_retry_seq && seq - self.min_retry_seq < SESSION_REPLIES_MAX
     }

@@ -45,7 +45,7 @@ mod tests;
 const MAGIC: &[u8] = b"PLIMKV";
 const FORMAT_VERSION: u8 = 1;
 const DIGEST_BYTES: usize = 16;
-/// Size of one part of a snapshot, in bytes.
+/// Target size of the chunks in which a snapshot is encoded, in bytes.
 const PART_BYTES: usize = 64 << 10;
 
 // Lower limits for the size of encoded items, in bytes. If the rest of a snapshot is too short for
@@ -58,7 +58,7 @@ const CHANGE_BYTES_MIN: usize = 1;
 type Decoded<T> = Result<T, DecodeError>;
 
 impl StateMachine {
-    /// Encodes the whole state.
+    /// Encodes the whole state machine as a snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(self.snapshot_len());
@@ -77,8 +77,7 @@ impl StateMachine {
         writer.len() + self.entries.encoded_len()
     }
 
-    /// Returns the snapshot in parts. Each part is encoded on demand, so the whole snapshot is never in
-    /// memory.
+    /// Returns an iterator that encodes a snapshot chunk by chunk, so the whole snapshot is never in memory.
     #[must_use]
     pub fn snapshot_parts(&self) -> SnapshotParts {
         SnapshotParts { machine: self.clone(), progress: Progress::NotStarted }
@@ -133,8 +132,10 @@ impl StateMachine {
         Ok(machine)
     }
 
-    /// Creates a state machine from a backup. `epoch` is a new random number, which keeps future
-    /// versions distinct from all versions that the old state machine has handed out.
+    /// Creates a state machine from a backup.
+    ///
+    /// `epoch` must be a new random number, so that future versions differ from all versions of the
+    /// old state machine.
     ///
     /// Entries keep their versions. Client sessions and recent changes are discarded, so clients and
     /// watchers of the old state machine can't continue.
@@ -161,7 +162,7 @@ pub struct SnapshotParts {
 #[derive(Clone, Debug)]
 enum Progress {
     NotStarted,
-    /// The parts so far contain all entries up to and including this key.
+    /// All entries up to and including this key have been encoded.
     EncodedThrough(QualifiedKey),
     Finished,
 }
@@ -196,7 +197,9 @@ impl Iterator for SnapshotParts {
     }
 }
 
-/// Encodes entries from `start` on. Returns the key that filled the part, or None if space remains.
+/// Encodes entries from `start` on, until the current chunk of the snapshot is full.
+///
+/// Returns the last encoded key if the chunk is full, or None if the entries ran out first.
 fn encode_entries(
     writer: &mut Writer,
     entries: &Entries,

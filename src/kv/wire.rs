@@ -108,7 +108,7 @@ pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
     key_len + value_len + version_len + deadline_len
 }
 
-/// Decodes the record of `key`. The record's value shares the reader's buffer.
+/// Decodes the value, version and expiry time that are stored for `key`. The value is not copied.
 ///
 /// # Errors
 /// If the bytes are not a valid record.
@@ -153,7 +153,7 @@ pub(super) fn decode_session_id(reader: &mut Reader) -> Decoded<SessionId> {
     Ok(SessionId { epoch, index: reader.unsigned("a session's index")? })
 }
 
-/// Encodes the changes that belong to one revision.
+/// Encodes the key changes (puts, deletes and expiries) that one command has made.
 pub fn encode_events(writer: &mut Writer, events: &[KeyEvent]) {
     writer.count(events.len());
     for event in events {
@@ -165,7 +165,7 @@ pub fn encode_events(writer: &mut Writer, events: &[KeyEvent]) {
     }
 }
 
-/// Decodes the changes that belong to one revision.
+/// Decodes the key changes (puts, deletes and expiries) that one command has made.
 ///
 /// # Errors
 /// If the bytes are not valid events.
@@ -191,7 +191,7 @@ fn decode_event(reader: &mut Reader) -> Decoded<KeyEvent> {
 
 /// Encodes the result of a command.
 ///
-/// State digests hash this encoding, so changing the encoding changes the digests.
+/// The state machine's digest is computed from this encoding, so a new encoding changes the digest.
 pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
     match result {
         CommandResult::Written(write_result) => {

@@ -43,7 +43,7 @@ const OVERHEAD_BYTES: usize = 48;
 /// Frame type of a keepalive, in both directions.
 const KEEPALIVE: u8 = 0;
 
-/// Returns the reason why nodes reject a command from a client, or None if they accept it.
+/// Validates a client's command. Returns the reason to reject it, or None if it is valid.
 ///
 /// The client checks a command before it sends it. The node checks it again when it arrives.
 pub(crate) fn rejection_for(command: &Command) -> Option<Failure> {
@@ -68,7 +68,7 @@ fn rejection_reason(command: &Command) -> Option<String> {
     }
 }
 
-/// Returns the reason why nodes reject a transaction with these writes, or None if they accept it.
+/// Validates the writes of a transaction. Returns the reason to reject them, or None if they are valid.
 fn transaction_rejection(writes: &[Write]) -> Option<String> {
     if writes.len() > TRANSACTION_OPERATIONS_MAX {
         return Some(format!(
@@ -105,7 +105,7 @@ fn read_keyspace(reader: &mut Reader) -> Decoded<Keyspace> {
     Keyspace::new(&name).map_err(|_| reader.expected("a keyspace"))
 }
 
-/// Writes a request for one page of a keyspace.
+/// Encodes a request to list one page of a keyspace.
 fn write_page_query(writer: &mut Writer, keyspace: &Keyspace, query: &ListQuery) {
     writer.bytes(keyspace.as_str().as_bytes());
     writer.bytes(&query.prefix);
@@ -113,7 +113,7 @@ fn write_page_query(writer: &mut Writer, keyspace: &Keyspace, query: &ListQuery)
     writer.count(query.items_max());
 }
 
-/// Reads a request for one page of a keyspace.
+/// Decodes a request to list one page of a keyspace.
 fn read_page_query(reader: &mut Reader) -> Decoded<(Keyspace, ListQuery)> {
     let keyspace = read_keyspace(reader)?;
     let prefix = reader.bytes("a prefix")?;
@@ -165,7 +165,7 @@ fn read_map<K: Ord, V>(
     Ok(map)
 }
 
-/// Reads a set of numbers or ids of 8 bytes, which must be in ascending order.
+/// Decodes a set of 8-byte numbers or ids. Fails unless they are in ascending order.
 pub(crate) fn read_set<T: Ord>(
     reader: &mut Reader,
     what: &'static str,

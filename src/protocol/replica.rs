@@ -25,7 +25,7 @@ const DELETE: u8 = 4;
 /// Minimum encoded size of a key with its value, in bytes.
 const ENTRY_BYTES_MIN: usize = 17;
 
-/// Request to a CRDT replica of the node.
+/// Client request to read or write a node's copy of the eventually consistent (CRDT) data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaRequest {
     /// Return the entry of a key.
@@ -40,15 +40,14 @@ pub enum ReplicaRequest {
     Delete(QualifiedKey),
 }
 
-/// Result of a write to a CRDT replica: the version and the deadline of the new entry.
+/// Result of a write to a CRDT replica: the version and expiry time of the new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaWriteResult {
-    /// Timestamp and author of the write. They serve as the version of the entry.
+    /// Version of the new entry: the write's timestamp and the replica that made the write.
     pub stamp: Stamp,
     /// Time at which the entry expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
-    /// True if a read would have shown the key before the write, that is, if the key existed and
-    /// had not expired.
+    /// True if the key existed and had not expired just before the write.
     pub was_shown: bool,
 }
 
@@ -57,7 +56,7 @@ impl ReplicaRequest {
         matches!(self, Self::Put { .. } | Self::Delete(_))
     }
 
-    /// Encodes the request, preceded by the kind of replica that it addresses.
+    /// Encodes the kind of the target replica (volatile or durable), and then the request.
     pub(super) fn encode_into(&self, kind: ReplicaKind, writer: &mut Writer) {
         writer.byte(match kind {
             ReplicaKind::Volatile => VOLATILE,

@@ -30,14 +30,14 @@ const PEER_BYTES_MIN: usize = 10;
 const CONFLICT_BYTES_MIN: usize = 3;
 const LAG_BYTES_MIN: usize = 12;
 
-/// Status of a node's replicas and of gossip.
+/// Status of a node's CRDT replicas, and of the gossip with its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrdtStatus {
-    /// Status of each running replica, by its kind (its *space*): durable or volatile.
+    /// Status of each running CRDT replica of the node, by kind: durable or volatile.
     pub spaces: BTreeMap<ReplicaKind, ReplicaStatus>,
-    /// Status of each peer that gossip has sighted since this node started, ordered by id.
+    /// Status of each peer that this node has seen through gossip since it started, ordered by id.
     pub sights: Vec<PeerStatus>,
-    /// Namespaces for which nodes have different values of `durable`.
+    /// Namespaces that some nodes have configured as durable and others as volatile.
     pub disputes: Vec<DurabilityConflict>,
     /// Upper bound for the timestamps of this node's writes, saved on disk.
     ///
@@ -51,22 +51,22 @@ pub struct CrdtStatus {
     pub lost: u64,
 }
 
-/// Status of one replica.
+/// Status of one CRDT replica of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// State and counters of the replica.
     pub status: Status,
     /// Hash of all keys and values. Replicas with equal content have equal hashes.
     pub digest: u128,
-    /// Number of gapless runs in the sequence numbers of the received writes.
+    /// Number of contiguous ranges of sequence numbers among the writes that the replica has received.
     ///
-    /// Each member numbers its writes. A missing write splits a run in two.
+    /// Each member numbers its writes, so a missing write splits a range in two.
     pub coverage_runs: usize,
     /// Replication lag between this replica and each member that has reported its writes.
     pub lags: BTreeMap<MemberId, Lag>,
 }
 
-/// Status of a peer, as gossip last saw it.
+/// Address and reachability of another node, as last seen through gossip.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     /// Id of the node.
@@ -75,7 +75,7 @@ pub struct PeerStatus {
     pub address: String,
     /// False if the node has not responded for some seconds.
     pub is_up: bool,
-    /// For how many milliseconds the peer has been up, or down.
+    /// Time since the peer last went up or down, in milliseconds.
     pub for_ms: u64,
 }
 
@@ -89,8 +89,8 @@ pub struct DurabilityConflict {
     pub durable: bool,
     /// Members that disagree with this node on whether the namespace is durable.
     pub others: BTreeSet<MemberId>,
-    /// True if this node refuses calls on the namespace, because most members disagree with its
-    /// `durable` setting.
+    /// True if this node rejects requests for the namespace, because most members disagree with
+    /// this node on whether the namespace is durable.
     pub is_refused: bool,
 }
 
@@ -334,8 +334,9 @@ fn write_members<'a>(writer: &mut Writer, members: impl ExactSizeIterator<Item =
     }
 }
 
-/// Reads a count and that many items, each of at least `item_bytes_min` bytes. `what` describes the
-/// count in the error.
+/// Decodes a list that is prefixed with its length.
+///
+/// Each item takes at least `item_bytes_min` bytes. `what` names the length in error messages.
 fn read_list<T>(
     reader: &mut Reader,
     item_bytes_min: usize,
@@ -355,7 +356,7 @@ fn write_flags(writer: &mut Writer, first: bool, second: bool) {
     writer.byte(u8::from(first) | (u8::from(second) << 1));
 }
 
-/// Reads two flags from one byte. `what` describes them in the error.
+/// Decodes two booleans from one byte. `what` names them in error messages.
 fn read_flags(reader: &mut Reader, what: &'static str) -> Decoded<(bool, bool)> {
     let flags = reader.byte(what)?;
     if flags > 0b11 {

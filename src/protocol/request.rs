@@ -38,7 +38,7 @@ const CHANGE_BYTES_MIN: usize = 9;
 pub enum ClientFrame {
     /// Keepalive, sent regularly so that the node does not close an idle connection.
     Alive,
-    /// New request. No other running request on the same connection has this `id`.
+    /// New request. Its `id` must be unique among the running requests of the connection.
     Request { id: u64, timeout_ms: u64, request: ClientRequest },
     /// The client no longer needs the response to the request with this id. The node may execute
     /// the request nevertheless.
@@ -52,9 +52,9 @@ pub enum ClientRequest {
     Write(Command),
     /// Request to read a key or a page of keys from the state machine.
     Read(Read),
-    /// Request like `Read`, which also asks for the log position at which the node serves the read.
+    /// Read request whose response also reports the log index at which the node served it.
     ReadWithPosition(Read),
-    /// Request for the changes of a keyspace after a version, or from now on.
+    /// Request to stream the changes of keys with a prefix, starting after a version or from now on.
     Watch { keyspace: Keyspace, prefix: Bytes, after: Option<Version> },
     /// Request for the status of the node.
     Status,

@@ -76,32 +76,33 @@ pub enum ClientResponse {
     /// True if the key is present.
     Has(bool),
     Page(MachinePage),
-    /// First response to a watch. The node will send the changes after this revision.
+    /// Confirmation that a watch has started. The changes after `revision` follow.
     Watching {
         epoch: u64,
         revision: u64,
     },
-    /// Watch events of one revision. If there are no events, the response only reports progress:
-    /// the watch has reached this revision.
+    /// Key changes of one revision, sent to a watch.
+    ///
+    /// A response without changes only reports that the watch has reached this revision.
     Revision {
         epoch: u64,
         change: RevisionChange,
     },
     Status(Box<NodeStatus>),
-    /// The membership was changed at this log index.
+    /// The requested membership change is complete. Contains its log index.
     Changed(u64),
     /// The leader has started to transfer its leadership.
     TransferStarted,
     /// Next part of a backup.
     Chunk(Bytes),
-    /// End of a backup, with the length and the digest of all its data.
+    /// End of a backup, with the total length and the checksum of its data.
     BackupEnd {
         bytes: u64,
         digest: u64,
     },
     /// The node could not execute the request, or does not know its outcome.
     Failed(Failure),
-    /// Result of a read, with the log position of the state that was read.
+    /// Response to a read, plus how far the node had applied the log when it served the read.
     ReadWithPosition {
         position: ReadPosition,
         response: Box<ClientResponse>,
@@ -110,8 +111,9 @@ pub enum ClientResponse {
     ReplicaEntry(Option<VisibleValue>),
     ReplicaPage(KeyPage<VisibleValue>),
     ReplicaWritten(ReplicaWriteResult),
-    /// The node has rejected the request. Only the kind, the message and `details.reason` of the
-    /// error reach the client.
+    /// The node has rejected the request with this error.
+    ///
+    /// Only the error's kind, message and `details.reason` are sent to the client.
     Error(Error),
 }
 
@@ -120,21 +122,20 @@ pub enum ClientResponse {
 pub struct ReadPosition {
     /// Index of the last log entry that the state machine had applied.
     pub index: u64,
-    /// Greatest timestamp of all applied commands. Keys expire by this time.
+    /// State machine's clock, by which keys expire: the greatest timestamp of all applied commands.
     pub log_time: UnixMillis,
-    /// Epoch of the data. It changes when a backup is restored.
+    /// Random id of the state machine. It changes when a backup is restored.
     pub epoch: u64,
 }
 
 /// Result of an executed command, and its position in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedWrite {
-    /// Log index at which the command was executed. If the cluster received several copies, this is
-    /// the index of the first one.
+    /// Log index at which the command was executed. For a retried command, the index of the first execution.
     pub index: u64,
-    /// Greatest timestamp of this command and all earlier commands. Keys expire by this time.
+    /// State machine's clock at this command: the greatest timestamp in the log so far. Keys expire by it.
     pub log_time: UnixMillis,
-    /// Reply of the state machine.
+    /// Result that the state machine returned for the command.
     pub reply: CommandResult,
 }
 

@@ -64,21 +64,22 @@ pub struct NodeStatus {
 /// Whether a node belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The node belongs to no cluster yet. It creates one together with other nodes, or joins one.
+    /// The node is not in a cluster yet. It is bootstrapping one with other nodes, or joining one.
     Founding(BootstrapStatus),
-    /// The node runs as a Raft member of a cluster. This includes a new node that the leader has
-    /// yet to add to the member list.
+    /// The node runs Raft in a cluster.
+    ///
+    /// A new node is in this phase even before the leader has added it to the member list.
     Member(Box<MemberStatus>),
 }
 
-/// Status of a member.
+/// Status that a cluster member reports about itself: Raft state, membership and stored data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Cluster of the member.
+    /// Id of the cluster that the member belongs to.
     pub cluster: ClusterId,
     /// Status of the Raft node.
     pub raft: Status,
-    /// Members of the cluster at the applied index.
+    /// Members of the cluster, as of the last log entry that this node has applied.
     pub members: BTreeMap<RaftId, Member>,
     /// Digest of the state machine. Members with the same applied index have the same digest.
     pub digest: String,
@@ -88,20 +89,20 @@ pub struct MemberStatus {
     pub entries: usize,
     /// Wall clock of the member, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// Greatest timestamp of all applied commands, in milliseconds since the Unix epoch. Keys
-    /// expire by this time.
+    /// State machine's clock, by which keys expire, in milliseconds since the Unix epoch.
+    ///
+    /// It is the greatest timestamp of all applied commands.
     pub log_time_ms: u64,
-    /// Role and reachability of each member, as known to this one.
+    /// Role and reachability of each cluster member, as this node sees them.
     pub standings: BTreeMap<RaftId, MemberState>,
-    /// Message that explains what a membership change or the join of this node waits for. None if
-    /// nothing is blocked.
+    /// Reason why a membership change, or this node's joining, is blocked. None if nothing is blocked.
     pub waits_for: Option<String>,
 }
 
 /// Role and reachability of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberState {
-    /// Part that the member plays in the cluster: voter, standby or learner.
+    /// Role of the member in the cluster: voter, standby or learner.
     pub part: MemberRole,
     /// Failure domain of the member, such as its data center. None if it has none, or if this node
     /// does not know it yet.
@@ -116,9 +117,9 @@ pub struct MemberState {
 /// Role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberRole {
-    /// The member votes.
+    /// The member replicates the log and votes in Raft elections.
     Voter,
-    /// The member replicates the log and may be promoted to voter.
+    /// The member replicates the log without voting, and may be promoted to voter.
     Standby,
     /// The member replicates the log and never votes.
     Learner,
@@ -254,7 +255,7 @@ fn write_raft_status(writer: &mut Writer, raft: &Status) {
     writer.byte(u8::from(raft.is_removed));
 }
 
-/// Writes a text, or an empty text in place of None. The given text itself must not be empty.
+/// Encodes an optional text. None is encoded as the empty text, so `Some` must not be empty.
 fn write_optional_text(writer: &mut Writer, text: Option<&str>) {
     writer.bytes(text.unwrap_or_default().as_bytes());
 }
@@ -336,7 +337,7 @@ fn read_member_state(reader: &mut Reader) -> Decoded<(RaftId, MemberState)> {
     Ok((id, MemberState { part, failure_domain, away_ms }))
 }
 
-/// Reads a text, or None if the text is empty. `what` describes it in the error.
+/// Decodes an optional text, where the empty text means None. `what` names it in error messages.
 fn read_optional_text(reader: &mut Reader, what: &'static str) -> Decoded<Option<String>> {
     let text = reader.text(what)?;
     Ok(if text.is_empty() { None } else { Some(text) })

@@ -5,7 +5,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::clock::{Clock, UnixMillis};
 
-/// Clock that starts at the system time and ignores later changes of it. It never goes back.
+/// Monotonic clock that starts at the system time and ignores later adjustments of the system time.
 ///
 /// Memory stores use it by default.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ impl Clock for SystemClock {
 /// it for deadlines that other programs read too.
 #[derive(Debug, Default)]
 pub struct WallClock {
-    /// Latest time that the clock has returned.
+    /// Greatest time that the clock has returned so far, in milliseconds since the Unix epoch.
     latest_ms: AtomicU64,
 }
 

@@ -42,8 +42,7 @@ impl CrdtStore {
         Self { replicas: Replicas::new(access, kind, keyspace) }
     }
 
-    /// Waits until the replica in this process accepts requests. After `timeout`, returns without
-    /// an error.
+    /// Waits until the CRDT replica in this process accepts requests, or until `timeout` has passed.
     pub async fn wait_until_ready(&self, timeout: Duration) {
         self.replicas.wait_until_ready(timeout).await;
     }
@@ -69,8 +68,9 @@ impl CrdtStore {
         QualifiedKey::new(self.replicas.keyspace(), key)
     }
 
-    /// Fetches one page of entries from the replica. Only a node in this process applies `rights`;
-    /// a remote node returns all entries.
+    /// Fetches one page of entries from the CRDT replica.
+    ///
+    /// A local replica omits the keys that `rights` does not allow reading. A remote node returns all keys.
     async fn fetch_page(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
         let rights = rights.clone();
         let filter = rights.are_restricted().then_some(move |key: &str| rights.may_read(key));

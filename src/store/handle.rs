@@ -19,15 +19,15 @@ use crate::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::policy::{Permission, Rights, Subject};
 use crate::value::{Encoded, Value};
 
-/// Name of the error detail that holds the id of a write with an unknown outcome.
+/// Key in an error's details for the id of a write that may or may not have happened.
 const WRITE_ID_DETAIL: &str = "operation";
-/// Suffix for the id of a write that came from [`StoreHandle::set`].
+/// Suffix that marks a write id as belonging to a call of [`StoreHandle::set`].
 ///
 /// A store sees each `set` as a `put`. [`StoreHandle::resolve`] needs the suffix to return the
 /// right type of result: nothing for `set`, the new entry for `put`.
 const SET_SUFFIX: &str = "/set";
 
-/// A handle to a store, with the permissions of the *actor* (the user or script) that acquired it.
+/// Handle to a store. It carries the permissions of the user or script (the *actor*) that acquired it.
 ///
 /// Clones are cheap and share the permissions. Releasing one clone releases all of them.
 ///
@@ -204,8 +204,9 @@ impl StoreHandle {
         attempt.await.map_err(default_outcome_to_not_written)
     }
 
-    /// Deletes a key and returns true if it was present. With `if_version`, deletes only that
-    /// version.
+    /// Deletes a key and returns true if it was present.
+    ///
+    /// With `if_version`, deletes the key only if it has that version.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` without `store.key.delete`. With `if_version`: `NOT_FOUND` if the key is
@@ -255,7 +256,7 @@ impl StoreHandle {
         store.list(query, &self.0.rights).await
     }
 
-    /// Executes several operations on different keys in one atomic step, or none of them.
+    /// Executes operations on distinct keys as one transaction: either all take effect, or none.
     ///
     /// # Errors
     /// - The error of the first operation that fails. `details.index` is its position, counted
@@ -293,8 +294,9 @@ impl StoreHandle {
         store.watch(query, &self.0.rights).await
     }
 
-    /// Retries a write that failed with [`Outcome::Unknown`], and returns its result. The write
-    /// takes effect at most once. Only `kv.raft` stores support this.
+    /// Finds out the result of a write that failed with [`Outcome::Unknown`], by retrying it safely.
+    ///
+    /// The write takes effect at most once. Only `kv.raft` stores support this.
     ///
     /// # Errors
     /// The error of the write; `INVALID` if `error` has another outcome or the store does not
@@ -345,7 +347,7 @@ impl StoreHandle {
         self.0.rights.check(permission, Subject::Key(key.as_str()))
     }
 
-    /// Checks the permissions for a write and its condition.
+    /// Checks that this handle may write a key. A conditional write also needs permission to read the key.
     fn check_write_permissions(
         &self,
         permission: Permission,
@@ -395,7 +397,7 @@ impl StoreHandle {
         }
     }
 
-    /// Unless `is_supported`, returns an error saying that the store lacks the named feature.
+    /// Returns an error that the store lacks `feature`, unless `is_supported` is true.
     fn require_feature(&self, is_supported: bool, feature: &str) -> Result<()> {
         if is_supported {
             return Ok(());
@@ -407,13 +409,12 @@ impl StoreHandle {
     }
 }
 
-/// Records in the error of a write that nothing was written, unless the store has reported that the
-/// write may have happened.
+/// Marks the error of a write as "nothing was written", unless the error already states an outcome.
 fn default_outcome_to_not_written(error: Error) -> Error {
     error.or_outcome(Outcome::None)
 }
 
-/// Appends [`SET_SUFFIX`] to the write id in an error, if the error contains one.
+/// Marks an error as coming from `set`, by appending [`SET_SUFFIX`] to its write id if it has one.
 fn add_set_suffix(error: Error) -> Error {
     let Some(write_id) = write_id_in(&error) else {
         return error;
@@ -426,8 +427,9 @@ fn write_id_in(error: &Error) -> Option<&str> {
     error.detail(WRITE_ID_DETAIL).and_then(Value::as_str)
 }
 
-/// Calls `check` for every operation of a transaction. Adds the position of the operation to an
-/// error, starting at 1.
+/// Calls `check` for each operation of a transaction, and stops at the first error.
+///
+/// The error gets the position of the failed operation, counted from 1.
 fn check_each(operations: &[Operation], check: impl Fn(&Operation) -> Result<()>) -> Result<()> {
     for (index, operation) in (1_usize..).zip(operations) {
         check(operation).map_err(|error| error.with_detail("index", index))?;

@@ -76,13 +76,14 @@ pub struct Info {
     pub transact: bool,
     /// True if the store supports `watch`.
     pub watch: bool,
-    /// SQLite's `synchronous` setting if it is `NORMAL`, with which a power failure can lose the
-    /// last writes. None for all other stores.
+    /// `Some("NORMAL")` if the store uses SQLite with `synchronous = NORMAL`, otherwise None.
+    ///
+    /// With that setting, a power failure can lose the last writes.
     pub synchronous: Option<&'static str>,
 }
 
 impl Info {
-    /// Returns the names of all capabilities, each with true if the store has it.
+    /// Returns the name of each capability, and whether the store has it.
     #[must_use]
     pub const fn capabilities(&self) -> [(&'static str, bool); 7] {
         [

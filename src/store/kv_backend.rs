@@ -33,7 +33,7 @@ use crate::value::{Table, Value};
 // Fields of the table that holds a record.
 const BYTES_FIELD: &str = "bytes";
 const METADATA_FIELD: &str = "metadata";
-/// Table field for a record's metadata as raw JSON text, used if parsing would lose information.
+/// Name of the field that holds a record's metadata as JSON text, if parsing it would lose information.
 const METADATA_TEXT_FIELD: &str = "metadata_json";
 const EXPIRATION_FIELD: &str = "expiration";
 
@@ -82,7 +82,7 @@ impl StoreBackend {
         self.store().await?.set(&store_key, record_to_table(record)?, ttl).await
     }
 
-    /// Returns the next page of the keys of a namespace that are in a range.
+    /// Lists one page of a namespace's keys. `range` gives their prefix and the key to continue after.
     async fn scan_page(&self, namespace: &[u8], range: &Range) -> Result<Batch> {
         // In the store, each key starts with its namespace.
         let key_prefix = namespace_prefix(namespace);
@@ -179,14 +179,15 @@ fn to_store_key(namespace: &[u8], key: &[u8]) -> Result<String> {
     Ok(store_key)
 }
 
-/// Returns the time to live from `now` until an expiration, which is given in seconds since 1970.
-/// The result is at least 1 ms, and never None (no expiry).
+/// Converts an expiration time (seconds since 1970) to a time to live from `now`.
+///
+/// The result is always `Some`, and at least 1 ms.
 fn ttl_until(expiration: i64, now: UnixMillis) -> Result<Option<Ttl>> {
     let expiration_ms = u64::try_from(expiration).unwrap_or(0).saturating_mul(1_000);
     Ttl::from_ms(expiration_ms.saturating_sub(now.0).max(1))
 }
 
-/// Converts a `KV` record to a table with its bytes, metadata and expiration.
+/// Converts a record of the Lua `KV` API to the table that is stored as the key's value.
 fn record_to_table(record: Record) -> Result<Value> {
     let mut table = Table::new();
     table.insert(BYTES_FIELD, record.value);
@@ -208,8 +209,9 @@ fn record_to_table(record: Record) -> Result<Value> {
     Ok(table.into())
 }
 
-/// Converts a store entry to a `KV` record. Returns an error if the entry has another format,
-/// because another program has written it.
+/// Converts a store entry to a record of the Lua `KV` API.
+///
+/// Fails if another program has written the entry in a different format.
 fn entry_to_record(entry: &Entry) -> Result<Record> {
     let bytes_field = entry.value.as_table().and_then(|table| table.get(BYTES_FIELD));
     let Some(Value::String(bytes)) = bytes_field else {

@@ -53,15 +53,15 @@ impl Default for MemoryOptions {
 
 /// Store in the memory of this process. Its data is lost when the process ends.
 pub struct MemoryStore {
-    /// Reference to the store itself, for its watches.
+    /// Weak reference to this store, which is handed to each new watch.
     weak_self: Weak<Self>,
-    /// Keyspace of all entries in the state machine.
+    /// Fixed keyspace under which this store keeps all its entries in the state machine.
     keyspace: Keyspace,
     /// Maximum number of entries that have not expired.
     entries_max: usize,
     clock: Arc<dyn Clock>,
     machine: RwLock<StateMachine>,
-    /// Channel that notifies waiting readers when an entry changes or the store closes.
+    /// Channel that wakes the store's watches when an entry changes or the store closes.
     updates: watch::Sender<StoreUpdate>,
 }
 
@@ -85,8 +85,9 @@ impl MemoryStore {
         Self::with_clock(options, epoch, Arc::new(SystemClock::new()))
     }
 
-    /// Creates an empty store that expires its entries by `clock`, for tests. `epoch` becomes part
-    /// of every version, so use a different one for each store.
+    /// Creates an empty store with a custom clock for expiry, for tests.
+    ///
+    /// `epoch` becomes part of every entry's version, so use a different number for each store.
     ///
     /// ```
     /// use std::sync::Arc;
@@ -143,7 +144,7 @@ impl MemoryStore {
         }
     }
 
-    /// Returns a snapshot of the store. It is cheap, because it shares the data with the store.
+    /// Returns a copy of the store's state machine. The copy is cheap, because it shares the data.
     ///
     /// # Errors
     /// `INTERNAL` after a panic in the state machine.
@@ -151,7 +152,7 @@ impl MemoryStore {
         Ok(self.read_lock()?.clone())
     }
 
-    /// Removes some expired entries and returns their number. Returns 0 if no entry has expired.
+    /// Removes a limited number of expired entries, and returns how many. Returns 0 if none has expired.
     fn remove_expired_batch(&self) -> Result<usize> {
         let mut machine = self.write_lock()?;
         let now = self.clock.now();

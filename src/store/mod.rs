@@ -72,8 +72,7 @@ pub(crate) use watch_cursor::WatchCursor;
 
 pub use crate::old_names::store::*;
 
-/// Result of a write with a formerly unknown outcome, as [`StoreHandle::resolve`] has determined
-/// it.
+/// Result of a write whose outcome was unknown until [`StoreHandle::resolve`] retried it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ResolvedWrite {
     /// The write was a `set`, which returns nothing.
@@ -149,7 +148,7 @@ pub trait Store: Send + Sync {
         Err(Error::invalid("this kind of store cannot resolve writes; read the key instead"))
     }
 
-    /// Ends background work. The engine calls this once, when it closes.
+    /// Stops the store's background tasks. The engine calls this once, when it shuts down.
     async fn close(&self) {}
 }
 

@@ -8,16 +8,16 @@ use crate::error::Result;
 #[cfg(feature = "node")]
 use crate::policy::Rights;
 
-/// Creates a page from its entries. The cursor is the key of the last one.
+/// Creates a page of a listing. Its cursor, after which the next page starts, is the last entry's key.
 pub(super) fn page_from(items: Vec<Entry>, has_more: bool) -> Page {
     let cursor = items.last().map_or_else(String::new, |last| last.key.to_string());
     Page { items, cursor, has_more }
 }
 
-/// Fetches pages from a remote node until they fill one page with entries that the caller may read.
+/// Lists one page from a remote node, omitting the entries that the caller may not read.
 ///
-/// A remote node does not know the rights of the caller, so its pages contain unreadable entries
-/// too. The result is not one atomic read: the store may change between the pages.
+/// The remote node does not know the caller's rights, so this function filters the entries and may
+/// need several fetches. The store can change between them.
 #[cfg(feature = "node")]
 pub(super) async fn list_remotely<P: Future<Output = Result<Page>>>(
     query: &ListQuery,

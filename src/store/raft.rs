@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Linearizable store, backed by one keyspace of a Raft cluster.
 pub struct RaftStore {
-    /// Client session for the writes, in which the cluster executes each write at most once.
+    /// Client session through which the store writes, so that a retried write is executed at most once.
     session: Arc<ClusterSession>,
     keyspace: Keyspace,
 }
@@ -102,10 +102,10 @@ impl RaftStore {
         }
     }
 
-    /// Checks that the caller may retry an action with an unknown outcome.
+    /// Checks that the caller may retry a write: it must belong to this store, and `rights` must allow it.
     ///
-    /// Stores share a client session, so the action could come from another store, or from a caller
-    /// with more rights. The caller has named the action by the id in an error's `details.operation`.
+    /// The caller names the write only by the id in an error's `details.operation`. Stores share a
+    /// client session, so that id could belong to another store, or to a caller with more rights.
     fn authorize_retry(&self, action: &Action, rights: &Rights) -> Result<()> {
         for write in action.writes() {
             let belongs_to_this_store = write.key().keyspace() == self.keyspace.as_str();
@@ -236,7 +236,7 @@ fn check_permissions(write: &Write, rights: &Rights) -> Result<()> {
     Ok(())
 }
 
-/// Converts the cluster's result of a retried write to the result that `resolve` returns.
+/// Converts the state machine's reply to a retried write into the return value of `Store::resolve`.
 fn to_resolved_write(action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
     match (action, reply) {
         (_, CommandResult::Refused(rejection)) => Err(rejection_error(&rejection, action)),
@@ -263,7 +263,7 @@ async fn linearizable_snapshot(node: &NodeHandle) -> Result<StateMachine> {
 
 /// Source of changes for a watch, fed by the Raft node in this process.
 struct LocalChangeSource {
-    /// Newest state of the node.
+    /// Channel on which the node publishes its latest state machine.
     state_updates: watch::Receiver<PublishedState>,
     cursor: WatchCursor,
     /// Guard that counts this watch in the node's metric of open watches.

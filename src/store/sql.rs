@@ -29,7 +29,7 @@ pub struct SqlOptions {
     pub key_column: Identifier,
     /// Name of the column with the values.
     pub payload_column: Identifier,
-    /// Name of the column with the deadlines.
+    /// Name of the column with the expiry times.
     pub expire_column: Identifier,
     /// Time between two removals of expired rows. None or 0 means never.
     pub cleanup_interval: Option<Duration>,
@@ -73,13 +73,13 @@ enum IfMissing {
 pub struct SqlStore {
     database: Database,
     options: TableOptions,
-    /// True if the first write also creates the folder of the database file.
+    /// True if a write that creates the table also creates the folder of the database file.
     creates_folder: bool,
     /// The open table. Empty until an attempt to open it succeeds.
     table: OnceLock<Table>,
     /// Number of completed attempts to open the table.
     completed_attempts: AtomicU64,
-    /// Error of the last attempt to open the table. Locked during an attempt.
+    /// Error of the last attempt to open the table. The lock is held during each attempt.
     last_error: Mutex<Option<Error>>,
 }
 
@@ -99,8 +99,9 @@ impl SqlStore {
         Ok(store)
     }
 
-    /// Opens a store like [`SqlStore::open`], but uses only what exists already. A missing table or
-    /// database folder is not created until the first write.
+    /// Opens a store like [`SqlStore::open`], but creates nothing yet.
+    ///
+    /// A missing table or database folder is not created until the first write.
     ///
     /// # Errors
     /// Returns the errors of [`SqlStore::open`].

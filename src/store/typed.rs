@@ -79,8 +79,7 @@ impl StoreHandle {
         self.put(key, value, options).await
     }
 
-    /// Serializes the value of a write. Like every write, first checks that this handle is still
-    /// usable.
+    /// Serializes a value that is about to be written. Fails first if this handle was released.
     fn serialize_for_write<T: Serialize + ?Sized>(&self, value: &T) -> Result<Value> {
         let serialized = self.check_released().and_then(|()| to_value(value));
         // After an error, nothing was written.

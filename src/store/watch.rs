@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::entry::{Change, Version};
 use crate::error::{Error, Result};
 
-/// The changes that a watch returns. The default is all future changes of all keys.
+/// Selects the changes that a watch reports. The default is all future changes of all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchQuery {
     /// Prefix of the keys to watch. Empty for all keys.

@@ -16,10 +16,11 @@ use crate::policy::Rights;
 /// Position of a watch in the history of a state machine.
 pub(crate) struct WatchCursor {
     filter: WatchFilter,
-    /// Epoch of the state machine when the watch started. Restoring a backup changes the epoch,
-    /// which ends the watch.
+    /// Random id of the state machine when the watch started.
+    ///
+    /// Restoring a backup changes the id, which ends the watch.
     epoch: u64,
-    /// Last revision that this cursor has scanned, even if the filter skipped all its events.
+    /// Last revision that the watch has examined, even if it changed no watched key.
     scanned_revision: u64,
     /// Last version that the watch has returned, or the version after which it started.
     last_delivered: Option<Version>,
@@ -46,7 +47,7 @@ impl WatchCursor {
         })
     }
 
-    /// Returns a query for a new watch that continues where this cursor stands.
+    /// Returns a query with which a new watch continues from this cursor's position.
     #[cfg(feature = "node")]
     pub fn query(&self) -> WatchQuery {
         let position = Version::Numbered { epoch: self.epoch, revision: self.scanned_revision };
@@ -77,7 +78,9 @@ impl WatchCursor {
         Ok(None)
     }
 
-    /// Returns the error for changes that are gone, with the last version that the caller received.
+    /// Returns the error for a watch whose next changes were discarded.
+    ///
+    /// The error includes the last version that the watch has delivered, if any.
     fn missed_changes_error(&self) -> Error {
         match self.last_delivered {
             Some(version) => changes_gone_error().with_detail("delivered", version.to_string()),
@@ -86,8 +89,7 @@ impl WatchCursor {
     }
 }
 
-/// Selects the keys that a watch reports: those in its keyspace and under its prefix that the
-/// caller may read.
+/// Selects the keys that a watch reports: by keyspace, by prefix and by the caller's read permission.
 pub(super) struct WatchFilter {
     keyspace: Keyspace,
     prefix: Vec<u8>,
