@@ -219,7 +219,7 @@ pub const TOMBSTONE_COLLECTION: &[NamedModel<Bounds>] = &[
     },
 ];
 
-/// Models that check the exchange protocol, which copies the state of a replica in many messages.
+/// Models that check how one replica copies the state of another one in many messages.
 pub const EXCHANGE: &[NamedModel<exchange::bounds::Bounds>] = &[
     NamedModel {
         name: "exchange",

@@ -86,10 +86,10 @@ impl RunMode {
         Self::Search(Arc::default())
     }
 
-    /// Returns false if the checker must report a violation of an invariant.
+    /// Returns the result of an invariant check as the model checker should see it: false for a violation.
     ///
-    /// A search reports only its first violation. The checker runs on briefly after that violation, and would
-    /// otherwise overwrite the first counterexample with a longer one.
+    /// A search hides all violations after the first. The checker runs on briefly, and would otherwise
+    /// overwrite the first counterexample with a longer one.
     #[must_use]
     pub fn check_invariant(&self, invariant_holds: bool) -> bool {
         if invariant_holds {

@@ -10,7 +10,7 @@ use crate::group::parse_bounds;
 pub struct Bounds {
     /// Initial number of members, from 1 to 4.
     pub members: u8,
-    /// Flag (0 or 1): the model begins with the first start of the cluster, not with a running cluster.
+    /// 1 if the modelled cluster starts for the first time, or 0 if it is already running.
     pub starts_as_new_cluster: u8,
     /// How many kinds of messages the model omits to shrink the state space, as a level from 0 to 2.
     ///
@@ -72,7 +72,7 @@ impl Bounds {
         self.message_omission_level == OMIT_NOTHING
     }
 
-    /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
+    /// Returns the field that `name` stands for in the command-line option `--bounds`, if any.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
             "members" => &mut self.members,
@@ -144,7 +144,7 @@ impl FromStr for Bounds {
 /// Value of [`Bounds::message_omission_level`] with which members send every kind of message.
 pub(crate) const OMIT_NOTHING: u8 = 0;
 
-/// Value of [`Bounds::message_omission_level`] with which members send only full states and their own new writes.
+/// Value of [`Bounds::message_omission_level`] that keeps only full states and pushes of new writes.
 pub(crate) const OMIT_RARE_MESSAGES: u8 = 1;
 
 /// Value of [`Bounds::message_omission_level`] with which members send only full states.

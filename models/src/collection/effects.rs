@@ -156,7 +156,7 @@ fn writes_to_report(state: &State, rules: Rules, replica: &Replica) -> WriteSet 
     replica.received_writes()
 }
 
-/// Returns the received writes of each author, up to that author's first missing write.
+/// Returns the received writes, except those that follow a missing write of the same author.
 fn writes_before_first_gap(state: &State, received_writes: WriteSet) -> WriteSet {
     let mut writes_before_gap = WriteSet::default();
     let mut authors_with_gap = Vec::new();

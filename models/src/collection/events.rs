@@ -27,17 +27,17 @@ pub enum Event {
     Exchange { from: usize, to: usize },
     /// Member `to` starts to copy the state of member `from`, but the connection fails halfway.
     PartialExchange { from: usize, to: usize },
-    /// Member `from` reports its set of received writes (its "digest") to member `to`.
+    /// Member `from` sends member `to` a digest: the list of the writes that `from` has received.
     Digest { from: usize, to: usize },
     /// A member broadcasts its full state, and the network delays the message.
     DelaySync { from: usize },
     /// Member `from` answers a state request of member `to`, and the network delays the answer.
     DelayAnswer { from: usize, to: usize },
-    /// The delayed message with the index `message` arrives at member `to`, as the kind `payload`.
+    /// A delayed message arrives at member `to`. `message` is its index, and `payload` its kind.
     ReceiveDelayed { message: usize, to: usize, payload: Payload },
     /// A member garbage-collects its tombstone.
     DropTombstone { member: usize },
-    /// A member's clock passes the expiry deadline.
+    /// A member's clock passes the time at which the key's value expires.
     PassDeadline { member: usize },
     /// A member writes a delete for an expired value. Only a deliberate bug causes this event.
     DeleteExpired { member: usize, stamp: Stamp },
@@ -217,7 +217,7 @@ fn can_copy_full_state(
     rules.accepts_sender(requester, server_index, EpochSet::single(answer_epoch), Payload::Sync)
 }
 
-/// Appends a delayed answer to `events`, if the server would answer a request for its state.
+/// Appends the event that `server` sends its state to `requester` with a delay, if that can happen.
 fn add_possible_delayed_answer(
     state: &State,
     rules: Rules,
@@ -232,7 +232,7 @@ fn add_possible_delayed_answer(
     }
 }
 
-/// Appends an expiry event to `events`, if the member's clock has yet to pass the deadline of a value.
+/// Appends the event that the key's value expires by the member's clock, if it has not expired there yet.
 fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Event>) {
     // Clocks differ, so each member passes the deadline in a separate event.
     let has_expiring_value =
@@ -242,14 +242,14 @@ fn add_possible_value_expiry(state: &State, member: usize, events: &mut Vec<Even
     }
 }
 
-/// Appends a delayed broadcast of the member's full state to `events`, if the bounds allow another delay.
+/// Appends the event that a member broadcasts its full state with a delay, if that can happen.
 fn add_possible_delayed_broadcast(state: &State, member: usize, events: &mut Vec<Event>) {
     if state.may_delay_another_message() && state.replicas[member].has_joined {
         events.push(Event::DelaySync { from: member });
     }
 }
 
-/// Appends the drop of the member's tombstone to `events`, if the rules allow the drop.
+/// Appends the event that a member garbage-collects its tombstone, if the protocol allows that.
 fn add_possible_tombstone_drop(
     state: &State,
     rules: Rules,
@@ -285,7 +285,7 @@ fn add_possible_deletes_of_expired_value(
     }
 }
 
-/// Appends to `events` each restart with all or none of the member's data that the bounds still allow.
+/// Appends the events that a member restarts with or without its data, while such restarts remain allowed.
 fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) {
     let remaining = &state.remaining_budget;
     if remaining.durable_restarts > 0 {
@@ -296,7 +296,7 @@ fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) 
     }
 }
 
-/// Appends to `events` that the member takes a snapshot, or that it restarts from its snapshot.
+/// Appends the event that a member takes a snapshot or restarts from it, if that can happen.
 fn add_possible_snapshot_events(state: &State, member: usize, events: &mut Vec<Event>) {
     if state.remaining_budget.snapshot_restarts == 0 {
         return;
@@ -342,7 +342,7 @@ fn add_possible_membership_changes(state: &State, events: &mut Vec<Event>) {
 struct MessageHeader {
     sender: usize,
     incarnation: Incarnation,
-    /// Each membership epoch in which the message was sent. A resent write has several.
+    /// Versions of the member list under which the message was sent. A resent write has several.
     epochs: EpochSet,
 }
 

@@ -10,7 +10,7 @@ use super::state::State;
 use super::types::{SenderState, WriteSet};
 use super::weakened_rules::Rules;
 
-/// Returns the writes that a member still lacks and whose authors are known to have lost their data since.
+/// Returns the writes that `member` lacks, and whose authors it knows to have lost their data since.
 #[must_use]
 pub fn missing_writes_of_restarted_authors(state: &State, member: usize) -> WriteSet {
     let replica = &state.replicas[member];
@@ -25,7 +25,9 @@ pub fn missing_writes_of_restarted_authors(state: &State, member: usize) -> Writ
     missing_writes
 }
 
-/// Removes the late writes from a message to member `to`, as if its sender had never received them.
+/// Strips writes from a message to member `to`, if a test has injected the bug `LateWritesRejected`.
+///
+/// A write is stripped if `to` lacks it, and knows that its author has since lost its data.
 pub fn remove_if_bug_injected(
     state: &State,
     rules: Rules,

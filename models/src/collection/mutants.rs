@@ -9,16 +9,17 @@ use crate::group::MutantTest;
 /// A deliberate bug in the rules for dropping tombstones, which the model checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutant {
-    /// Deliberate bug: a member keeps a peer's digest (list of received writes) after the peer lost its data.
+    /// Deliberate bug: after a peer has lost its data, a member still trusts the peer's old list of writes.
     OldDigestsKept,
-    /// Deliberate bug: a member that answers a rejoining peer does not record that the peer lost its data.
+    /// Deliberate bug: a member sends its state to a peer that lost its data, but does not record the loss.
     JoinerNotRecorded,
-    /// Deliberate bug: members do not share the incarnations (data loss counters) of their peers.
+    /// Deliberate bug: members do not learn from each other which other members have lost their data.
     IncarnationsNotShared,
     /// Deliberate bug: a restarted member drops tombstones before it has exchanged state with all peers.
     DroppedBeforeAllExchanges,
-    /// Deliberate bug: a member's digest (list of received writes) counts too early, before that member has
-    /// exchanged state with all peers.
+    /// Deliberate bug: members trust a peer's list of received writes before the peer has caught up.
+    ///
+    /// A peer has caught up once it has copied the state of all other members.
     ReportsBeforeAllExchanges,
     /// Deliberate bug: a member that has lost its data rejoins at once, without copying a peer's data.
     JoinWithoutData,
@@ -26,20 +27,19 @@ pub enum Mutant {
     JoinWithUnjoined,
     /// Deliberate bug: a member can only join through an already joined peer, so a new cluster never starts.
     JoinNeedsJoinedMember,
-    /// Deliberate bug: a restarted member rejoins with a stale answer, which it requested before the restart.
+    /// Deliberate bug: a member that lost its data rejoins with a stale state, requested before the loss.
     JoinByOldAnswer,
     /// Deliberate bug: a restarted member accepts all messages before it has rejoined the cluster.
     MessagesBeforeJoin,
-    /// Deliberate bug: members accept pushed writes from an earlier incarnation of the sender.
+    /// Deliberate bug: members accept a single write that was sent before its sender lost its data.
     StalePushesAccepted,
-    /// Deliberate bug: members accept syncs (full states) from an earlier incarnation of the sender.
+    /// Deliberate bug: members accept a full state that was sent before its sender lost its data.
     StaleSyncsAccepted,
-    /// Deliberate bug: members accept digests (lists of received writes) from an earlier incarnation of the
-    /// sender.
+    /// Deliberate bug: members accept a list of received writes sent before its sender lost its data.
     StaleDigestsAccepted,
-    /// Deliberate bug: members reject late writes whose author has since lost its data.
+    /// Deliberate bug: members reject a write if its author has lost its data since making the write.
     LateWritesRejected,
-    /// Deliberate bug: a member's digest (list of received writes) stops at the first missing write.
+    /// Deliberate bug: when a member lists the writes that it has received, it omits those after a gap.
     ReportsStopAtGaps,
     /// Deliberate bug: a member marks writes as received before their entries have arrived.
     CoverageBeforeEntries,
@@ -47,9 +47,9 @@ pub enum Mutant {
     ReplacedWritesReturn,
     /// Deliberate bug: a member keeps an entry that its peer has deleted and garbage-collected.
     DeletedEntriesKept,
-    /// Deliberate bug: a member drops a tombstone although a peer's digest lists unknown writes.
+    /// Deliberate bug: a member drops a tombstone although it lacks writes that a peer has received.
     ///
-    /// One of the unknown writes may be the deleted value, which can then arrive and reappear.
+    /// One of the missing writes may be the deleted value, which can then arrive and reappear.
     DroppedDespiteMissingWrites,
     /// Deliberate bug: a member drops a tombstone as soon as one peer reports it, instead of all peers.
     DroppedAfterOneReport,
@@ -57,7 +57,7 @@ pub enum Mutant {
     DroppedWithoutPeerReports,
     /// Deliberate bug: a member that restarts from an old snapshot behaves as if it had lost nothing.
     SnapshotRestartHidesDataLoss,
-    /// Deliberate bug: a member restarts from a snapshot that is older than its previous incarnation.
+    /// Deliberate bug: a member that loses its data again restores a snapshot from before the earlier loss.
     OldSnapshotAccepted,
     /// Deliberate bug: a member drops an expired value by its own clock, while slower peers still serve it.
     DroppedAtDeadline,
@@ -67,11 +67,11 @@ pub enum Mutant {
     ///
     /// The second round detects a peer that has joined and accepted writes during the first round.
     JoinAfterOneRound,
-    /// Deliberate bug: members accept pushed writes from a different membership epoch.
+    /// Deliberate bug: members accept a single write from a sender with another version of the member list.
     OtherEpochPushes,
-    /// Deliberate bug: members accept syncs (full states) from a different membership epoch.
+    /// Deliberate bug: members accept a full state from a sender with another version of the member list.
     OtherEpochSyncs,
-    /// Deliberate bug: members accept digests (lists of received writes) from a different membership epoch.
+    /// Deliberate bug: members accept a list of received writes from a sender with a different member list.
     OtherEpochDigests,
     /// Deliberate bug: members accept messages from members that were removed from the cluster.
     RemovedSendersAccepted,
@@ -79,7 +79,7 @@ pub enum Mutant {
     RemovedRequestersAnswered,
     /// Deliberate bug: a member that has lost its data falls back to an old member list.
     OldListRestored,
-    /// Deliberate bug: digests (lists of received writes) still count after the member list has changed.
+    /// Deliberate bug: after a membership change, members still trust their peers' old lists of writes.
     ReportsOfOldListKept,
     /// Deliberate bug: a change of the member list lets a restarted member join before it has caught up.
     ListChangeLetsMemberJoin,

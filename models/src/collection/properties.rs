@@ -37,7 +37,7 @@ const REMOVED_MEMBER_COULD_REVIVE: &str =
 const ADDED_MEMBER_DROPS_TOMBSTONE: &str = "an added member is the first to collect";
 const EXPIRED_VALUE_DROPPED: &str = "an expired entry is collected";
 
-/// Maximum number of all-to-all exchange rounds before the model concludes that the replicas never converge.
+/// Maximum number of rounds to wait for the replicas to converge. In a round, each copies every other.
 ///
 /// Correct replicas need at most three rounds, so the limit has a wide margin.
 const RECOVERY_ROUNDS_MAX: usize = 12;
@@ -138,7 +138,9 @@ fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
     checks
 }
 
-/// Returns true if each joined member stores its newest received write, or has dropped it as a tombstone.
+/// Returns true if every member that serves clients stores the newest write that it has received.
+///
+/// A member may store nothing if that write was a tombstone, which it has garbage-collected.
 fn is_newest_write_stored(state: &State) -> bool {
     // Skip members that have not joined yet, because they are still catching up.
     let mut joined_replicas = state.replicas.iter().filter(|replica| replica.has_joined);
@@ -166,7 +168,7 @@ pub struct Recovery {
     pub have_all_joined: bool,
     /// True if all members store the same entry and have received the same writes.
     pub are_all_equal: bool,
-    /// True if the newest write that any member had received is still in effect.
+    /// True if the replicas end up with the result of the newest write that any of them had received.
     pub is_newest_write_kept: bool,
     /// True if all members have dropped their tombstones.
     pub are_tombstones_dropped: bool,
@@ -280,7 +282,7 @@ fn stored_value(state: &State, replica: &Replica) -> Option<Stamp> {
     replica.entry.filter(|entry| !state.is_tombstone(*entry))
 }
 
-/// Returns the member's newest write if the member has dropped it as a tombstone, and None otherwise.
+/// Returns the newest write of a member, if it is a tombstone that the member has garbage-collected.
 fn dropped_tombstone(state: &State, member: usize) -> Option<Stamp> {
     // A joined member stores its newest write, unless that write was a tombstone and has been dropped.
     let replica = &state.replicas[member];

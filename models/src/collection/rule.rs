@@ -86,24 +86,25 @@ pub fn set_member_list(replica: &mut Replica, own_index: usize, list: MemberList
     }
 }
 
-/// Returns true if the server would answer a request: the requester must be a member in the same epoch.
+/// Returns true if `server` answers a request for its state.
+///
+/// The requester must be a member, and must use the same version of the member list as the server.
 #[must_use]
 pub fn answers_request(server: &Replica, requester: usize, request_epoch: u8) -> bool {
     server.list.members.contains(requester) && server.membership_epoch() == request_epoch
 }
 
-/// Returns true if the sender is a member, and the receiver's epoch is among `sender_epochs`.
+/// Returns true if a message comes from a member that uses the same member list as the receiver.
 ///
-/// A message has several epochs if its sender has resent it after a membership change.
+/// `sender_epochs` has several list versions if the message was resent after a membership change.
 #[must_use]
 pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet) -> bool {
     receiver.list.members.contains(sender) && sender_epochs.contains(receiver.membership_epoch())
 }
 
-/// Returns true if the receiver accepts a message from the given incarnation of the sender.
+/// Returns true if the receiver accepts a message. It rejects any from before its sender's data loss.
 ///
-/// Messages from before the sender's last data loss are stale. Until the receiver has joined, it accepts
-/// only full states.
+/// A receiver that has not joined the cluster yet accepts only messages with the sender's full state.
 #[must_use]
 pub fn accepts_message(
     receiver: &Replica,
@@ -120,7 +121,9 @@ pub fn accepts_message(
     receiver.has_joined || payload.is_full_state()
 }
 
-/// Records a peer's incarnation (data loss counter), if it is newer than the known one.
+/// Records how many times a peer has lost its data.
+///
+/// After a new data loss, the peer's earlier reports of received writes no longer count.
 pub fn record_incarnation(replica: &mut Replica, peer: usize, incarnation: Incarnation) {
     if incarnation > replica.incarnations[peer] {
         replica.incarnations[peer] = incarnation;
@@ -129,7 +132,7 @@ pub fn record_incarnation(replica: &mut Replica, peer: usize, incarnation: Incar
     }
 }
 
-/// Records which peers have lost their data, as far as the sender of a message knows.
+/// Learns from an incoming message which peers have lost their data.
 pub fn record_data_losses(
     rules: Rules,
     replica: &mut Replica,
@@ -193,9 +196,9 @@ pub fn merge_partial_state(
     }
 }
 
-/// Records the incarnation (data loss counter) of a joining member that requests the server's state.
+/// Records on `server` how many times a member that requests its state has lost its data.
 ///
-/// The server calls this before it builds its answer, so that it stops trusting the joiner's old reports.
+/// The server calls this before it answers, so that it stops trusting that member's outdated reports.
 pub fn record_joiner(rules: Rules, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
     rules.record_incarnation(server, joiner, incarnation);
 }
@@ -268,7 +271,9 @@ fn receive_state_while_joining(
     rules.record_reported_writes(receiver, sender);
 }
 
-/// Returns true if a member may join the cluster: it has copied a joined peer, or the cluster is new.
+/// Returns true if a member may join the cluster after it has copied the sender's state.
+///
+/// Either the sender must have joined already, or the cluster must be new.
 #[must_use]
 pub fn may_join(replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
     // If all peers have confirmed that they have not joined, the cluster is new and has no data to copy.
@@ -299,7 +304,9 @@ fn record_unjoined_peer(
     }
 }
 
-/// Records a peer's "not joined" answer for the first of the two rounds that detect a new cluster.
+/// Records a peer's report that it has not joined the cluster, without counting it as confirmed.
+///
+/// This is the first of the two rounds by which a member detects that the cluster is new.
 fn add_unjoined_peer(replica: &mut Replica, peer: &SenderState) {
     let recorded_incarnation = &mut replica.unjoined_peer_incarnations[peer.index()];
     let is_new_or_restarted_peer = *recorded_incarnation != Some(peer.incarnation());
@@ -339,10 +346,9 @@ pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeySta
     })
 }
 
-/// Returns a member's state after a restart with data loss, which begins a new incarnation.
+/// Returns a member's state after a restart with data loss, with its data loss count increased.
 ///
-/// `snapshot` is the surviving data, which may be empty. `before_restart` provides only the last incarnation
-/// number.
+/// `snapshot` is the surviving data, which may be empty. `before_restart` provides only the old count.
 #[must_use]
 pub fn new_incarnation(
     before_restart: &Replica,

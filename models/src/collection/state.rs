@@ -11,7 +11,7 @@ use super::types::{
     SenderState, Stamp, WriteSet,
 };
 
-/// Epoch of the member list with which the cluster starts.
+/// Version number of the cluster's first member list.
 pub(super) const INITIAL_EPOCH: u8 = 0;
 
 /// The state of the modelled cluster. The model has a single key.
@@ -25,17 +25,17 @@ pub struct State {
     pub epoch: u8,
     /// All writes so far, from the oldest to the newest.
     pub writes: [Option<Write>; WRITES_MAX],
-    /// Members whose clocks have passed the expiry deadline. The model has at most one expiring value.
+    /// Members by whose clock the key's value has expired. The model has at most one expiring value.
     pub members_past_deadline: MemberSet,
     /// Delayed messages, which can arrive at any time.
     pub delayed_messages: [Option<Message>; DELAYED_MAX],
     /// Snapshot of one member, from which this member can restart.
     pub snapshot: Option<Snapshot>,
-    /// Stamp of the newest delete that counts as fully replicated. No member may serve an older value again.
+    /// The newest delete that counts as fully replicated. No member may serve an older value again.
     ///
     /// A delete counts once all members have received it, or once any member drops its tombstone.
     pub replicated_delete_stamp: Option<Stamp>,
-    /// The bounds of the model, minus the events that have already happened.
+    /// Number of writes and faults of each kind that may still happen.
     pub remaining_budget: Bounds,
 }
 
@@ -44,11 +44,11 @@ pub struct State {
 pub struct Write {
     /// Index of the member that accepted the write from a client.
     pub member: u8,
-    /// Incarnation (data loss counter) of the accepting member at the time of the write.
+    /// Number of times that the write's author had lost its data before it made the write.
     pub incarnation: Incarnation,
     /// Kind of the write: a value or a delete.
     pub kind: WriteKind,
-    /// Membership epochs in which the accepting member may have pushed this write to its peers.
+    /// Versions of the member list under which the write's author may have sent the write to its peers.
     pub epochs: EpochSet,
 }
 
@@ -116,7 +116,7 @@ impl State {
         }
     }
 
-    /// Returns the bounds that still apply, including the choice of modelled messages.
+    /// Returns the model's limits: which messages it includes, and how many writes and faults remain.
     pub(super) fn bounds(&self) -> &Bounds {
         &self.remaining_budget
     }
@@ -149,7 +149,7 @@ impl State {
         self.latest_list().members.iter().map(|member| &self.replicas[member])
     }
 
-    /// Returns a member's current incarnation, which counts its restarts with data loss.
+    /// Returns the number of times that a member has restarted with data loss.
     pub(super) fn current_incarnation(&self, member: usize) -> Incarnation {
         self.replicas[member].incarnations[member]
     }
@@ -166,9 +166,9 @@ impl State {
         stamps.zip(self.writes.iter().flatten().copied())
     }
 
-    /// Returns every stamp (rank in timestamp order) that a member's next write could get.
+    /// Returns every position in the timestamp order of all writes that a member's next write could get.
     ///
-    /// Clocks differ, so the write may rank below any write that the member has not received yet.
+    /// Clocks differ, so the new write may be older than writes that the member has not received yet.
     pub fn next_stamps(&self, member: usize) -> impl Iterator<Item = Stamp> + use<> {
         let write_count = self.stamped_writes().count();
         let has_room = write_count < WRITES_MAX;
@@ -228,7 +228,7 @@ impl State {
         }
     }
 
-    /// Resets details without any further effect, so that the model checker sees equivalent states as equal.
+    /// Clears irrelevant fields and sorts the delayed messages, so that equivalent states compare equal.
     pub fn normalize(&mut self) {
         // Make equivalent states equal, so that the model checker visits only one of them.
 
@@ -267,12 +267,12 @@ impl Write {
         usize::from(self.member)
     }
 
-    /// Returns each membership epoch in which the author may have sent this write to its peers.
+    /// Returns each version of the member list under which this write may have been sent to peers.
     pub(super) fn epochs_when_sent(self) -> EpochSet {
         self.epochs
     }
 
-    /// Records that the author may send this write again, in a message with the given membership epoch.
+    /// Records that this write may be sent again under version `epoch` of the member list.
     pub(super) fn record_resend_in_epoch(&mut self, epoch: u8) {
         self.epochs.insert(epoch);
     }
@@ -309,14 +309,14 @@ impl WriteKind {
 }
 
 impl Stamp {
-    /// Returns this stamp plus one if it is at least `first_shifted`, and the unchanged stamp otherwise.
+    /// Returns this write's rank in timestamp order after a new write is inserted at rank `first_shifted`.
     fn shifted_from(self, first_shifted: Self) -> Self {
         if self >= first_shifted { Self(self.0 + 1) } else { self }
     }
 }
 
 impl WriteSet {
-    /// Returns the set with every stamp from `first_shifted` upwards increased by one.
+    /// Returns this set with its writes renumbered, to make room for a new write at rank `first_shifted`.
     fn shifted_from(self, first_shifted: Stamp) -> Self {
         // The set has one bit for each stamp, with the oldest stamp in the lowest bit.
         let older_mask = (1 << first_shifted.index()) - 1;
@@ -327,7 +327,7 @@ impl WriteSet {
 }
 
 impl Replica {
-    /// Increases every stamp from `first_shifted` upwards by one, to make room for a new write.
+    /// Renumbers the writes known to this replica, to make room for a new write at rank `first_shifted`.
     fn shift_stamps_from(&mut self, first_shifted: Stamp) {
         self.entry = self.entry.map(|stamp| stamp.shifted_from(first_shifted));
         self.coverage = self.received_writes().shifted_from(first_shifted);
@@ -337,7 +337,7 @@ impl Replica {
 }
 
 impl SenderState {
-    /// Increases every stamp from `first_shifted` upwards by one, to make room for a new write.
+    /// Renumbers the writes in this message, to make room for a new write at rank `first_shifted`.
     fn shift_stamps_from(&mut self, first_shifted: Stamp) {
         self.entry = self.entry.map(|stamp| stamp.shifted_from(first_shifted));
         self.coverage = self.received_writes().shifted_from(first_shifted);

@@ -73,7 +73,7 @@ fn describe_initial_state(state: &State) -> &'static str {
     }
 }
 
-/// Finds the event that leads from `state` to `target`, up to a permutation of the member ids.
+/// Finds the event that leads from `state` to `target`, even if `target` numbers the members differently.
 ///
 /// Returns the event and the resulting state, which keeps the member ids of `state`.
 fn replay_step(model: &TombstoneModel, state: &State, target: &State) -> (Event, State) {
@@ -271,7 +271,7 @@ fn current_member_name(state: &State, member: usize) -> String {
     member_name(member, state.current_incarnation(member))
 }
 
-/// Formats a member's index and incarnation (data loss counter), such as `n1.2`.
+/// Formats a member's name: `n1.2` is member 1 after it has lost its data twice.
 fn member_name(member: usize, Incarnation(incarnation): Incarnation) -> String {
     format!("n{member}.{incarnation}")
 }

@@ -32,13 +32,15 @@ pub struct MemberList {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EpochSet(pub u8);
 
-/// A counter that increases whenever a member restarts with data loss.
+/// Number of times that a member has restarted with data loss.
 ///
-/// Messages from an earlier incarnation of their sender are stale.
+/// Messages carry this number, so that receivers can reject those sent before the last data loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u8);
 
-/// The incarnation of each peer that has answered "not joined yet". None for all other peers.
+/// For each peer that has not joined the cluster yet, its data loss count when it reported that.
+///
+/// The element is None for a peer without such a report.
 pub type UnjoinedMembers = [Option<Incarnation>; MEMBERS_MAX];
 
 /// State of a cluster member: its entry for the single modelled key, and what it knows about its peers.
@@ -46,9 +48,9 @@ pub type UnjoinedMembers = [Option<Incarnation>; MEMBERS_MAX];
 pub struct Replica {
     /// Newest stored write. None if the key was never written, or if its tombstone was dropped.
     pub entry: Option<Stamp>,
-    /// The writes that the member covers: all that it has received, including overwritten ones.
+    /// All writes that the member has received, including overwritten ones.
     pub coverage: WriteSet,
-    /// Newest known incarnation (data loss counter) of each member.
+    /// Number of times that each member has lost its data, as far as this member knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
     /// True if the member has joined the cluster and serves clients.
     ///
@@ -56,11 +58,11 @@ pub struct Replica {
     pub has_joined: bool,
     /// Peers whose full state this member has copied since its last data loss.
     pub exchanged_with: MemberSet,
-    /// The incarnation of each peer that has answered "not joined yet" to this member's join requests.
+    /// Peers that have reported that they have not joined the cluster, with their data loss counts.
     ///
     /// Empty once this member has joined.
     pub unjoined_peer_incarnations: UnjoinedMembers,
-    /// Peers that have confirmed "not joined yet" in a second round of join requests.
+    /// Peers that have confirmed, in a second round of requests, that they have not joined the cluster.
     ///
     /// Once all peers have confirmed, the cluster is known to be new, with no data to copy.
     pub confirmed_unjoined_peers: MemberSet,
@@ -75,15 +77,17 @@ pub struct Replica {
 pub struct SenderState {
     /// Index of the sender.
     pub member: u8,
-    /// Epoch (version) of the sender's member list.
+    /// Version number of the sender's member list.
     pub epoch: u8,
     /// The sender's newest stored write, or None if the sender stores no entry.
     pub entry: Option<Stamp>,
-    /// The writes that the sender covers: all that it has received, including overwritten ones.
+    /// All writes that the sender has received, including overwritten ones.
     pub coverage: WriteSet,
-    /// The writes that the sender reports as received. Only a deliberate bug makes the report inexact.
+    /// The writes that the sender claims to have received.
+    ///
+    /// The claim is exact unless a test has injected a bug.
     pub reported_writes: WriteSet,
-    /// Newest incarnation (data loss counter) of each member, as known to the sender.
+    /// Number of times that each member has lost its data, as far as the sender knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
     /// True if the sender had joined the cluster at the time of sending.
     pub has_joined: bool,
@@ -96,9 +100,9 @@ pub struct SenderState {
 pub struct Request {
     /// Index of the member that sent the request.
     pub member: u8,
-    /// The requester's incarnation (data loss counter) when it sent the request, to detect stale answers.
+    /// Number of times that the requester had lost its data. Used to detect answers to outdated requests.
     pub incarnation: Incarnation,
-    /// Peers that had already answered "not joined yet" when the request was sent.
+    /// Peers that the requester knew had not joined the cluster, when it sent this request.
     pub unjoined_peer_incarnations: UnjoinedMembers,
 }
 
@@ -147,12 +151,12 @@ impl Replica {
         self.coverage = self.received_writes().union(writes);
     }
 
-    /// Returns true if this member's record of unjoined peers has changed since it sent the request.
+    /// Returns true if this member's list of peers that have not joined has changed since it sent `request`.
     pub(super) fn have_unjoined_peers_changed_since(&self, request: &Request) -> bool {
         self.unjoined_peer_incarnations != request.unjoined_peer_incarnations
     }
 
-    /// Forgets which peers have answered "not joined yet".
+    /// Forgets which peers have reported that they have not joined the cluster yet.
     pub(super) fn forget_unjoined_peers(&mut self) {
         self.unjoined_peer_incarnations = Default::default();
         self.confirmed_unjoined_peers = MemberSet::default();
@@ -166,7 +170,7 @@ impl SenderState {
         usize::from(self.member)
     }
 
-    /// Returns the sender's own incarnation at the time of sending.
+    /// Returns how many times the sender had lost its data when it sent the message.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnations[self.index()]
@@ -326,7 +330,7 @@ impl EpochSet {
 }
 
 impl Incarnation {
-    /// Returns the incarnation number that a member uses after its next data loss.
+    /// Returns this count of data losses, increased by one.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)

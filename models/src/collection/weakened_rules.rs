@@ -63,7 +63,9 @@ impl Rules {
         }
     }
 
-    /// Returns the membership epoch that the server puts into its answer, which is normally its own epoch.
+    /// Returns the version of the member list that the server names in its answer to a state request.
+    ///
+    /// Without an injected bug, this is the version that the server uses.
     #[must_use]
     pub fn answer_epoch(self, server: &Replica, requester: usize, request_epoch: u8) -> u8 {
         // Deliberate bug: echo the epoch of a removed requester, so that the requester accepts the answer.
@@ -98,7 +100,7 @@ impl Rules {
         }
     }
 
-    /// Returns true if the receiver accepts a message from the given incarnation of the sender.
+    /// Returns true if the receiver accepts a message. It rejects any from before its sender's data loss.
     ///
     /// Calls [`rule::accepts_message`] and applies any injected bug.
     #[must_use]
@@ -125,7 +127,7 @@ impl Rules {
         rule::accepts_message(&receiver, sender, incarnation, payload)
     }
 
-    /// Records a peer's incarnation (data loss counter).
+    /// Records how many times a peer has lost its data.
     ///
     /// Calls [`rule::record_incarnation`] and applies any injected bug.
     pub fn record_incarnation(self, replica: &mut Replica, peer: usize, incarnation: Incarnation) {
@@ -139,7 +141,7 @@ impl Rules {
         rule::record_incarnation(replica, peer, incarnation);
     }
 
-    /// Records which peers have lost their data, as far as the sender of a message knows.
+    /// Learns from an incoming message which peers have lost their data.
     ///
     /// Calls [`rule::record_data_losses`] and applies any injected bug.
     pub fn record_data_losses(self, replica: &mut Replica, own_index: usize, sender: &SenderState) {
@@ -199,7 +201,7 @@ impl Rules {
         rule::merge_partial_state(self, replica, own_index, sender);
     }
 
-    /// Records the incarnation (data loss counter) of a joining member that requests the server's state.
+    /// Records on `server` how many times a member that requests its state has lost its data.
     ///
     /// Calls [`rule::record_joiner`] and applies any injected bug.
     pub fn record_joiner(self, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
@@ -312,7 +314,7 @@ impl Rules {
         }
     }
 
-    /// Returns a member's state after a restart with data loss, which begins a new incarnation.
+    /// Returns a member's state after a restart with data loss, with its data loss count increased.
     ///
     /// Calls [`rule::new_incarnation`] and applies any injected bug.
     #[must_use]
@@ -347,9 +349,10 @@ impl Rules {
     }
 }
 
-/// Returns the union of the writes that peers have reported as received.
+/// Returns all writes that at least one peer has reported as received.
 ///
-/// Skips any report that contains writes unknown to this member, because such a report blocks every drop.
+/// Ignores a peer that reports writes which this member lacks, because its report would keep this member from
+/// dropping any tombstone.
 fn writes_reported_by_any_peer(replica: &Replica, own_index: usize) -> WriteSet {
     let mut all_reported = WriteSet::default();
     for peer in peers(replica, own_index) {

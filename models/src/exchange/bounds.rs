@@ -17,9 +17,9 @@ pub struct Bounds {
     pub snapshot_restarts: u8,
     /// Maximum number of times that the server restarts without its data.
     pub server_data_losses: u8,
-    /// Flag (0 or 1): the server drops only tombstones that are known to the requesting replica.
+    /// 1 if the server keeps each tombstone until the replica that copies its state has received it, else 0.
     ///
-    /// The flag has no effect while the requesting replica has not joined the cluster.
+    /// The server does not wait for a replica that has not joined the cluster.
     pub drops_wait_for_requester: u8,
 }
 
@@ -34,7 +34,7 @@ impl Bounds {
         drops_wait_for_requester: 0,
     };
 
-    /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
+    /// Returns the field that `name` stands for in the command-line option `--bounds`, if any.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
             "puts" => &mut self.puts,

@@ -15,19 +15,19 @@ pub use crate::old_names::exchange_events::*;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum Event {
-    /// A write arrives at the requester.
+    /// A write arrives at the replica that copies the server's state.
     ///
     /// If `marks_older_writes_received` is true, all older writes to the same key also count as received.
     RequesterReceivesWrite { write: Stamp, marks_older_writes_received: bool },
-    /// A write arrives at the server.
+    /// A write arrives at the replica that serves a copy of its state.
     ServerReceivesWrite { write: Stamp },
-    /// The server drops the tombstone of the delete `write`, or learns that another replica has dropped it.
+    /// The server garbage-collects the tombstone `write`, or learns that another replica has done so.
     ServerDropsTombstone { write: Stamp },
     /// The requester drops the tombstone of a key.
     RequesterDropsTombstone { key: usize },
     /// The requester starts a new exchange (state transfer), and abandons any running one.
     StartExchange,
-    /// The server answers the latest request.
+    /// The server answers the latest request of the state transfer.
     Answer { answer: Answer },
     /// The answer to the latest request arrives at the requester.
     ReceiveAnswer,
@@ -189,7 +189,9 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     next
 }
 
-/// Delivers the server's answer to the requester, and flags a finished state transfer that missed a write.
+/// Delivers the server's answer to the replica that copies its state.
+///
+/// Sets `has_missed_write` if the transfer ends without delivering all writes that it should.
 fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
     // An exchange copies the server's state in a series of answers.
     let requester = state.requester_mut();
@@ -211,9 +213,9 @@ fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
     clear_answer_in_transit(state, rules);
 }
 
-/// Garbage-collects a tombstone at the server, even if the server has not received the tombstone yet.
+/// Garbage-collects a tombstone at the server.
 ///
-/// The second case models a server that learns of a drop by another replica.
+/// The server need not have received the tombstone: it can also learn that another replica has dropped it.
 fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
     // Remove the key's entry, unless the entry is newer than the tombstone.
     let key = state.history.key_of(tombstone);

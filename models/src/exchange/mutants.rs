@@ -13,15 +13,15 @@ pub enum Mutant {
     ChunksUnordered,
     /// Deliberate bug: the requester accepts late answers to requests that it has abandoned.
     StaleAnswersAccepted,
-    /// Deliberate bug: a state transfer marks the writes listed in the server's last answer as received.
+    /// Deliberate bug: writes that reach the server during a state transfer count as copied.
     ///
-    /// Only the writes listed in the first answer are guaranteed to be transferred.
+    /// Only the writes that the server had at its first answer are guaranteed to be transferred.
     LaterWritesCountAsReceived,
-    /// Deliberate bug: a state transfer ignores the server's coverage (its set of received writes).
+    /// Deliberate bug: a state transfer does not copy the server's list of received writes.
     ///
     /// Writes that the server had already overwritten then never count as received.
     ServerCoverageIgnored,
-    /// Deliberate bug: during a state transfer, the requester merges pushed writes that the server already has.
+    /// Deliberate bug: during a state transfer, a replica accepts the server's writes from other peers too.
     ///
     /// The server may have deleted such a write, which then reappears.
     PushesMerged,
@@ -29,7 +29,7 @@ pub enum Mutant {
     KeysNotCompared,
     /// Deliberate bug: the requester drops deleted keys before the end of the state transfer.
     DroppedBeforeEnd,
-    /// Deliberate bug: the requester drops all keys missing on the server, including brand-new keys.
+    /// Deliberate bug: the requester deletes every key that the server lacks, even one too new to be there.
     UncoveredDropped,
     /// Deliberate bug: the requester does not fetch writes that reached the server during the state transfer.
     NewWritesNotRequested,

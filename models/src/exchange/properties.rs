@@ -61,7 +61,9 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
     ]
 }
 
-/// Returns true if the requester stores its newest received write for each key, except dropped tombstones.
+/// Returns true if, for each key, the copying replica stores the newest write that it has received.
+///
+/// The replica may store nothing if that write is a garbage-collected tombstone.
 fn is_newest_write_stored(state: &State) -> bool {
     let requester = state.requester();
     (0..KEYS).all(|key| {

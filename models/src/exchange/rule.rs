@@ -30,7 +30,7 @@ pub const KEYS: usize = 2;
 pub struct Map {
     /// Newest stored write for each key. None if the key was never written, or if its tombstone was dropped.
     pub entries: [Option<Stamp>; KEYS],
-    /// The writes that the replica covers: all that it has received, including overwritten ones.
+    /// All writes that the replica has received, including overwritten ones.
     pub coverage: WriteSet,
 }
 
@@ -45,16 +45,16 @@ pub struct Requester {
     pub exchange: Option<Exchange>,
 }
 
-/// The requester's progress in an exchange, which transfers the server's state in many messages.
+/// Progress of a replica that copies the state of another replica (the server) in many messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Exchange {
     /// Writes that the requester had before the transfer began. The server does not send them again.
     received_at_start: WriteSet,
-    /// The server's status in its first answer. It defines the writes that the transfer must deliver.
+    /// Status that the server sent with its first answer. Lists the writes that the transfer must deliver.
     pub initial_server_status: Option<ServerStatus>,
     /// Pagination cursor: the key of the last received entry.
     last_key: Option<usize>,
-    /// Buffer for the received entries of a requester that has not joined the cluster yet.
+    /// Entries held back until the transfer completes, if the receiving replica has not joined the cluster.
     buffered: Map,
     /// For each key, true if it still has to be compared with the server. None outside the comparison phase.
     uncompared_keys: Option<[bool; KEYS]>,
@@ -64,16 +64,16 @@ pub struct Exchange {
     pub deleted_on_server: [Option<Stamp>; KEYS],
 }
 
-/// Metadata about itself that the server attaches to every answer.
+/// Status of the serving replica, which it attaches to every answer during a state transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerStatus {
     /// Number of times that the server has lost its data.
     pub incarnation: Incarnation,
-    /// The writes that the server covers: all that it has received, including overwritten ones.
+    /// All writes that the server has received, including overwritten ones.
     pub coverage: WriteSet,
-    /// A superset of the dropped tombstones, which the server can no longer send.
+    /// Writes that may be tombstones which the server has garbage-collected, and can no longer send.
     ///
-    /// The superset contains each dropped tombstone and all older writes by the same author.
+    /// The set contains each such tombstone and all older writes by the same author.
     pub maybe_dropped: WriteSet,
     /// Number of entries that the server has garbage-collected.
     pub drop_count: u8,
@@ -103,14 +103,14 @@ pub enum Request {
 pub struct Answer {
     /// The server's status at the time of the answer.
     pub server_status: ServerStatus,
-    /// The requested data.
+    /// The requested data: a key-value entry, or whether the server lacks a key.
     pub reply: Reply,
 }
 
-/// The data in the server's answer: the next entry, or the result of a key comparison.
+/// Data that a replica returns during a state transfer: its next entry, or whether it lacks a given key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reply {
-    /// The next entry that the requester lacks.
+    /// The server's next entry, in key order, that the requesting replica does not have.
     NextEntry {
         /// The key index and its newest write, or None if the requester lacks nothing.
         entry: Option<(usize, Stamp)>,
@@ -130,7 +130,9 @@ pub enum Reply {
 enum Progress {
     /// The requester sends the next request.
     Continue,
-    /// The transfer starts over, because the server has lost its data or dropped a needed tombstone.
+    /// The state transfer starts over, because the partial copy may be inconsistent.
+    ///
+    /// The server has lost its data, or has garbage-collected a tombstone that the requester may lack.
     Restart,
     /// The requester has copied the server's full state.
     Complete,
@@ -231,7 +233,9 @@ fn process_answer(
     progress
 }
 
-/// Stores an entry from the server. After the last entry, starts the key comparison if necessary.
+/// Stores an entry that the server has sent during a state transfer.
+///
+/// After the last entry, the requester may have to compare its keys with the server's to find missed deletes.
 fn receive_entry(
     rules: Rules,
     requester: &mut Requester,
@@ -290,7 +294,7 @@ fn receive_comparison(
     finish_comparison(rules, exchange, current_server_status)
 }
 
-/// Ends the comparison phase. Starts the final phase if the server has received new writes.
+/// Ends the comparison of keys with the server, and goes on to fetch the server's new writes, if any.
 fn finish_comparison(
     rules: Rules,
     exchange: &mut Exchange,
@@ -331,8 +335,9 @@ pub fn has_new_writes(
     !current_server_status.received_writes().is_subset_of(server_at_start.received_writes())
 }
 
-/// Returns true if the state transfer must start over, because the server has meanwhile dropped a tombstone
-/// that the requester may need.
+/// Returns true if the state transfer must start over, because the requester may have missed a delete.
+///
+/// This happens when the server garbage-collects a tombstone during the transfer.
 #[must_use]
 pub fn must_restart(
     requester: &Requester,

@@ -22,9 +22,9 @@ pub struct State {
     pub answer: Option<Answer>,
     /// A stale answer that is still in transit. Only a requester with a deliberate bug accepts it.
     pub stale_answer: Option<Answer>,
-    /// Tombstones that either replica has dropped. Only the invariants read this set.
+    /// Tombstones that either replica has garbage-collected. Recorded only to check the model's invariants.
     pub tombstones_dropped_anywhere: WriteSet,
-    /// True if a state transfer has finished without delivering a write that the server had at its start.
+    /// True if a finished state transfer has skipped a write that the server had when the transfer began.
     pub has_missed_write: bool,
     /// Number of events of each kind that can still happen.
     pub remaining_budget: Bounds,
@@ -81,7 +81,9 @@ impl State {
         &mut self.asker
     }
 
-    /// Returns true if the model lets the server drop only tombstones that a joined requester has received.
+    /// Returns true if the server keeps each tombstone until the copying replica has received it.
+    ///
+    /// The server waits only for a replica that has joined the cluster.
     pub(super) fn drops_only_tombstones_known_to_requester(&self) -> bool {
         self.remaining_budget.drops_wait_for_requester != 0
     }
@@ -93,7 +95,7 @@ impl Server {
         Answer { server_status: self.status(history), reply: rules.reply(&self.map, request) }
     }
 
-    /// Returns the metadata about itself that the server attaches to every answer.
+    /// Returns the status that the server attaches to every answer during a state transfer.
     #[must_use]
     pub fn status(&self, history: &History) -> ServerStatus {
         ServerStatus {
@@ -106,7 +108,7 @@ impl Server {
 }
 
 impl History {
-    /// Returns every possible assignment of kinds, keys and authors to the writes that the bounds allow.
+    /// Returns every history of writes that the bounds allow, with any kinds, keys and authors.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
         // Build every possible history of writes. The writes are numbered from 1 in timestamp order.
@@ -149,7 +151,7 @@ impl History {
         self.keys.iter().position(|writes| writes.contains(write)).expect("every write has a key")
     }
 
-    /// Returns the newest of the `candidates` that writes to the given key.
+    /// Returns the newest write to `key` among `candidates`, if any.
     #[must_use]
     pub fn newest(&self, key: usize, candidates: WriteSet) -> Option<Stamp> {
         let writes_to_key = self.keys[key];
@@ -168,7 +170,7 @@ impl History {
         self.same_key_up_to(write).difference(WriteSet::single(write))
     }
 
-    /// Extends a set of writes by all older writes that the same replicas accepted from clients.
+    /// Returns `writes` plus, for each of them, all older writes by the same author.
     fn with_older_writes_of_same_authors(&self, writes: WriteSet) -> WriteSet {
         let mut extended = WriteSet::default();
         for author_writes in self.writes_by_author {

@@ -18,9 +18,9 @@ pub struct Bounds {
     pub expiring_puts: u8,
     /// Number of deletes.
     pub deletes: u8,
-    /// Flag (0 or 1): replicas can restart from a snapshot, any number of times.
+    /// 1 if replicas can restart from a snapshot, any number of times, or 0 if they cannot.
     pub snapshot_restarts: u8,
-    /// Flag (0 or 1): the two newest writes have the same timestamp and author, which simulates a faulty node.
+    /// 1 to simulate a faulty node that gives the two newest writes the same timestamp, otherwise 0.
     pub equal_stamps: u8,
 }
 
@@ -52,7 +52,7 @@ impl Bounds {
         self.equal_stamps != 0
     }
 
-    /// Returns the field that a name in the option `--bounds` sets, or None if the name is unknown.
+    /// Returns the field that `name` stands for in the command-line option `--bounds`, if any.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
             "replicas" => &mut self.replicas,

@@ -23,7 +23,7 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// The kind of an event at a replica. The fields `write` and `other` are indexes.
+/// The kind of an event at a replica. Writes and other replicas are identified by their index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the sentences explain the fields")]
 pub enum EventKind {
@@ -69,7 +69,7 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
     }
 }
 
-/// Returns the next entry of [`CLOCK_TIMES`] to which a replica's clock can advance.
+/// Returns the next time in [`CLOCK_TIMES`] to which a replica's clock can advance.
 ///
 /// Returns None after the last entry, or if the step would exceed the maximum clock skew.
 fn next_clock_time(state: &State, replica: usize) -> Option<UnixMillis> {

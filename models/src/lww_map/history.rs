@@ -31,7 +31,9 @@ pub struct Write {
     pub entry: Entry,
 }
 
-/// The kind of a write. The order of the variants breaks ties between equal stamps: the greatest one wins.
+/// The kind of a write: a delete, a put, or a put that expires.
+///
+/// If two writes have the same timestamp and author, the kind that is listed later wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WriteKind {
     /// A delete.
@@ -89,7 +91,7 @@ impl History {
         indexed_writes.filter(move |(index, _)| writes.contains(*index)).map(|(_, write)| write)
     }
 
-    /// Returns the newest of the `candidates` that writes to the given key.
+    /// Returns the newest write to `key` among `candidates`, if any.
     #[must_use]
     pub fn newest(&self, key: usize, candidates: Writes) -> Option<&Write> {
         self.writes_in(candidates).rfind(|write| write.key == key)
@@ -167,7 +169,7 @@ fn has_required_kinds(sequence: &[PlannedWrite], bounds: Bounds) -> bool {
         && count(WriteKind::Delete) == usize::from(bounds.deletes)
 }
 
-/// Returns true if the last two writes go to the same key, and the last write would win a tie between them.
+/// Returns true if the last write would overwrite the one before it, even if their timestamps were equal.
 fn last_write_wins_tie_with_previous(sequence: &[PlannedWrite]) -> bool {
     let [.., previous, last] = sequence else { return false };
     // With equal stamps, the greater kind wins. The sequence must still end with the winner.
@@ -202,7 +204,7 @@ struct StampParts {
     sequence_number: u64,
 }
 
-/// Stamps of the writes, from the oldest to the newest. Three share a time, to exercise the tie-breaking.
+/// Timestamps and authors of the model's writes, oldest first. Three share a time, to test tie-breaking.
 const STAMPS: [StampParts; WRITES_MAX as usize] = [
     StampParts { logical_time: 0, member: 2, incarnation: 1, sequence_number: 1 },
     StampParts { logical_time: 1, member: 1, incarnation: 1, sequence_number: 1 },

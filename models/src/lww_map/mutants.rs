@@ -14,15 +14,15 @@ pub enum Mutant {
     DeletesNotStored,
     /// Deliberate bug: an expired value leaves no tombstone, so an older value can return.
     ExpiredValuesForgotten,
-    /// Deliberate bug: a replica frees a value at its deadline, while peers with slower clocks need it.
+    /// Deliberate bug: a replica frees a value as it expires, while peers with slower clocks need it.
     FreedAtDeadline,
     /// Deliberate bug: replicas do not send the deadline of a value.
     DeadlineNotSent,
-    /// Deliberate bug: the tie-break between two writes with equal stamps and values ignores their deadlines.
+    /// Deliberate bug: a merge treats two writes as equal although they expire at different times.
     DeadlineNotCompared,
     /// Deliberate bug: map equality depends on whether the memory of expired values has been freed yet.
     FreedValuesCompared,
-    /// Deliberate bug: if two writes have the same time, a merge of two maps keeps the replica's own one.
+    /// Deliberate bug: when a replica merges a peer's map, its own write wins every timestamp tie.
     TiesKeepOwnWrite,
     /// Deliberate bug: a snapshot does not contain deletes.
     DeletesNotSaved,

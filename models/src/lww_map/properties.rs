@@ -134,7 +134,7 @@ fn no_stale_value_is_visible(state: &State, replica: &Replica, key: usize) -> bo
         .is_some_and(|write| write.entry.stamp() == visible_entry.stamp() && write.is_visible(now))
 }
 
-/// Returns true if the replica serves a value whenever its newest write to the key is an unexpired put.
+/// Returns false if the replica serves no value for the key, although its newest write is an unexpired put.
 fn newest_value_is_visible(state: &State, replica: &Replica, key: usize) -> bool {
     let newest = state.history.newest(key, replica.received_writes());
     let must_be_visible = newest.is_some_and(|write| write.is_visible(replica.now()));
@@ -266,7 +266,7 @@ fn is_freed_on_only_one_replica(state: &State) -> bool {
     })
 }
 
-/// Returns true if a non-empty snapshot exists, and every replica has all of its writes and more.
+/// Returns true if a non-empty snapshot exists, and every replica has received more writes than it holds.
 fn is_snapshot_outdated(state: &State) -> bool {
     let Some(snapshot) = &state.snapshot else { return false };
     let is_empty = snapshot.received == Writes::default();

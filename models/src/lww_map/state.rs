@@ -25,8 +25,7 @@ pub struct State {
 
 /// A replica of the last-writer-wins map, with the set of writes that it has received.
 ///
-/// Equality is stricter than that of the map: it also compares the current time, and which expired values
-/// are still in memory.
+/// Equal replicas must also agree on the current time, and on which expired values are still in memory.
 #[derive(Clone, Debug)]
 pub struct Replica {
     map: LwwMap,
