@@ -23,7 +23,7 @@ use crate::scenario::Plan;
 /// First line of a schedule file. The number is the version of the file format.
 const FILE_HEADER: &str = "plimsoll schedule 1";
 
-/// Identifies what a random choice is about: one message, operation, node start or time slot.
+/// Identifies the event for which the simulator makes a random choice, such as one message or node start.
 ///
 /// Nodes and clients are numbered from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,7 +58,7 @@ pub enum Subject {
         /// Boot counter of the node, which grows with each restart.
         n: u32,
     },
-    /// A time slot, in which at most one fault begins.
+    /// A short interval of simulated time, in which the simulator may inject one fault.
     Slot {
         /// Index of the time slot within the run.
         n: u32,
@@ -71,7 +71,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// Packs the subject into a unique 64-bit id, which seeds its random choices.
+    /// Returns a unique number for this event, which seeds the event's random choices.
     #[must_use]
     pub const fn id(self) -> u64 {
         // `n` numbers the messages, operations and so on. The tag keeps the variants' ids apart.
@@ -131,7 +131,7 @@ impl FromStr for Subject {
     }
 }
 
-/// Plan and faults of a run: everything that a replay needs.
+/// Settings and injected faults of a simulation: everything needed to replay it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
     /// Settings of the simulated run.
@@ -275,7 +275,7 @@ impl Choices {
         &self.faults
     }
 
-    /// Returns the number of faults that were withdrawn or, in a replay, have not been reached.
+    /// Returns the number of faults that could not be injected, plus those that a replay has not reached.
     #[must_use]
     pub fn skipped(&self) -> usize {
         // After a code change, a replay may never reach some of the recorded faults.

@@ -91,17 +91,14 @@ situations! {
     ChangeRefused = "a membership change is rejected",
     Recovered = "after the loss of a majority, one node continues as a new cluster",
     RecoveredInNewerTerm = "a recovered node knows a newer term than that of its last log entry",
-    /// A replica becomes a full member (*joins*) after it has copied the data of another replica that has
-    /// already joined.
+    /// A new CRDT replica becomes a full member by copying the data of an existing full member.
     JoinedThroughOne = "a replica joins after copying the data of a joined replica",
-    /// A replica of a new cluster becomes a full member (*joins*) after copying the data of all other
-    /// replicas.
+    /// A CRDT replica of a new cluster becomes a full member by copying the data of all other replicas.
     JoinedWithEveryone = "a replica joins after copying the data of all others",
     /// A replica removes a deleted key from memory, because all others know that it is deleted.
     Collected = "a replica drops a tombstone",
     CollectedAfterRestart = "a replica drops a tombstone after a restart",
-    /// While copying a peer's data, a replica drops an entry that the peer has deleted and whose
-    /// tombstone is gone.
+    /// A replica drops an entry during a sync, because the peer has deleted it and discarded the tombstone.
     DroppedInExchange = "a replica drops an entry because another one has dropped its tombstone",
     FutureRefused = "a write with a timestamp too far in the future is rejected",
     RefusedByClock = "a write is rejected because a clock may be wrong",
@@ -142,7 +139,7 @@ pub struct Coverage {
     faults: Vec<u64>,
     situations: Vec<u64>,
     operations: Vec<u64>,
-    /// Number of runs that had both a given fault and a given [`Situation`], indexed by `pair_index`.
+    /// For each pair of a fault kind and a [`Situation`], the number of simulations in which both occurred.
     pairs: Vec<u64>,
 }
 

@@ -84,7 +84,7 @@ impl Fault {
         self.with_amount(if waits_for_election { 1 } else { 0 })
     }
 
-    /// Returns true if messages arrive normally, and only their copies are held back.
+    /// Returns true if this fault delays duplicates of messages, while the originals arrive on time.
     pub(crate) const fn holds_copies(self) -> bool {
         self.amount > 0
     }
@@ -121,7 +121,7 @@ impl Fault {
         self.for_ms > 0
     }
 
-    /// Returns a digest of the fault's parameters, for the hash that compares two runs.
+    /// Hashes the fault, for the check that two simulations with the same seed are identical.
     pub(crate) const fn fingerprint(self) -> u64 {
         let Self { set: links_or_seed, for_ms: duration_ms, .. } = self;
         links_or_seed ^ duration_ms

@@ -10,11 +10,11 @@ use std::str::FromStr;
 use crate::names::{NodeName, parse_node};
 use crate::rng::Rng;
 
-/// Probability with which each kind of fault is enabled in a run, in parts per million (65 %).
+/// Probability that a simulation enables a given kind of fault, in parts per million.
 const KIND_ENABLED_PER_MILLION: u32 = 650_000;
-/// Smallest rate of a kind of fault in a run, in percent of its usual rate.
+/// Lower limit for the random factor by which a simulation scales each fault rate, in percent.
 const RATE_PERCENT_MIN: u64 = 30;
-/// Greatest rate of a kind of fault in a run, in percent of its usual rate.
+/// Upper limit for the random factor by which a simulation scales each fault rate, in percent.
 const RATE_PERCENT_MAX: u64 = 200;
 /// A probability of 100 %, in parts per million.
 const CERTAIN_PER_MILLION: u32 = 1_000_000;
@@ -69,8 +69,7 @@ fault_kinds! {
     CrashAll = "crash-all",
     /// A node loses its disk and restarts with an empty one.
     LostDisk = "lost-disk",
-    /// A node restarts with an older snapshot of its durable CRDT replica, and knows that the snapshot is
-    /// old.
+    /// A node restarts from an older snapshot of its CRDT data, and knows that the snapshot is outdated.
     SetBack = "set-back",
     /// A sync fails.
     SyncError = "sync-error",
@@ -263,7 +262,8 @@ impl Rates {
         self.per_million.iter().filter(|(_, rate)| *rate > 0).map(|(kind, _)| *kind)
     }
 
-    /// Returns the rates of one run: a random subset of the faults, each with 30 % to 200 % of its rate.
+    /// Picks the fault rates for one simulation: a random subset of the kinds, at 30 % to 200 % of their
+    /// rates.
     ///
     /// Some bugs appear only while many other faults are absent (Groce and others: "Swarm testing", 2012).
     #[must_use]
@@ -272,8 +272,9 @@ impl Rates {
     }
 }
 
-/// Returns the fault rates of one run: a random subset of the kinds, each with 30 % to 200 % of its usual
-/// rate.
+/// Picks the fault rates for one simulation.
+///
+/// A random subset of the fault kinds is enabled, each at 30 % to 200 % of its usual rate.
 pub(crate) fn draw_rates<K: Copy>(usual_rates: &[(K, u32)], rng: &mut Rng) -> Vec<(K, u32)> {
     // Enable a random subset, because some bugs appear only while other faults are absent.
     let mut rates = Vec::new();

@@ -22,7 +22,7 @@ use crate::scenario::{Plan, Scenario};
 use crate::trace::{Filter, SimTime};
 use crate::world::{FaultSource, Simulated, Summary, WALL_START_MS, Workload, World};
 
-/// Salt that is mixed into the seed of a run to draw its fault rates.
+/// Constant mixed into a simulation's seed to derive a separate seed for its fault rates.
 const FAULT_RATES_SALT: u64 = 0x7261_7465;
 /// Stack size of the thread that runs a simulation, in bytes.
 const STACK_BYTES: usize = 8 << 20;

@@ -21,7 +21,7 @@ use rates::{
     NETWORK, NON_NETWORK, RACES, RESTARTS, TTL,
 };
 
-/// Salt that is mixed into the seed of a run to draw its settings.
+/// Constant mixed into a simulation's seed to derive a separate seed for its settings.
 const PLAN_SALT: u64 = 0x706c_616e;
 /// Smallest number of nodes that tolerates the failure of one node.
 const FAULT_TOLERANT_NODES_MIN: u64 = 3;
@@ -90,7 +90,7 @@ impl Scenario {
         self.plan(any_seed, None).is_crdt()
     }
 
-    /// Draws the settings of a run from its seed, such as the number of clients and the timeouts.
+    /// Picks random settings for one simulation, such as the number of clients and the timeouts.
     ///
     /// `requested_nodes` overrides the drawn number of nodes, unless the scenario needs more.
     #[must_use]
@@ -116,7 +116,7 @@ impl Scenario {
         plan
     }
 
-    /// Draws the settings that all scenarios start from.
+    /// Picks the random default settings of a simulation, which a scenario may then override.
     fn draw_default_plan(&self, nodes: Option<u64>, rng: &mut Rng) -> Plan {
         // Keep the order of these draws: another order gives each seed different settings.
         let link_us_min = rng.pick(&[100, 300, 1_000]);

@@ -16,12 +16,12 @@ use crate::world::Simulated;
 use text::Replacements;
 use timeline::{Event, NumbersInViolation};
 
-/// Cause of a failed run, in text form.
+/// Description of a failed simulation: when it failed, the relevant events, and the state of each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failure {
     /// Time at which the violation was found.
     pub time: SimTime,
-    /// True if a final check of the whole run found the violation, rather than a check after one step.
+    /// True if the invariant violation was found by the checks at the end of the simulation.
     pub is_whole_run: bool,
     /// Selected events that explain the violation, one line each.
     pub events: Vec<String>,
@@ -62,7 +62,7 @@ impl Failure {
         )
     }
 
-    /// Creates a failure that contains only the events that explain the violation.
+    /// Creates a failure report, keeping only the events that help to explain the violated invariant.
     ///
     /// `is_final_check` is true if the failed check examined the whole run at its end.
     pub(crate) fn new(

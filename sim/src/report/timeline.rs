@@ -10,18 +10,18 @@ use std::collections::BTreeSet;
 use super::text::numbers_after;
 use crate::trace::{Importance, Note, SimTime};
 
-/// Maximum number of events in a report for the requests, steps and log indexes in the violation.
+/// Maximum number of events that a failure report shows because the error message mentions them.
 const MENTIONED_EVENTS_MAX: usize = 24;
 /// Maximum number of direct effects, such as sent messages, that a report shows for one request.
 const EFFECTS_MAX: usize = 3;
-/// Maximum number of events in a report from just before the failed check.
+/// Number of most recent events that a failure report shows at most.
 const RECENT_EVENTS_MAX: usize = 16;
 /// Maximum number of earlier major events (faults, restarts, leader changes) in a report.
 ///
 /// The limit applies twice: before the last mentioned event, and before the last selected event.
 const MAJOR_EVENTS_MAX: usize = 9;
 
-/// Event of a run, without its text.
+/// Summary of a simulated event, used to decide whether a failure report shows the event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Event {
     pub time: SimTime,
@@ -46,7 +46,7 @@ impl From<&Note> for Event {
     }
 }
 
-/// Numbers of the requests, steps and log indexes that the text of a violation mentions.
+/// Request ids, step numbers and log indexes that appear in the error message of a violated invariant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NumbersInViolation {
     requests: BTreeSet<u64>,

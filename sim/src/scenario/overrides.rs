@@ -71,7 +71,7 @@ pub(super) fn bootstrap(plan: &mut Plan, rng: &mut Rng) {
     plan.set_bootstrap_mode(mode);
 }
 
-/// Switches a run from Raft nodes to CRDT nodes, and draws their settings.
+/// Makes a simulation use CRDT nodes instead of Raft nodes, and picks random settings for them.
 pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     plan.use_crdt_nodes();
     if plan.nodes < 3 {

@@ -59,7 +59,7 @@ macro_rules! plan {
 }
 
 plan! {
-    /// Seed of the natural (fault-free) behavior of the run, such as message delays and keys.
+    /// Seed of all random choices except faults, such as message delays and keys.
     natural,
     /// Number of nodes that bootstrap the cluster.
     nodes,
@@ -72,7 +72,7 @@ plan! {
     duration_ms,
     /// Number of clients.
     clients,
-    /// Maximum number of operations that a client starts at once (in a *burst*). It then pauses.
+    /// Maximum number of operations that a client starts at once before it pauses.
     burst_max,
     /// Average time between two bursts of operations of a client, in milliseconds.
     burst_period_ms,
@@ -100,13 +100,13 @@ plan! {
     heartbeat_ticks,
     /// Shortest election timeout, in ticks.
     election_ticks,
-    /// Largest difference at which two clocks still count as equal, in milliseconds.
+    /// Largest difference between two nodes' clocks that still counts as agreement, in milliseconds.
     clock_bound_ms,
     /// Number of log entries between snapshots.
     snapshot_threshold,
     /// Number of snapshot bytes in one message.
     chunk_bytes,
-    /// Size up to which a node keeps a snapshot in memory, in bytes.
+    /// Size of the largest snapshot that a node keeps in memory, in bytes.
     snapshot_kept_bytes,
     /// Size of a log segment in bytes.
     segment_bytes,
@@ -122,7 +122,7 @@ plan! {
     crdt,
     /// Maximum number of tombstones in a CRDT replica.
     tombstones_max,
-    /// Total bytes of logged changes after which a CRDT replica saves a snapshot.
+    /// Size of a CRDT replica's log at which the replica saves a snapshot, in bytes.
     record_bytes_max,
     /// Percentage of writes to CRDT replicas that are deletes.
     delete_percent,

@@ -20,7 +20,7 @@ pub enum EventKind {
     Send(RaftMessage),
     /// A Raft node sends a message over a link that a fault has cut.
     SendLost(RaftMessage),
-    /// A Raft message is troubled by a fault: it is dropped, duplicated or delayed.
+    /// A fault drops, duplicates or delays a Raft message.
     Troubled(RaftMessage, Fault),
     /// A CRDT node receives a message.
     Hear(CrdtMessage),
@@ -28,11 +28,11 @@ pub enum EventKind {
     Say(CrdtMessage),
     /// A CRDT node sends a message over a link that a fault has cut.
     SayLost(CrdtMessage),
-    /// A CRDT message is disturbed by a fault: it is dropped, duplicated or delayed.
+    /// A fault drops, duplicates or delays a CRDT message.
     Disturbed(CrdtMessage, Fault),
     /// A CRDT replica accepts a write from a client.
     Put {
-        /// True for the durable replica, false for the volatile one.
+        /// True if the write goes to the node's disk-backed replica, false for its in-memory replica.
         is_durable: bool,
         /// Wall-clock part of the timestamp of the write, in milliseconds.
         wall: u64,
@@ -75,12 +75,12 @@ pub enum EventKind {
     },
     /// A client sends a request, and the node receives it.
     Ask {
-        /// Number of the request.
+        /// Id of the client request.
         request: u64,
     },
     /// A node responds to a client request.
     Answer {
-        /// Number of the request.
+        /// Id of the client request.
         request: u64,
         /// Outcome of the request: `done`, `none` if it had no effect, or `unknown`.
         how: &'static str,
@@ -131,8 +131,9 @@ pub(crate) enum Importance {
     Minor,
     /// Events of medium importance: disk operations, client requests and applied commands.
     Normal,
-    /// Events of high importance: faults, starts and changes of leaders. The report of a failure also shows
-    /// them if they happened much earlier.
+    /// Events of high importance: faults, node starts and leader changes.
+    ///
+    /// A failure report shows these events even if they happened long before the failure.
     Major,
 }
 

@@ -119,7 +119,7 @@ impl Links {
     }
 }
 
-/// Names two groups of nodes if the links run exactly between them, and otherwise lists each link.
+/// Displays the links as `between n0 and n1, n2` or `from n0 to n1` if possible, and otherwise one by one.
 impl fmt::Display for Links {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(first_sender) = (0..NODES_MAX).find(|node| self.has_links_from(*node)) else {

@@ -27,7 +27,7 @@ enum Contents {
     NotMember { log_index: u64 },
     /// A message with which nodes find each other to bootstrap a cluster.
     BootstrapHello { hash: u64 },
-    /// A forwarded request or its rejection, of which the trace records no fields.
+    /// A forwarded request, or the rejection of one. The trace records none of its fields.
     Omitted,
 }
 
@@ -156,7 +156,7 @@ pub struct CrdtMessage {
     pub link: (u8, u8),
     /// Name of the kind of message.
     pub kind: &'static str,
-    /// True if the message concerns the durable replica, false for the volatile one.
+    /// True if the message is for the node's disk-backed replica, false for its in-memory replica.
     pub is_durable: bool,
     /// Header fields of the message, in this order:
     /// 1. the sender's incarnation, which identifies one life of its replica

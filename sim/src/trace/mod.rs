@@ -25,7 +25,7 @@ const EVENTS_MAX: usize = 500_000;
 /// Maximum number of events that [`Trace::newest`] returns.
 const NEWEST_MAX: usize = 40;
 
-/// Point in a run: simulated time, and the number of the event that was processed.
+/// Point in a simulation: the simulated time, and the number of events processed so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SimTime {
     /// Number of the simulation step. The simulator processes one event in each step.
@@ -50,7 +50,7 @@ impl fmt::Display for Seconds {
     }
 }
 
-/// Reference to a client request or a replicated command, by which its contents are looked up.
+/// Id of a client request or a replicated command, with which the trace looks up its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
     /// A client request, identified by its number.

@@ -12,7 +12,7 @@ impl World {
         self.run.time()
     }
 
-    /// Returns the settings of the run and all faults so far, from which the run can be replayed.
+    /// Returns the data needed to replay this simulation: its settings and all faults so far.
     #[must_use]
     pub fn schedule(&self) -> Schedule {
         self.run.schedule()
@@ -24,8 +24,9 @@ impl World {
         self.run.choices.skipped()
     }
 
-    /// Returns a hash of all events so far, such as sent messages. Another run with the same seed
-    /// must have the same hash.
+    /// Returns a hash of all simulated events so far.
+    ///
+    /// Two simulations with the same seed must have the same hash.
     #[must_use]
     pub const fn hash(&self) -> u64 {
         self.run.hash
@@ -43,13 +44,13 @@ impl World {
         self.run.now_us
     }
 
-    /// Returns all hosts, including those without a running node.
+    /// Returns all simulated computers, including those whose node is not running.
     #[must_use]
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
-    /// Returns the counts of the faults and rare cases that the run has exercised.
+    /// Returns how often each fault and each rare situation has occurred in this simulation.
     #[must_use]
     pub const fn coverage(&self) -> &Coverage {
         &self.run.coverage

@@ -29,11 +29,11 @@ use crate::trace::EventKind;
 
 /// Time after which a bootstrapping node considers a silent peer gone, in milliseconds.
 const PEER_TIMEOUT_MS: u64 = 1_000;
-/// Time that the operator needs to notice that one node too many has started, in microseconds.
+/// Time until the simulated operator notices that one node too many has started, in microseconds.
 const EXTRA_NODE_NOTICED_AFTER_US: u64 = 10_000_000;
 /// Maximum delay before the first start of a bootstrapping node, in microseconds.
 const START_DELAY_MAX_US: u64 = 2_000_000;
-/// Multiplies the rates of disk faults during the bootstrap, in which a node writes only twice.
+/// Factor that makes disk faults more likely during the bootstrap, because a node writes only twice then.
 const BOOTSTRAP_DISK_FAULT_FACTOR: u32 = 40;
 
 impl World {
@@ -127,7 +127,7 @@ impl World {
         self.process_bootstrap_outputs(index)
     }
 
-    /// Schedules the disk write of a bootstrapping node, and sends the node's messages.
+    /// Sends the messages of a bootstrapping node, and schedules a disk write if it has state to save.
     fn process_bootstrap_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         let now = host.now(self.run.now_us);
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// Restarts a node that has just saved the id of its cluster.
+    /// Restarts a bootstrapping node as a Raft node, after the node has saved the id of its cluster.
     fn restart_as_member(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         host.bootstrap_node = None;
@@ -209,7 +209,7 @@ impl World {
         self.start(index)
     }
 
-    /// Crashes a node that belongs to no cluster yet. Without a delay, the node does not restart.
+    /// Crashes a node that belongs to no cluster yet. The node stays down if `restart_delay_us` is None.
     pub(super) fn crash_bootstrap_node(
         &mut self,
         index: HostIndex,
@@ -244,7 +244,9 @@ impl World {
         Ok(())
     }
 
-    /// Returns the identity on the disk of a crashed node, and checks that its pledge is unchanged.
+    /// Reads the identity from the disk of a node that has crashed while bootstrapping.
+    ///
+    /// After a power failure, also checks that the node has kept its promise to start a certain cluster.
     fn check_identity_after_crash(
         &mut self,
         index: HostIndex,
@@ -341,7 +343,8 @@ impl World {
         self.stop_and_wipe(last_host.index)
     }
 
-    /// Restarts a bootstrapping node with an empty disk, so that the node forgets its pledge.
+    /// Restarts a bootstrapping node with an empty disk, so that it forgets which cluster it promised to
+    /// start.
     fn wipe_conflicting_node(&mut self, index: HostIndex) -> Result<(), Violation> {
         // Note for the coverage report that the founding nodes disagree on the cluster to start.
         self.run.coverage.count_situation(Situation::FoundersSplit);
@@ -361,7 +364,7 @@ impl World {
         Ok(())
     }
 
-    /// Stops a node without a restart, and leaves its host with an empty disk.
+    /// Stops a node and replaces its disk with an empty one. The node does not restart.
     fn stop_and_wipe(&mut self, index: HostIndex) -> Result<(), Violation> {
         self.stop_node(index)?;
         let host = &mut self.hosts[index];

@@ -11,9 +11,9 @@ use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 /// Node that belongs to no cluster yet.
 #[derive(Debug)]
 pub(super) struct BootstrapNode {
-    /// The engine's state machine for the bootstrap protocol.
+    /// The node's state in the protocol with which nodes agree to start a cluster.
     pub bootstrap: Bootstrap,
-    /// State for which a disk write is scheduled, or None.
+    /// State that the node is about to write to disk, or None if no write is scheduled.
     pub pending_save: Option<BootstrapState>,
 }
 
@@ -72,7 +72,7 @@ impl BootstrapNode {
 }
 
 impl BootstrapState {
-    /// Saves the state. It is durable when this method returns.
+    /// Writes the node's bootstrap state to disk and syncs it.
     pub fn save(&self, storage: &mut Storage<MemDisk>) -> Result<(), StorageError> {
         match self {
             Self::PledgedToBootstrap(identity) | Self::InExistingCluster(identity) => {

@@ -42,7 +42,9 @@ impl World {
         Ok(())
     }
 
-    /// Adds each node's last command and its effect to a violation about differing states.
+    /// Adds each node's last command and its effect to the report that the nodes' state machines differ.
+    ///
+    /// Returns any other violation unchanged.
     fn add_state_details(&self, violation: Violation, applied_index: u64) -> Violation {
         if violation.name != SAME_STATE_ON_ALL_NODES.name {
             return violation;
@@ -63,8 +65,9 @@ impl World {
         violation.with_details(&lines.join("\n"))
     }
 
-    /// Checks the membership changes that a node has applied after `applied_before`, and sometimes
-    /// crashes the node in the middle of a change.
+    /// Checks the membership changes that a node has applied after the log index `applied_before`.
+    ///
+    /// If the node has entered joint consensus, this may also schedule a crash of the node.
     fn handle_membership_changes(
         &mut self,
         index: HostIndex,
@@ -108,7 +111,7 @@ impl World {
         }
     }
 
-    /// Returns true if a host's node is a voter in the newest applied configuration.
+    /// Returns true if the node is a voter in the newest Raft configuration that any node has applied.
     pub(super) fn is_voter(&self, index: HostIndex) -> bool {
         self.checker.membership.voters().any(|voter| voter == self.hosts[index].id)
     }
@@ -130,7 +133,8 @@ impl World {
         self.run.record_and_hash(Some(leader), EventKind::Lead { term }, term);
     }
 
-    /// Notes for the coverage report whether an election was one of several rare cases.
+    /// Counts rare kinds of elections for the coverage report, such as one that a node with a wrong clock
+    /// wins.
     fn count_election_situations(&mut self, new_leader: HostIndex) {
         let short_term_us = self.run.plan.election_us() / 2;
         let was_replaced_soon = |host: &Host| {

@@ -7,12 +7,12 @@
 use plimsoll::clock::UnixMillis;
 use plimsoll::raft::Now;
 
-/// Unix time at which a run starts, in milliseconds.
+/// Unix time at which each simulation starts, in milliseconds.
 pub const WALL_START_MS: u64 = 1_700_000_000_000;
 
 const MILLION: i64 = 1_000_000;
 
-/// Monotonic clock and wall clock of one host.
+/// Monotonic clock and wall clock of one simulated computer.
 #[derive(Clone, Copy, Debug)]
 pub struct HostClock {
     /// Simulated time of the last change of the clock rate, in microseconds.
@@ -62,8 +62,9 @@ impl HostClock {
         self.offset_ms = self.offset_ms.saturating_add(by_ms);
     }
 
-    /// Makes the monotonic clock and the wall clock run fast or slow, from the simulated time
-    /// `true_us` on. `drift_ppm` is the error of their rate in parts per million.
+    /// Makes both the monotonic clock and the wall clock run fast or slow from now on.
+    ///
+    /// `true_us` is the current simulated time. `drift_ppm` is the rate error in parts per million.
     pub fn set_drift(&mut self, true_us: u64, drift_ppm: i64) {
         self.monotonic_at_change_us = self.monotonic_us(true_us);
         self.rate_changed_us = true_us;

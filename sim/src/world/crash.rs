@@ -14,9 +14,9 @@ use crate::invariants::{DurableState, ReceivedEntries, Violation, disk_does_not_
 use crate::rng::Rng;
 use crate::trace::{Crash, EventKind};
 
-/// Maximum number of unsynced changes that a failure report lists.
+/// Maximum number of unsynced disk changes that a failure report lists after a power failure.
 const LISTED_CHANGES_MAX: usize = 8;
-/// Probability of a second crash right after a restart, per million.
+/// Probability that a killed process crashes again right after its restart, in parts per million.
 const SECOND_CRASH_PER_MILLION: u32 = 500_000;
 /// Maximum time between a restart and a second crash, in microseconds.
 const SECOND_CRASH_DELAY_MAX_US: u64 = 10_000;
@@ -29,7 +29,7 @@ const SECOND_CRASH_SALT: u64 = 0x706f_7765;
 struct DiskAfterCrash {
     /// Data that the next start will find, or the error with which the start will fail.
     recovered: Result<Recovered, StorageError>,
-    /// Batch that was written but not synced before the crash, or None.
+    /// Batch of log entries that the node had written but not synced before the crash, or None.
     unsynced_batch: Option<Batch>,
     /// True if the power failed. Otherwise only the process ended.
     is_power_lost: bool,
@@ -101,7 +101,7 @@ impl World {
         Ok(())
     }
 
-    /// Applies a crash to the disk of a host, and returns what the next start will find there.
+    /// Simulates the effect of a crash on a node's disk, and returns the data that the next start will find.
     fn crash_host_disk(
         &mut self,
         index: HostIndex,
@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    /// Adds a crash to the trace, with the part of the log that has survived.
+    /// Records a crash in the event trace, with how much of the node's Raft log has survived.
     fn record_crash(&mut self, index: HostIndex, last_index_in_memory: u64, disk: &DiskAfterCrash) {
         let Ok(recovered) = &disk.recovered else {
             return self.run.record_unhashed_text(index, "crashes, and its disk cannot be opened");
@@ -189,7 +189,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the next start will find all data that was durable before the crash.
+    /// Checks that a crashed node's disk still has all data that the node had synced.
     fn check_disk(&mut self, index: HostIndex, disk: &DiskAfterCrash) -> Result<(), Violation> {
         let recovered =
             disk.recovered.as_ref().map_err(|error| disk_does_not_open(index, error))?;
@@ -237,7 +237,7 @@ fn has_batch_survived(
     after_crash.last_index == with_batch.last_index && after_crash.term == with_batch.term
 }
 
-/// Returns the log index after which a batch begins, or None if the batch leaves the log alone.
+/// Returns the last log index that a write batch leaves intact, or None if it does not change the log.
 fn index_before_batch(batch: &Batch) -> Option<u64> {
     match batch.entries.first() {
         Some(first) => Some(first.index - 1),

@@ -19,11 +19,11 @@ use crate::trace::EventKind;
 
 /// Reason that a node reports when it stops after a storage failure.
 pub(super) const STORAGE_FAILED: &str = "storage failed";
-/// Multiplies the rates of disk faults in a node's first write after a start.
+/// Factor that makes disk faults more likely in a node's first write after a start.
 ///
 /// A crash in this write shows whether the start has synced all data that it recovered.
 const FIRST_WRITE_FAULT_FACTOR: u32 = 100;
-/// Multiplies the rates of disk faults while a node installs a snapshot from the leader.
+/// Factor that makes disk faults more likely while a node installs a snapshot from the leader.
 ///
 /// The node saves the snapshot and then resets its log, and a crash may occur between the two.
 const LEADER_SNAPSHOT_FAULT_FACTOR: u32 = 100;
@@ -49,7 +49,7 @@ impl World {
         host.disk_queue.push(write, entries, self.run.now_us);
     }
 
-    /// Schedules the next write if data is waiting and the disk is idle.
+    /// Schedules a node's next disk write if data is waiting and the disk is idle.
     pub(super) fn schedule_disk_write(&mut self, index: HostIndex) {
         let host = &mut self.hosts[index];
         if host.disk_queue.is_busy || host.disk_queue.waiting.is_empty() {
@@ -88,7 +88,7 @@ impl World {
         Ok(())
     }
 
-    /// Syncs the written batch and reports it to the node as durable.
+    /// Syncs the log entries that a node has just written, and notifies the node that they are durable.
     pub(super) fn sync_batch(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         if let Err(error) = host.sync_and_preallocate_log_file() {
@@ -111,7 +111,7 @@ impl World {
         self.call_node(index, |node, now| node.handle_persisted(write_number, now))
     }
 
-    /// Schedules the snapshot that a node wants to save.
+    /// Schedules the disk write that saves a node's snapshot.
     pub(super) fn schedule_snapshot(&mut self, index: HostIndex, job: SnapshotJob) {
         let host = &mut self.hosts[index];
         host.disk_queue.snapshot_job = Some(job);
@@ -235,7 +235,7 @@ pub(crate) const fn write_delay_us(slow_disk_delay_us: u64) -> u64 {
     WRITE_DELAY_US + slow_disk_delay_us / 4
 }
 
-/// Combines the numbers of a write into one, for the hash that compares two runs.
+/// Hashes a disk write, for the check that two simulations with the same seed are identical.
 const fn write_fingerprint(write_number: u64, last_log_index: u64) -> u64 {
     // Shift the index, so that two equal numbers do not cancel each other out.
     const INDEX_SHIFT_BITS: u32 = 20;

@@ -8,17 +8,18 @@ use plimsoll::storage::{Disk, MemDisk, SECTOR_BYTES, Storage, StorageOptions, Un
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
-/// A crash is a power failure unless its seed begins with one of these hexadecimal digits.
+/// First hex digits of the random seeds for which a crash kills only the process.
 ///
-/// The digits were chosen so that all recorded crashes in `sim/corpus` remain power failures.
+/// With any other seed, the power fails too. The digits were chosen so that all recorded crashes in
+/// `sim/corpus` remain power failures.
 const PROCESS_ONLY_CRASH_DIGITS: [u64; 3] = [0x3, 0x6, 0xf];
-/// Possible probabilities that an unsynced change survives a power failure, per million.
+/// Probabilities that an unsynced change survives a power failure, per million. Each crash picks one.
 const SURVIVAL_RATES_PER_MILLION: [u32; 4] = [0, 1_000_000, 500_000, 900_000];
-/// Multiplies the rates of disk faults while a node opens its storage or saves a snapshot.
+/// Factor that makes disk faults more likely while a node opens its storage or saves a snapshot.
 pub(crate) const RARE_OPERATION_FAULT_FACTOR: u32 = 20;
-/// Upper limit for any factor that multiplies the rate of failed syncs.
+/// Largest factor by which the simulator makes failed syncs more likely than usual.
 const SYNC_ERROR_FACTOR_MAX: u32 = RARE_OPERATION_FAULT_FACTOR;
-/// An injected power failure interrupts one of this many next file operations.
+/// Number of upcoming file operations among which the simulator picks one for a power failure.
 const POWER_FAILURE_WINDOW_OPERATIONS: u64 = 6;
 /// Minimum time for which a node stays down after a storage failure, in milliseconds.
 pub(crate) const DOWN_MIN_MS: u64 = 300;

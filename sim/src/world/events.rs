@@ -12,16 +12,16 @@ use plimsoll::raft::{RaftId, Request, RequestId};
 use super::network::Packet;
 use crate::faults::Fault;
 
-/// Position of a host in the simulated cluster, from 0.
+/// Index of a computer in the simulated cluster, from 0.
 pub(super) type HostIndex = u8;
 
-/// Identifies one process of a host, from its start to its crash.
+/// Identifies one process on a simulated computer. A restart creates a process with a new id.
 ///
 /// The downtime between two processes has an id too, so that a scheduled start can be cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProcessId {
     pub host: HostIndex,
-    /// Counter that grows with each start and each crash on the host.
+    /// Counter that grows each time the computer's process starts or crashes.
     pub generation: u32,
 }
 
@@ -36,7 +36,7 @@ pub(super) enum Event {
     ReceiveRequest { node: HostIndex, request: Box<SentRequest> },
     /// A timer of the simulated clients fires. `token` identifies the timer.
     WorkloadTimer { token: u32 },
-    /// A time slot begins, in which the simulator may inject one fault.
+    /// The simulator decides whether to inject a fault now. This event recurs at a fixed interval.
     MaybeInjectFault,
     /// A fault with a limited duration ends.
     EndFault(Fault),
@@ -44,11 +44,11 @@ pub(super) enum Event {
     RunOperator,
     /// All faults end, and no new ones begin.
     Heal,
-    /// The cluster must have a leader by now.
+    /// The simulator checks that the cluster has elected a leader since all faults ended.
     ExpectLeader,
-    /// All operations of the simulated clients must have ended by now.
+    /// The simulator checks that all client operations have finished.
     ExpectOperationsFinished,
-    /// The run ends after a comparison of all members.
+    /// The simulator checks that all members have the same state, and ends the simulation.
     EndRun,
 }
 
@@ -69,7 +69,7 @@ pub(super) enum ProcessEvent {
     SaveSnapshot,
     /// The node saves its progress in the bootstrap of a cluster.
     SaveBootstrapState,
-    /// The pause of the node ends.
+    /// The node's suspended process continues.
     Resume,
     /// The process ends, or its computer loses power.
     Crash(Fault),

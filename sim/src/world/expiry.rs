@@ -18,14 +18,14 @@ const ROUND_TRIP_MAX_MS: u64 = 1_000;
 /// Stands for an unlimited lag in microseconds. Small enough that sums do not overflow.
 const UNLIMITED_LAG_US: u64 = u64::MAX / 4;
 
-/// Effects of wrong clocks that allow keys to expire early or late.
+/// Record of how wrong clocks have affected the cluster, to decide how early or late keys may expire.
 #[derive(Debug, Default)]
 pub(super) struct ClockErrors {
-    /// True if the voters with correct clocks have not been a majority at some point of the run.
+    /// True if half or more of the voters have had a wrong clock at the same time.
     has_lost_correct_majority: bool,
     /// Number of elections in which no majority of clocks agreed on the current time.
     elections_without_agreed_time: u64,
-    /// Maximum lag of each term's log timestamps behind the true time, in microseconds.
+    /// For each term, how far the leader's timestamps may lag behind the true time, in microseconds.
     timestamp_lag_us_by_term: BTreeMap<u64, u64>,
 }
 
@@ -54,7 +54,8 @@ impl World {
         }
     }
 
-    /// Returns true if a majority of the clocks stays correct even if this host's clock is wrong.
+    /// Returns true if a majority of the voters would still have correct clocks if this node's clock were
+    /// wrong.
     fn tolerates_wrong_clock_on(&self, index: HostIndex) -> bool {
         let other_hosts = self.hosts.iter().filter(|host| host.index != index);
         let wrong_clocks = 1 + other_hosts.filter(|host| self.has_wrong_clock(host)).count();
@@ -97,7 +98,7 @@ impl World {
         lag_us_by_term.insert(term, lag_us);
     }
 
-    /// Returns the times and clock errors that are needed to check the key expiries of a command.
+    /// Collects the times and clock errors that decide how early or late a command may expire keys.
     pub(super) fn expiry_conditions(&mut self, applied: &AppliedCommand) -> ExpiryConditions {
         // Once too many clocks have been wrong, the error of the leader's clock has no limit.
         if !self.has_majority_of_correct_clocks() {
@@ -130,8 +131,7 @@ impl World {
         wrong_clocks == 0 || 2 * wrong_clocks < membership.voters().count()
     }
 
-    /// Returns the maximum error of a new leader's time while most clocks are correct, in
-    /// microseconds.
+    /// Returns how wrong a new leader's time can be, in microseconds, provided that most clocks are correct.
     fn leader_clock_error_max_us(&self) -> u64 {
         // The leader uses the time of a majority of agreeing clocks. At least one is correct.
         let correct_clock_error_ms = self.clock_tolerance_ms().unsigned_abs();

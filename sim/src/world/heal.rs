@@ -28,17 +28,17 @@ const ELECTION_TIMEOUTS_MAX: u64 = 10;
 const WRITE_ATTEMPTS_MAX: u64 = 3;
 /// Total time that a client may wait between its attempts, in microseconds.
 const RETRY_WAITS_MAX_US: u64 = 5_000_000;
-/// Wrong clocks can delay the expiry of a key by this multiple of the allowed clock difference.
+/// Longest delay that wrong clocks can add to a key's expiry, as a multiple of the allowed clock difference.
 ///
 /// Two leaders contribute their errors: the one that wrote the key, and the one that removes it.
 const EXPIRY_DELAY_FACTOR: u64 = 4;
 /// Time that the members get to catch up with the leader before the final checks, in microseconds.
 const CATCH_UP_US: u64 = 5_000_000;
-/// Marks an event in the trace that concerns no single node.
+/// Passed instead of a node index for a trace event that concerns the whole cluster.
 const WHOLE_CLUSTER: Option<HostIndex> = None;
 
 impl World {
-    /// Repairs all faults, and begins the last phase of the run.
+    /// Ends all injected faults, and gives the cluster a deadline for electing a leader.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         // Inject no more faults from now on.
         self.run.is_healed = true;
@@ -111,7 +111,7 @@ impl World {
         Err(RESOLVED_AFTER_HEALING.broken(details))
     }
 
-    /// Schedules the end of the run for a time at which all keys with a time to live have expired.
+    /// Schedules the end of the simulation, late enough for all keys with a time to live to expire.
     fn schedule_end_of_run(&mut self) {
         let plan = &self.run.plan;
         let has_expiring_keys = plan.ttl_percent > 0;
@@ -137,7 +137,9 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the leader has no keys with a time to live left, unless clocks were too wrong.
+    /// Checks that all keys with a time to live have expired on the leader.
+    ///
+    /// The check passes if wrong clocks may have delayed the expiry.
     fn check_all_keys_expired(&self, leader: HostIndex, node: &Node) -> Result<(), Violation> {
         let unexpired = node.machine().expiring_len();
         if unexpired == 0 || self.clock_errors.may_have_delayed_expiry() {

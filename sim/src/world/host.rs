@@ -23,9 +23,9 @@ use crate::invariants::{
     CampaignMonitor, DurableState, EntryFingerprint, LastCheck, ReceivedEntries, Violation,
 };
 
-/// The successive disks of a host are numbered, starting with this value.
+/// Number of a simulated computer's first disk. Each replacement disk gets the next number.
 const FIRST_DISK_NUMBER: u64 = 1;
-/// Number of low bits in a Raft id that identify the host.
+/// Number of low bits in a Raft id that identify the simulated computer.
 const HOST_BITS: u32 = 8;
 /// Maximum number of events that wait for a paused node. Further messages are lost.
 const POSTPONED_EVENTS_MAX: usize = 2_000;
@@ -40,15 +40,15 @@ pub struct Host {
 
     /// Raft node, or None if the process is down or has no cluster yet.
     pub(super) node: Option<Node>,
-    /// Node that runs instead of the Raft node until the process belongs to a cluster.
+    /// Node that is still looking for a cluster to start or join, or None.
     pub(super) bootstrap_node: Option<BootstrapNode>,
-    /// Counter that grows with each start and crash, to tell the host's processes apart.
+    /// Counter that grows with each start and crash, so that each process has its own id.
     generation: u32,
     /// Number of times that the process has started.
     pub(super) start_count: u32,
     /// Current pause of the process, or None if the process is not paused.
     pub(super) pause: Option<Pause>,
-    /// Requests without a response, by the ids that the node uses.
+    /// Requests that the node has not answered yet, keyed by the node's own request ids.
     pub(super) open_requests: BTreeMap<RequestId, OpenRequest>,
     /// Number of requests since the last start. The node identifies each request by its number.
     pub(super) request_count: u64,
@@ -101,7 +101,7 @@ pub(super) struct OpenRequest {
     pub is_read_in_stable_cluster: bool,
     /// Simulated time at which the request arrived, in microseconds.
     pub received_us: u64,
-    /// Number of messages that were lost, duplicated or delayed before the request arrived.
+    /// Total number of lost, duplicated or delayed messages in the cluster when the request arrived.
     pub message_faults_at_arrival: u64,
 }
 
@@ -113,7 +113,7 @@ pub(super) struct DiskFaults {
     pub delay_us: u64,
     /// True if synced data is corrupt, so that the node must refuse to start.
     pub is_damaged: bool,
-    /// True if the disk was set up to send one write of the running process to a wrong offset.
+    /// True if an injected fault makes one write of the running process land at a wrong file offset.
     pub has_misdirected_write: bool,
 }
 
@@ -136,11 +136,11 @@ pub(super) struct DiskQueue {
     pub unsynced_batch: Option<UnsyncedBatch>,
     /// Snapshot that the node is about to save.
     pub snapshot_job: Option<SnapshotJob>,
-    /// Log entries of each unsynced write, with the sequence number of the write. The simulator
-    /// checks the entries after their sync.
+    /// Log entries that the simulator will check once they are synced, each list with the number of its
+    /// write.
     pub entries_to_check: VecDeque<(u64, Vec<EntryFingerprint>)>,
-    /// Time at which the queue last became full, in microseconds, or None if the newest write left
-    /// room in the queue.
+    /// Time at which the write queue last became full, in microseconds. None if the last write did not fill
+    /// it.
     pub full_since_us: Option<u64>,
 }
 
@@ -241,7 +241,7 @@ impl Host {
         self.node().is_some_and(|node| node.role() == Role::Leader)
     }
 
-    /// Returns the last term in which the running node was the leader, or 0.
+    /// Returns the last term in which this node was the leader since it started, or 0.
     pub(super) const fn last_term_as_leader(&self) -> u64 {
         self.last_check.led_term
     }
@@ -273,7 +273,7 @@ impl Host {
         self.generation += 1;
     }
 
-    /// Keeps an event until the pause of the process ends.
+    /// Queues an event for a paused process, which handles the event when it resumes.
     pub(super) fn postpone(&mut self, event: Event) {
         let pause = self.pause.as_mut().expect("only a paused process postpones events");
         let is_full = pause.postponed_events.len() >= POSTPONED_EVENTS_MAX;
@@ -301,8 +301,9 @@ impl Host {
         }
     }
 
-    /// Checks that the disk still has all data that the node had synced, and takes the recovered
-    /// state as the durable one from now on.
+    /// Checks that the state recovered from disk has all data that the node had synced.
+    ///
+    /// Later checks compare against this recovered state.
     pub(super) fn accept_recovered_state(
         &mut self,
         recovered: &Recovered,
@@ -356,7 +357,7 @@ impl Host {
     }
 }
 
-/// All hosts of a simulated cluster, by their index.
+/// All computers of a simulated cluster, by their index.
 pub(super) struct Hosts(Vec<Host>);
 
 impl Hosts {
@@ -410,7 +411,7 @@ pub const fn raft_id(host_index: u8, disk_number: u64) -> RaftId {
     RaftId((disk_number << HOST_BITS) | (host_index as u64 + 1))
 }
 
-/// Returns the index of the host to which a Raft id belongs.
+/// Returns the index of the simulated computer that runs the node with this Raft id.
 #[must_use]
 pub const fn host_of(id: RaftId) -> u8 {
     // The low byte of the id is the index of the host plus one.

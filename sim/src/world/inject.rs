@@ -16,15 +16,15 @@ use crate::invariants::{Violation, undetected_damage};
 use crate::rng::Rng;
 use crate::trace::EventKind;
 
-/// Multiplies the fault rates while nodes bootstrap a cluster, because that phase is short.
+/// Factor that makes faults more likely while nodes bootstrap a cluster, because that phase is short.
 const BOOTSTRAP_FAULT_FACTOR: u32 = 3;
-/// Time until a node crashes after its disk is set up to write to a wrong offset, in microseconds.
+/// Delay between injecting a write to a wrong offset and crashing the node, in microseconds.
 const CRASH_AFTER_MISDIRECTION_US: u64 = 1_500_000;
 /// Maximum extra downtime of each node after all nodes have crashed at once, in microseconds.
 const RESTART_JITTER_US: u64 = 500_000;
 
 impl World {
-    /// Begins the next time slot, and injects at most one random fault.
+    /// Decides at random whether a fault begins now, injects it, and schedules the next such decision.
     pub(super) fn maybe_inject_fault(&mut self) -> Result<(), Violation> {
         if self.run.is_healed {
             return Ok(());
@@ -130,7 +130,7 @@ impl World {
         self.schedule_after(fault.duration_us(), Event::EndFault(fault));
     }
 
-    /// Schedules a second crash soon after the restart, if the first crash asks for one.
+    /// Schedules a second crash soon after a node's restart, if `first_crash` specifies one.
     fn schedule_second_crash(&mut self, first_crash: Fault) {
         let Some(uptime_us) = first_crash.second_crash_delay_us() else { return };
         let down_us = first_crash.duration_us();

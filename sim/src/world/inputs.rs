@@ -32,7 +32,7 @@ impl World {
         self.process_outputs(index)
     }
 
-    /// Schedules the next timer tick of a node, as measured by the host's own clock.
+    /// Schedules the next timer tick of a node. The interval follows the node's own clock, which may drift.
     pub(super) fn schedule_tick(&mut self, index: HostIndex) {
         let host = &self.hosts[index];
         let tick_us = host.clock.timer_expiry_us(self.run.now_us, self.run.plan.tick_ms * 1_000);
@@ -163,7 +163,7 @@ impl World {
         self.call_node(receiver, |node, now| node.handle_message(envelope, now))
     }
 
-    /// Notes the rare kinds of messages for the coverage report.
+    /// Counts a message for the coverage report if its kind is rare, such as a forwarded request.
     fn count_rare_message(&mut self, envelope: &Envelope) {
         match &envelope.body {
             Body::Forward { .. } => self.run.coverage.count_situation(Situation::Forwarded),

@@ -43,10 +43,11 @@ impl World {
         Ok(Injection::Done)
     }
 
-    /// Injects the disk loss that waits for an election, if a node has just entered a new term.
+    /// Destroys the disks of all nodes but one, if such a fault is pending and an election is in progress.
     ///
-    /// The log of this node has no entry of the new term yet. A recovery that looks only at the log
-    /// would return to the previous term, and the node could vote twice in the new one.
+    /// The surviving node has just entered a new term. The log of this node has no entry of the new term yet.
+    /// A recovery that looks only at the log would return to the previous term, and the node could vote twice
+    /// in the new one.
     pub(super) fn inject_pending_majority_loss(&mut self) -> Result<(), Violation> {
         let Some(fault) = self.pending_majority_loss else { return Ok(()) };
 
@@ -106,7 +107,7 @@ impl World {
         candidates.find(|host| self.has_all_committed_entries(host)).map(Host::index)
     }
 
-    /// Returns true if the disk of a member contains all entries that any node has committed.
+    /// Returns true if a member has synced all committed log entries, and has no disk writes pending.
     fn has_all_committed_entries(&self, host: &Host) -> bool {
         let Some(node) = host.node() else { return false };
         let (commit_index, commit_term) = self.checker.raft.last_committed();
@@ -204,7 +205,9 @@ impl World {
         Ok(snapshot_meta)
     }
 
-    /// Checks the recovered commands, and moves the checkers and the clients to the new cluster.
+    /// Checks the commands applied while recovering a cluster from one surviving node.
+    ///
+    /// Then switches the invariant checkers and the simulated clients to the new cluster.
     fn update_checks_after_recovery(
         &mut self,
         first_log_index: u64,
@@ -236,7 +239,7 @@ impl World {
     }
 }
 
-/// Returns true if a node has saved a newer term than the term of its last log entry.
+/// Returns true if a node is in an election: it has saved a newer term than that of its last log entry.
 fn is_in_election(host: &Host) -> bool {
     // A node saves a new term during the election, before the winner appends an entry in that term.
     let Some(node) = host.node() else { return false };

@@ -84,7 +84,7 @@ use host::Hosts;
 use operator::{OPERATOR_INTERVAL_US, Operator};
 use stability::Stability;
 
-/// Length of a time slot in microseconds. At most one fault begins in each slot.
+/// Interval at which the simulator decides whether to inject a fault, in microseconds.
 pub(crate) const SLOT_US: u64 = 100_000;
 /// Time between the starts of two members at the beginning of a run, in microseconds.
 const START_INTERVAL_US: u64 = 7_919;
@@ -95,7 +95,7 @@ const SHORTEST_DELAY_US: u64 = 1;
 /// Time that a request needs from a client to its node, in microseconds.
 const CLIENT_DELAY_US: u64 = 50;
 
-/// Simulated cluster with its network, workload and invariants.
+/// Simulated Raft cluster with its network, its clients and its invariant checks.
 pub struct World {
     run: Run,
     queue: Queue<Event>,
@@ -104,7 +104,7 @@ pub struct World {
     cluster: ClusterId,
     /// Number of times that the cluster has entered Raft's joint consensus.
     joint_configuration_count: u32,
-    /// Id of the newest request. The clients and the operator share this counter.
+    /// Id of the last request sent by any simulated client or by the simulated operator.
     last_request_id: u64,
     workload: Box<dyn Workload>,
     /// Requests and timers of the simulated clients that are not in the event queue yet.
@@ -120,7 +120,7 @@ pub struct World {
 }
 
 impl World {
-    /// Creates a cluster at the start of simulated time.
+    /// Creates a simulated cluster.
     ///
     /// The cluster is already bootstrapped, unless the plan requires that its nodes bootstrap it
     /// during the run.
@@ -175,7 +175,7 @@ impl World {
         self.schedule_after(self.run.plan.duration_ms * 1_000, Event::Heal);
     }
 
-    /// Writes the first snapshot of the cluster to each member's disk, and schedules the starts.
+    /// Writes the initial state of a new cluster to each member's disk, and schedules the members' starts.
     fn create_bootstrapped_cluster(&mut self) {
         let member_count = self.initial_member_count();
         let members: Vec<_> = self.hosts.iter().take(member_count).map(Host::member).collect();
@@ -198,7 +198,7 @@ impl World {
         usize::try_from(self.run.plan.nodes).expect("a world has few hosts")
     }
 
-    /// Runs all events until the end.
+    /// Runs the simulation to its end, and returns the counts of the client operations.
     ///
     /// # Errors
     /// Returns the first violated invariant.
@@ -206,7 +206,7 @@ impl World {
         Simulated::run(self)
     }
 
-    /// Processes the next event. Returns false after the last one.
+    /// Processes the next simulated event. Returns false if the simulation has ended.
     ///
     /// # Errors
     /// Returns the invariant that the event violates.
@@ -279,7 +279,7 @@ impl World {
         self.queue.push(self.run.now_us + delay_us, event);
     }
 
-    /// Schedules an event for the current process of a host. A crash cancels the event.
+    /// Schedules an event for a node's current process. The event is dropped if the process crashes first.
     fn schedule_for_process(&mut self, index: HostIndex, delay_us: u64, event: ProcessEvent) {
         let process = self.hosts[index].current_process();
         self.schedule_after(delay_us, Event::Process(process, event));
@@ -381,7 +381,7 @@ enum Injection {
     Skipped,
 }
 
-/// Codes that stand for events without parameters in the hash of all events of a run.
+/// Events without parameters. Each number goes into the hash that checks that a simulation is repeatable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HashedEvent {
     DamagedDisk = 1,
@@ -393,7 +393,7 @@ pub(crate) enum HashedEvent {
 }
 
 impl HashedEvent {
-    /// Returns the value that the event adds to the hash that compares two runs.
+    /// Returns the number that represents this event in the hash of all simulated events.
     const fn fingerprint(self) -> u64 {
         self as u64
     }

@@ -20,7 +20,7 @@ const NODES_MAX: usize = 8;
 const ALL_NODES: u64 = (1 << NODES_MAX) - 1;
 /// Empty set of links.
 pub(super) const NO_LINKS: u64 = 0;
-/// Maximum number of messages that wait on a clogged link. Further messages are lost.
+/// Maximum number of messages that a blocked link holds back. Further messages are lost.
 const CLOGGED_MESSAGES_MAX: usize = 4_096;
 
 /// Simulated time at which a message arrives, in microseconds.
@@ -68,11 +68,11 @@ struct Link<M> {
     last_arrival_us: u64,
     /// Number of active faults that make the link lose all messages.
     cut_count: u32,
-    /// Number of active faults that make the link keep its messages.
+    /// Number of active faults that make the link hold back its messages.
     clog_count: u32,
     /// Extra delay of each message on a slow link, in microseconds.
     delay_us: u64,
-    /// Messages that arrive once the link is no longer clogged.
+    /// Messages that a fault holds back. They arrive when the link is unblocked.
     clogged_messages: VecDeque<M>,
 }
 
@@ -109,7 +109,7 @@ impl<M> Network<M> {
         Self { links: (0..NODES_MAX * NODES_MAX).map(|_| Link::default()).collect() }
     }
 
-    /// Assigns the next sequence number of a link to a message, and returns the number.
+    /// Returns the sequence number for the next message from one node to another.
     pub fn next_message_number(&mut self, from: u8, to: u8) -> u32 {
         let link = self.link_mut(from, to);
         link.sent_count += 1;
@@ -126,7 +126,7 @@ impl<M> Network<M> {
         self.links.iter().any(|link| link.cut_count > 0)
     }
 
-    /// Returns the message if it can pass the link now. A clogged link keeps the message instead.
+    /// Returns the message if its link is open, or None if a fault makes the link hold messages back.
     pub fn pass_unless_clogged(&mut self, from: u8, to: u8, message: M) -> Option<M> {
         let link = self.link_mut(from, to);
         if link.clog_count == 0 {
@@ -139,7 +139,7 @@ impl<M> Network<M> {
         None
     }
 
-    /// Returns the copies of a message that arrive, each with its arrival time in microseconds.
+    /// Decides when a message arrives, and returns each delivery with its time in microseconds.
     ///
     /// There is one copy, unless a fault drops or duplicates the message.
     pub fn arrivals(
@@ -172,7 +172,7 @@ impl<M> Network<M> {
         vec![(late_arrival_us, message)]
     }
 
-    /// Begins a fault that makes links lose, keep or delay their messages.
+    /// Starts a network fault, which makes links drop, hold back or delay their messages.
     pub fn begin_fault(&mut self, fault: Fault) {
         for link in self.links_in_set(fault.links()) {
             match fault.kind {
@@ -183,7 +183,7 @@ impl<M> Network<M> {
         }
     }
 
-    /// Ends a fault of links, and returns the messages that can now arrive.
+    /// Ends a network fault, and returns the held-back messages that can now be delivered.
     pub fn end_fault(&mut self, fault: Fault) -> Vec<M> {
         let mut released = Vec::new();
         for link in self.links_in_set(fault.links()) {
@@ -204,7 +204,7 @@ impl<M> Network<M> {
         released
     }
 
-    /// Ends all faults of all links, and returns the messages that can now arrive.
+    /// Ends all network faults, and returns the held-back messages that can now be delivered.
     pub fn heal(&mut self) -> Vec<M> {
         let mut released = Vec::new();
         for link in &mut self.links {
@@ -242,8 +242,9 @@ pub const fn link(from: u8, to: u8) -> u64 {
     1 << link_number(from, to)
 }
 
-/// Returns the links from each node of one group to each node of another. A group is a set of
-/// nodes, with one bit for each node.
+/// Returns the bit set of all network links from a node in `senders` to a node in `receivers`.
+///
+/// Both arguments have one bit for each node.
 #[must_use]
 pub const fn links_between(senders: u64, receivers: u64) -> u64 {
     // The result is a bit matrix. Each sender has a row of `NODES_MAX` bits, one for each receiver.

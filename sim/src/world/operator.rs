@@ -47,7 +47,7 @@ impl Operator {
         self.has_started_maintenance = true;
     }
 
-    /// Returns true if an open request comes from the operator, and not from a client.
+    /// Returns true if the simulated operator has sent this request and still awaits the response.
     pub fn has_sent(&self, request: RequestId) -> bool {
         self.open_requests.contains(&request)
     }
@@ -122,7 +122,7 @@ impl World {
         Ok(())
     }
 
-    /// Requests the next change if the membership differs from the desired one.
+    /// Requests the next membership change if the cluster's members differ from the desired ones.
     fn request_next_change(&mut self) {
         let Some(leader) = self.hosts.leader() else { return };
         let status = self.hosts[leader].node().expect("the leader is running").status();
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// Returns the changes to request together next, or an empty list if the membership is right.
+    /// Returns the next membership changes to request, or none if the cluster has the desired members.
     fn next_changes(&self, leader_status: &Status) -> Vec<MemberChange> {
         let Status { voters, learners, .. } = leader_status;
         let members: BTreeSet<RaftId> = voters.union(learners).copied().collect();

@@ -12,11 +12,13 @@ use crate::invariants::Violation;
 use crate::rng::mix;
 use crate::trace::{EventKind, RaftMessage};
 
-/// Multiplies the rates of network faults for bootstrap messages, which are rare.
+/// Factor that makes network faults more likely for bootstrap messages, because those messages are rare.
 const HELLO_FAULT_FACTOR: u32 = 8;
 
 impl World {
-    /// Processes all outputs of a node, and checks the node's new state.
+    /// Handles a node's pending disk writes, messages, applied commands, responses and snapshot.
+    ///
+    /// Then checks the node's invariants.
     pub(super) fn process_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
         while let Some(write) = self.poll_node(index, Node::poll_disk_write) {
             self.enqueue_disk_write(index, write);
@@ -184,7 +186,7 @@ impl World {
     }
 }
 
-/// Combines a request's id and outcome into one number, for the hash that compares two runs.
+/// Hashes a response, for the check that two simulations with the same seed are identical.
 const fn response_fingerprint(request: RequestId, outcome: &str) -> u64 {
     // The length of the text is a cheap stand-in for a hash of the text.
     request.0 ^ outcome.len() as u64

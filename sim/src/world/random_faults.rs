@@ -8,7 +8,9 @@ use super::network::{link, links_between};
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 
-/// Kinds of faults that the simulator injects at random times. Earlier kinds take precedence.
+/// Kinds of faults that the simulator injects at random times.
+///
+/// If several kinds are due at the same time, only the first in this list is injected.
 const SLOT_FAULT_KINDS: &[FaultKind] = &[
     FaultKind::LostMajority,
     FaultKind::Corruption,
@@ -39,7 +41,7 @@ const FIFTY_PERCENT: u32 = 500_000;
 const LEADER_PER_MILLION: u32 = 400_000;
 /// Probability that a node crashes again soon after the restart from a crash, per million.
 const REPEATED_CRASH_PER_MILLION: u32 = 300_000;
-/// Probability that a clock's new drift is zero, per million.
+/// Probability that a clock-drift fault resets the clock to the correct rate, in parts per million.
 const ZERO_DRIFT_PER_MILLION: u32 = 200_000;
 /// Largest error of a clock's rate, in parts per million. The checks of expiry assume this limit.
 const DRIFT_PPM_MAX: u64 = 20_000;
@@ -79,7 +81,7 @@ pub(super) fn draw_joint_configuration_crash(rates: &Rates, rng: &mut Rng) -> Op
     Some(crash.with_delay_us(delay_us).with_crash_seed(crash_seed).lasting(down_ms))
 }
 
-/// Chooses the random fault that begins in a time slot, or returns None for a slot without a fault.
+/// Decides at random whether a fault begins now, and returns the fault with its parameters, or None.
 pub(crate) fn draw_slot_fault(
     rates: &Rates,
     rate_factor: u32,

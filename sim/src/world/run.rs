@@ -35,16 +35,17 @@ pub(crate) trait Simulated {
     /// Processes the next event. Returns false after the last one.
     fn step(&mut self) -> Result<bool, Violation>;
 
-    /// Checks the results of the clients after the last event, and returns their summary.
+    /// Checks the clients' results at the end of the simulation, and returns their operation counts.
     fn finish(&mut self) -> Result<Summary, Violation>;
 
     /// Returns a description of all nodes.
     fn overview(&self) -> String;
 
-    /// Returns the contents of a request or a command, if they are known.
+    /// Returns the text of a client request or a replicated command for the trace, or None if it is unknown.
     fn describe(&self, payload: Payload) -> Option<String>;
 
-    /// Runs to the end. Returns the summary of the clients, or the first violated invariant.
+    /// Runs the simulation to its end. Returns the clients' operation counts, or the first violated
+    /// invariant.
     fn run(&mut self) -> Result<Summary, Violation> {
         let run = || {
             while self.step()? {}
@@ -71,16 +72,15 @@ pub(crate) struct Run {
     pub now_us: u64,
     /// Number of events processed so far.
     pub steps: u64,
-    /// Number of time slots so far. At most one fault begins in each.
+    /// Number of fixed-length time slots that have begun. In each, the simulator may inject one fault.
     pub slots: u32,
     /// Number of disk operations of each host so far.
     disk_operations: [u32; HOSTS_MAX as usize],
     pub coverage: Coverage,
     pub trace: Trace,
-    /// Hash of all events so far, such as sent messages. Another run with the same seed must have
-    /// the same hash.
+    /// Hash of all simulated events so far. Two simulations with the same seed must have the same hash.
     pub hash: u64,
-    /// True once all faults are repaired, at the end of the run.
+    /// True once the simulator has ended all faults, so that the cluster can recover.
     pub is_healed: bool,
     /// True once all events have been processed. Only the results of the clients remain to be
     /// checked.
@@ -130,29 +130,31 @@ impl Run {
         SimTime { step: self.steps, at_us: self.now_us }
     }
 
-    /// Returns the schedule for a replay of the run: the settings and all faults so far.
+    /// Returns the data needed to replay this simulation: its settings and all faults so far.
     pub fn schedule(&self) -> Schedule {
         let faults = self.choices.faults().clone();
         Schedule { plan: self.plan.clone(), deviations: faults }
     }
 
-    /// Adds an event to the trace, and mixes `fingerprint` into the hash that compares two runs.
+    /// Records an event in the trace, and adds its `fingerprint` to the hash that checks determinism.
     pub fn record_and_hash(&mut self, node: Option<u8>, event: EventKind, fingerprint: u64) {
         self.add_to_hash(fingerprint);
         self.record(node, event);
     }
 
-    /// Adds a text to the trace, and mixes `fingerprint` into the hash that compares two runs.
+    /// Records a line of text in the trace, and adds `fingerprint` to the hash that checks determinism.
     pub fn record_text(&mut self, node: Option<u8>, text: &'static str, fingerprint: u64) {
         self.record_and_hash(node, EventKind::Word(text), fingerprint);
     }
 
-    /// Adds a text about a node to the trace, and leaves the hash of the run unchanged.
+    /// Records a line of text about a node in the trace. The hash that checks determinism stays unchanged.
     pub fn record_unhashed_text(&mut self, node: u8, text: &'static str) {
         self.record(Some(node), EventKind::Word(text));
     }
 
-    /// Mixes a value and the current time into the hash that shows whether two runs are identical.
+    /// Adds an event's `fingerprint` and the current time to the hash of the simulation.
+    ///
+    /// Two simulations with the same seed must end with the same hash.
     pub fn add_to_hash(&mut self, fingerprint: u64) {
         self.hash = mix(self.hash ^ fingerprint).wrapping_add(self.now_us);
     }
@@ -166,7 +168,7 @@ impl Run {
         self.trace.record(entry, |_| None);
     }
 
-    /// Records and hashes an event that refers to a request or a command.
+    /// Records an event about a request or a command in the trace, and in the hash that checks determinism.
     ///
     /// `describe_contents` returns the text of the request or command, which `--trace` prints.
     pub fn record_with_contents(
@@ -207,7 +209,7 @@ impl Run {
         self.choices.rng_for(event_id)
     }
 
-    /// Returns the fault that affects an event, such as one message, or None.
+    /// Decides whether a fault hits an event, such as one message. Returns the fault, or None.
     ///
     /// A new run calls `choose_at_random`. A replay looks the fault up in its schedule instead.
     pub fn draw_fault(

@@ -20,7 +20,7 @@ const MISSING_ENTRIES_MAX: u64 = 32;
 /// A read with a shorter timeout than this may fail even in a stable cluster. In milliseconds.
 const READ_TIMEOUT_MIN_MS: u64 = 2_000;
 
-/// Record of the events that allow a read to fail.
+/// Record of the disturbances, such as crashes and lost messages, that excuse a failed read.
 #[derive(Debug, Default)]
 pub(super) struct Stability {
     /// End of the latest crash, partition, election or similar event, in microseconds.
@@ -37,7 +37,10 @@ impl Stability {
 }
 
 impl World {
-    /// Returns true if a request that arrives now is a read that the node is expected to serve.
+    /// Returns true if a request is a read that must succeed: the cluster is stable and the node is up to
+    /// date.
+    ///
+    /// The node must also be a voter, and the timeout must be long enough.
     pub(super) fn is_read_in_stable_cluster(
         &self,
         index: HostIndex,

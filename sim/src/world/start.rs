@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// Decides at random whether the disk fails while the node opens it. Returns the armed fault.
+    /// Decides at random whether a node's disk fails during startup. If so, sets up the fault and returns it.
     fn maybe_arm_open_fault(&mut self, index: HostIndex, disk: &mut MemDisk) -> Option<Fault> {
         // A damaged disk must fail to open because of the damage alone.
         if self.hosts[index].disk_faults.is_damaged {

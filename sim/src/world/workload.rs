@@ -41,8 +41,7 @@ pub trait Workload {
         let _ = (node, request, context);
     }
 
-    /// Handles a command that a node has applied to its state machine, or a snapshot that has
-    /// replaced the state machine.
+    /// Called when a node's state machine has applied a command or installed a snapshot.
     ///
     /// `is_new` is true if no other node has applied this command before.
     fn progress(
@@ -61,8 +60,7 @@ pub trait Workload {
         let _ = (node, context);
     }
 
-    /// Handles the repair of all faults, shortly before the end of the run. The workload must start
-    /// no new operations after this call.
+    /// Called when the simulator ends all faults. The workload must start no new operations afterwards.
     fn heal(&mut self, context: &mut Context<'_>);
 
     /// Returns the number of unfinished operations.
@@ -97,7 +95,7 @@ pub trait Workload {
         Vec::new()
     }
 
-    /// Ends the run and returns its summary.
+    /// Called at the end of the simulation. Checks the results, and returns the counts of the operations.
     ///
     /// # Errors
     /// Returns the invariant that the results violate.
@@ -109,7 +107,7 @@ pub trait Workload {
 pub struct Summary {
     /// Number of operations that were started.
     pub operations: u64,
-    /// Number of operations with a known outcome.
+    /// Number of operations for which the client has learned whether they took effect.
     pub definite: u64,
 }
 
