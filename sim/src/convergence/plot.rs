@@ -94,7 +94,7 @@ fn curve_with_legend(index: usize, spread: &Spread) -> [String; 3] {
     [curve, legend_line, legend_label]
 }
 
-/// Returns the points of a curve in the form of SVG: `x,y x,y …`.
+/// Returns the points of a measurement's curve as an SVG point list: `x,y x,y …`.
 fn curve_points(spread: &Spread) -> String {
     let mut points = Vec::new();
     for ms in sample_times_ms() {

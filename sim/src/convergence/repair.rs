@@ -21,17 +21,17 @@ const LAGGING_NODE: u64 = 2;
 const KEY_BYTES: usize = 22;
 /// Size of each value in bytes.
 const VALUE_BYTES: usize = 64;
-/// Contents of a value of which only the size matters.
+/// Arbitrary byte that fills a value whose content does not matter.
 const ANY_FILL_BYTE: u8 = 9;
 /// Number of distinct values that are written.
 const DISTINCT_VALUES: usize = 251;
-/// Number of writes after which the unsent messages of a stopped node are discarded.
+/// Number of offline writes between two discards of the messages that the replica has queued.
 const DISCARD_INTERVAL: usize = 1_000;
 /// Simulated time within which both nodes must join the cluster, in milliseconds.
 const JOIN_TIME_MAX_MS: u64 = 60_000;
 /// Simulated time within which both replicas must be equal again, in milliseconds.
 const REPAIR_TIME_MAX_MS: u64 = 600_000;
-/// Time by which a replica's limit for write timestamps is set ahead of the clock, in milliseconds.
+/// Distance between the clock and the highest timestamp that the writer may use, in milliseconds.
 const TIMESTAMP_LIMIT_LEAD_MS: u64 = 60_000;
 
 /// Cost of bringing an outdated replica up to date: the traffic and the time.
@@ -94,8 +94,9 @@ impl ReplicaPair {
         self.measure_repair(missed_count, payload_bytes)
     }
 
-    /// Restores one replica from a snapshot that contains `deleted_count` keys deleted long ago, and
-    /// measures the cost of removing these keys again.
+    /// Measures the cost of repairing a replica that was restored from an old snapshot.
+    ///
+    /// The snapshot contains `deleted_count` keys that were deleted since, and the repair must remove them.
     ///
     /// # Panics
     /// Panics if the two replicas do not become equal, or do not drop the tombstones.

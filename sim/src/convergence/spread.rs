@@ -3,8 +3,9 @@
 use super::swarm::{Sent, Swarm, key, value};
 use crate::rng::Rng;
 
-/// Largest cluster whose nodes start together. In a larger one, it takes too long until every node has met
-/// all others.
+/// Largest number of nodes that start as one cluster.
+///
+/// More nodes would take too long to find each other, so they start alone and are then merged.
 const BOOTSTRAP_NODES_MAX: u64 = 200;
 /// Time for which the traffic of the idle cluster is measured, in milliseconds.
 const IDLE_MS: u64 = 60_000;
@@ -20,7 +21,7 @@ const START_TIME_MAX_MS: u64 = 1_000_000;
 const ARRIVAL_TIME_MAX_MS: u64 = 60_000;
 /// Size of a usual value in bytes.
 const VALUE_BYTES: usize = 64;
-/// Size of a large value in bytes. Nodes only announce such a value, and others must fetch it.
+/// Size in bytes of a value that is too large to be pushed, so that other nodes must fetch it.
 const LARGE_VALUE_BYTES: usize = 20_000;
 
 /// Measured time until writes reached all nodes of a cluster, and the traffic that they caused.
@@ -143,10 +144,9 @@ fn measure_idle_traffic(swarm: &mut Swarm, node_count: u64) -> IdleTraffic {
     }
 }
 
-/// Returns the longest time in milliseconds that a large value needs to reach a restarted node, while
-/// a third member is down.
+/// Returns the longest time that a large value needs to reach a restarted node, in milliseconds.
 ///
-/// The member that is down must not delay the transfer between the two running nodes.
+/// A third member is down during the measurement, which must not delay the transfer.
 ///
 /// # Panics
 /// Panics if a value takes more than a minute.

@@ -27,7 +27,7 @@ const DELAY_MS_MAX: u64 = 3;
 const WALL_START_MS: u64 = 1_700_000_000_000;
 /// First byte of a message of the failure detector (SWIM).
 const FAILURE_DETECTOR_MESSAGE_TYPE: u8 = 0;
-/// Receiver id of a message whose sender knows only the address of the receiver.
+/// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
 
 /// Gossip nodes with the ids 1, 2 and so on, and the messages in transit between them.
@@ -39,7 +39,7 @@ pub struct Swarm {
     events: BTreeMap<(u64, u64), Event>,
     /// Time of each node's next tick in milliseconds, by node id.
     ///
-    /// A rescheduled tick stays in `events`, and is ignored because its time differs from this one.
+    /// A replaced tick stays in `events`, but is ignored because its time no longer matches this map.
     next_tick_ms: BTreeMap<u64, u64>,
     /// Number of events created so far.
     event_count: u64,
@@ -47,7 +47,7 @@ pub struct Swarm {
     rng: Rng,
     /// Number of messages lost per million.
     pub lost_per_million: u32,
-    /// Group of nodes that can reach only each other. All other nodes form a second such group.
+    /// Ids of the nodes that a network partition separates from all other nodes.
     pub cut_off: BTreeSet<u64>,
     /// Traffic since the caller last reset this field.
     pub sent: Sent,
@@ -164,7 +164,7 @@ impl Swarm {
         )
     }
 
-    /// Returns the options with which a node's in-memory replica starts for the `start_number`th time.
+    /// Returns the options for starting a node's in-memory replica. `start_number` counts the starts.
     #[must_use]
     pub fn start_parameters(&self, id: u64, start_number: u64) -> StartOptions {
         StartOptions {
@@ -309,7 +309,7 @@ impl Swarm {
         self.now_ms
     }
 
-    /// Returns the time that all clocks show.
+    /// Returns the current simulated time, which is the same on all nodes.
     #[must_use]
     pub const fn now(&self) -> Now {
         Now { monotonic_ms: self.now_ms, wall: UnixMillis(WALL_START_MS + self.now_ms) }
@@ -355,7 +355,7 @@ impl Swarm {
         }
     }
 
-    /// Counts a message, and schedules its arrival unless the network loses it.
+    /// Adds a message to the traffic counters, and schedules its arrival unless the network loses it.
     fn transmit(&mut self, from: u64, to: u64, bytes: Bytes) {
         let length = bytes.len() as u64;
         if bytes[0] == FAILURE_DETECTOR_MESSAGE_TYPE {

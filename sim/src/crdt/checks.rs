@@ -73,7 +73,7 @@ impl CrdtWorld {
         Ok(changes)
     }
 
-    /// Checks that each write that a replica considers fully replicated has reached all members.
+    /// Checks that a replica considers a write fully replicated only if all members have received it.
     pub(super) fn check_fully_replicated_writes(
         &self,
         host_index: u8,
@@ -84,7 +84,7 @@ impl CrdtWorld {
     }
 }
 
-/// Checks that a node has not detected any inconsistency or malformed message by itself.
+/// Checks that a node's own counters show no internal error, divergence or malformed message.
 fn check_error_counters(
     host_index: u8,
     node: &Node,

@@ -29,20 +29,20 @@ use crate::world::Summary;
 
 /// Largest number of unanswered operations that an error message lists.
 const LISTED_OPERATIONS_MAX: usize = 5;
-/// Number of the first random stream for a client's bursts of operations. It is far above the
-/// streams of single operations, which count from 1.
+/// First id of the random number streams that decide when and how many operations a client sends.
+///
+/// The ids far below this one, from 1, belong to the streams of single operations.
 const FIRST_BURST_RNG_STREAM: u32 = 1 << 30;
-/// Number of the random stream from which a client picks another node after a failed connection. No
-/// operation or burst uses this number.
+/// Id of the random number stream from which a client picks another node after a failed connection.
 const RECONNECT_RNG_STREAM: u32 = FIRST_BURST_RNG_STREAM - 1;
-/// Chance per million that a client changes its node before it sends its next operations.
+/// Chance per million that a client switches to a random node before it sends its next operations.
 const NODE_CHANGE_PER_MILLION: u32 = 50_000;
 /// Time that a request needs from a client to its node, in microseconds.
 const REQUEST_DELAY_US: u64 = 50;
 /// Time for which a client waits beyond the timeout of its operation, in milliseconds.
 const TIMEOUT_GRACE_MS: u64 = 600;
 
-/// All clients of a run.
+/// Simulated clients of a CRDT cluster, with their unanswered operations.
 #[derive(Debug)]
 pub(super) struct Clients {
     clients: Vec<Client>,
@@ -66,10 +66,10 @@ struct PendingOperation {
 
 #[derive(Debug, Default)]
 struct Client {
-    /// Host to which the client sends its operations.
+    /// Index of the node to which the client sends its operations.
     host_index: u8,
     operation_count: u32,
-    /// Newest writes that the client has seen. A later read must not return an older write.
+    /// Newest timestamp of each key that the client has seen. A later read must not return an older one.
     ///
     /// The pair of host index and author identifies the replica at which the client saw the writes.
     seen_stamps: PerReplica<SeenStamps<(u8, Author)>>,
@@ -168,7 +168,7 @@ impl Clients {
 }
 
 impl CrdtWorld {
-    /// Sends several operations of a client at once, and schedules the next such burst.
+    /// Sends a burst of random operations for a client, and schedules the client's next burst.
     pub(super) fn send_burst(&mut self, client_index: u8) {
         // Clients stop once the cluster is healed, so that the replicas can converge.
         if self.run.is_healed {
@@ -191,7 +191,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Returns one of a client's independent streams of random numbers.
+    /// Returns a client's random number generator. Each `stream_number` gives an independent sequence.
     fn client_rng(&self, client_index: u8, stream_number: u32) -> Rng {
         self.run.rng_for(Subject::Operation { client: client_index, n: stream_number })
     }
@@ -258,7 +258,9 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Handles a client request that has arrived at a host, whose node may be down or paused.
+    /// Executes a client request that has arrived at a simulated node.
+    ///
+    /// The request fails if the node is down, and waits if the node is paused.
     pub(super) fn receive_request(
         &mut self,
         host_index: u8,
@@ -298,7 +300,7 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Ends an operation whose node is down, and moves the client to a random member.
+    /// Ends an operation that was sent to a stopped node, and connects its client to a random member.
     fn handle_failed_connection(&mut self, operation: Operation) {
         self.clients.finish(operation.number);
         let client_seed = self.client_rng(operation.client_index, RECONNECT_RNG_STREAM).next();
@@ -306,7 +308,7 @@ impl CrdtWorld {
         self.connect_to_random_member(operation.client_index, &mut rng);
     }
 
-    /// Ends an operation that a replica has rejected, and checks that the reason is true.
+    /// Ends an operation that a replica has rejected, and checks that the rejection is justified.
     pub(super) fn handle_rejection(
         &mut self,
         host_index: u8,

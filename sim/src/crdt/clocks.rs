@@ -22,14 +22,14 @@ use crate::invariants::{NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, Violation}
 use crate::names::NodeName;
 use crate::world::WALL_START_MS;
 
-/// Longest time in transit with which a message still counts as timely, in microseconds.
+/// Longest transit time of a message that does not count as delayed, in microseconds.
 const TIMELY_TRANSIT_US_MAX: u64 = 200_000;
 /// Greatest drift of a simulated clock that the checks allow for, in percent.
 const DRIFT_PERCENT_MAX: u64 = 4;
 /// Greatest error that a drifting clock gains within [`CLOCK_REPORT_MS_MAX`], in milliseconds.
 const DRIFT_MS_MAX: u64 = CLOCK_REPORT_MS_MAX * DRIFT_PERCENT_MAX / 100;
 
-/// Arrival times of the messages in which other members have reported their clocks to a replica.
+/// Record of when a replica last learned the time of each other member's clock from a message.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockReports {
     /// Arrival of each member's last message that was not delayed, in microseconds.
@@ -40,12 +40,12 @@ pub(super) struct ClockReports {
     ///
     /// Messages that the replica may have ignored are included.
     delayed_arrivals_us: BTreeMap<MemberId, u64>,
-    /// Greatest time by which a reported clock was ahead of the true time, in milliseconds.
+    /// Largest amount by which a sender's clock was ahead of the true time, in milliseconds.
     fastest_clock_ahead_ms: u64,
 }
 
 impl ClockReports {
-    /// Returns true if a delayed message may make the clock of its sender seem slow.
+    /// Returns true if the old time in a delayed message may make the sender's clock seem slow.
     fn may_make_clock_seem_slow(&self, now_us: u64) -> bool {
         let is_recent = |arrival_us: &u64| now_us < arrival_us + CLOCK_REPORT_MS_MAX * 1_000;
 
@@ -56,7 +56,7 @@ impl ClockReports {
         })
     }
 
-    /// Returns true if one of these members has recently reported its time in a timely message.
+    /// Returns true if one of `members` has recently sent its clock time in a message without delay.
     fn has_recent_report_from_any(&self, members: &BTreeSet<MemberId>, now_us: u64) -> bool {
         // A replica with a fast clock discards a report a little earlier.
         let lifetime_us = (CLOCK_REPORT_MS_MAX - DRIFT_MS_MAX) * 1_000;
@@ -87,7 +87,7 @@ impl CrdtWorld {
         now
     }
 
-    /// Forgets the highest clock reading of a replica once the replica has no unfinished writes.
+    /// Resets the highest clock reading that is tracked for a replica, if no write is in progress there.
     pub(super) fn forget_clock_readings_if_idle(
         &mut self,
         host_index: u8,
@@ -99,7 +99,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Records that an arriving message reports the time of its sender to the receiving replica.
+    /// Records that a replica has learned the sender's clock time from an arriving message.
     pub(super) fn record_clock_report(&mut self, packet: &Packet) {
         // Each message from a replica reports the time of the sender's clock.
         let Some(sender) = packet.author else { return };
@@ -121,8 +121,10 @@ impl CrdtWorld {
         }
     }
 
-    /// Returns true if the sender of a message has ended, or used another member list than the
-    /// receiver.
+    /// Returns true if the receiver may ignore a message as outdated.
+    ///
+    /// That is the case if the sending replica has stopped or lost its data since, or used another member
+    /// list than the receiver.
     fn may_be_ignored_as_outdated(&self, packet: &Packet) -> bool {
         let running_sender = self.hosts[packet.sender()].replica(packet.replica_kind());
         let is_sender_still_running =
@@ -133,7 +135,9 @@ impl CrdtWorld {
         !is_sender_still_running || sender_epoch != receiver_epoch
     }
 
-    /// Returns true if a node's clock cannot seem to differ from the clocks of other members.
+    /// Returns true if a node has no reason to doubt its clock.
+    ///
+    /// Possible reasons are a clock that the simulator has changed, and an old time in a delayed message.
     pub(super) fn trusts_own_clock(&self, host_index: u8) -> bool {
         let may_seem_wrong = |replica_kind| self.may_clocks_seem_wrong(host_index, replica_kind);
         !REPLICA_KINDS.into_iter().any(may_seem_wrong)
@@ -169,7 +173,9 @@ impl CrdtWorld {
         )))
     }
 
-    /// Returns true if a replica may have reached the timestamp limit that its node has saved.
+    /// Returns true if a replica may have run out of timestamps for new writes.
+    ///
+    /// A replica may use only timestamps up to a limit that its node has saved on disk.
     fn may_have_reached_timestamp_limit(
         &self,
         host_index: u8,

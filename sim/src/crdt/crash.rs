@@ -57,7 +57,7 @@ impl CrdtWorld {
         self.trace_crash(host_index, is_power_lost, &unfinished_operations);
     }
 
-    /// Adds a crash to the trace, with the part of the node's log that has survived.
+    /// Adds a node's crash to the event trace, with the last log index that has survived on disk.
     fn trace_crash(&mut self, host_index: u8, is_power_lost: bool, unfinished: &DiskQueue) {
         let Some(last_surviving_index) = self.last_log_index_on_disk(host_index) else {
             let text = "ends, and its disk cannot be opened";

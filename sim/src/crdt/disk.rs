@@ -31,13 +31,13 @@ use crate::world::{
 const WRITE_FAULT_RATE_FACTOR: u32 = 1;
 /// Multiplier for the fault rates of a snapshot. Snapshots are rare, and would otherwise seldom fail.
 const SNAPSHOT_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
-/// Kind of all log entries. Only Raft distinguishes kinds of entries.
+/// Placeholder for the `kind` field of a stored log entry, which only Raft uses.
 const UNUSED_ENTRY_KIND: u8 = 0;
 /// Chance per million that the simulator keeps a snapshot as a backup.
 const BACKUP_PER_MILLION: u32 = 300_000;
 
 impl CrdtWorld {
-    /// Queues a disk write that raises the timestamp limit, if the node is about to reach the limit.
+    /// Queues a disk write that raises a node's timestamp limit, if the node is about to reach the limit.
     ///
     /// A node uses only timestamps below the limit on its disk, so that a restart never reuses one.
     pub(super) fn queue_higher_timestamp_limit(&mut self, host_index: u8) {
@@ -64,7 +64,7 @@ impl CrdtWorld {
         self.schedule_for_process(host_index, delay_us, ProcessEvent::DiskWrite);
     }
 
-    /// Writes queued data to the disk. Queued metadata goes first, and the records then wait.
+    /// Writes a node's queued metadata to its disk, or else its queued log records.
     pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
         let operation_id = self.run.next_disk_operation(host_index);
         let fault = self.run.draw_disk_fault(host_index, operation_id, WRITE_FAULT_RATE_FACTOR);
@@ -117,7 +117,7 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Counts a newly saved member list, and delivers messages that were sent under an older list.
+    /// Reacts to a node's new member list by delivering old messages that were held back for the node.
     fn handle_new_member_list(&mut self, host_index: u8, epoch: u64) {
         // Note for the coverage report that a replica has received a newer member list.
         self.run.coverage.count_situation(Situation::ListTaken);
@@ -250,7 +250,7 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Handles a failed disk operation: the node crashes, or continues with its in-memory data only.
+    /// Handles a failed disk operation: the node crashes, or continues with only its in-memory replica.
     fn handle_storage_error(
         &mut self,
         host_index: u8,
@@ -285,8 +285,7 @@ impl CrdtWorld {
         self.process_outputs(host_index)
     }
 
-    /// Closes a storage after an error, and tries to leave a note on the disk that data may be
-    /// missing.
+    /// Closes a node's storage after a disk error, and tries to save a flag that data may be missing.
     fn close_storage_and_mark_failure(&mut self, host_index: u8) {
         let disk = &mut self.hosts[host_index].disk;
         let Some(failed_storage) = disk.storage.take() else { return };
@@ -329,7 +328,9 @@ pub(super) fn encode_snapshot(replica: &Replica, log_index_offset: u64) -> (Snap
     (SnapshotMeta { index, term: incarnation_number(replica) }, bytes)
 }
 
-/// Returns the incarnation of a replica, which is the term of its records in the log.
+/// Returns a replica's incarnation number, which grows each time the replica loses data.
+///
+/// The log stores this number in place of a Raft term.
 fn incarnation_number(replica: &Replica) -> u64 {
     // Like a Raft term, the incarnation only grows: it changes when the replica has lost data.
     replica.author().incarnation.0

@@ -29,7 +29,7 @@ impl CrdtWorld {
         self.process_outputs(host_index)
     }
 
-    /// Sends the messages of a node, saves its records, and checks its new state.
+    /// Sends a node's outgoing messages, queues its log records for the disk, and checks the invariants.
     pub(super) fn process_outputs(&mut self, host_index: u8) -> Result<(), Violation> {
         while let Some(transmit) = self.poll_node(host_index, Node::poll_transmit) {
             self.send(host_index, transmit);
@@ -46,7 +46,7 @@ impl CrdtWorld {
         self.check_node(host_index)
     }
 
-    /// Takes the next output from a node, or returns None if the node has no output or is down.
+    /// Takes a node's next outgoing message or log record. Returns None if there is none or the node is down.
     fn poll_node<T>(
         &mut self,
         host_index: u8,

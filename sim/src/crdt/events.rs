@@ -12,7 +12,7 @@ use crate::invariants::Violation;
 /// Event in the simulated cluster.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// Event of one process. It is ignored if that process has ended in the meantime.
+    /// Event in the process of one node. It is ignored if that process has ended in the meantime.
     Process(ProcessId, ProcessEvent),
     /// A message arrives at its receiver.
     Deliver(Packet),
@@ -26,7 +26,7 @@ pub(super) enum Event {
     ReceiveMemberList { host_index: u8 },
     /// The process of a removed member ends for good.
     StopRemovedMember { host_index: u8 },
-    /// A new time slot begins, in which the simulator injects at most one fault.
+    /// The next 100 ms time slot begins. The simulator injects at most one fault in each slot.
     NextFaultSlot,
     /// A fault with a limited duration ends.
     EndFault(Fault),
@@ -44,7 +44,7 @@ pub(super) enum Event {
 #[derive(Debug)]
 pub(super) enum ProcessEvent {
     Start,
-    /// The node runs its timers, unless a tick with a greater `number` has replaced this tick.
+    /// The node runs its due timers, unless a tick with a greater `number` was scheduled since.
     Tick {
         number: u64,
     },
@@ -68,16 +68,16 @@ impl ProcessEvent {
     }
 }
 
-/// Identifies one process among all that run on a host over time.
+/// Id of a simulated node's process. Each restart of the node gives a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProcessId {
     pub host_index: u8,
-    /// Counter that grows whenever a process starts or ends on the host.
+    /// Counter that grows whenever the node's process starts or ends.
     pub generation: u32,
 }
 
 impl ProcessId {
-    /// Returns the id of the next process on the same host.
+    /// Returns the id that the node's next process will have.
     pub const fn next(self) -> Self {
         Self { generation: self.generation + 1, ..self }
     }
@@ -89,7 +89,7 @@ impl CrdtWorld {
         self.queue.push(self.run.now_us + delay_us, event);
     }
 
-    /// Schedules an event for the current process of a host, after `delay_us` microseconds.
+    /// Schedules an event for a node after `delay_us` microseconds. A crash of the node cancels the event.
     pub(super) fn schedule_for_process(
         &mut self,
         host_index: u8,
@@ -100,7 +100,7 @@ impl CrdtWorld {
         self.schedule(delay_us, Event::Process(process_id, event));
     }
 
-    /// Handles an event that is due.
+    /// Dispatches a due simulation event to its handler.
     pub(super) fn handle(&mut self, event: Event) -> Result<(), Violation> {
         match event {
             Event::Process(process_id, event) => self.handle_process_event(process_id, event)?,

@@ -21,7 +21,7 @@ use crate::invariants::{
 use crate::names::{MemberName, NodeName};
 use crate::world::HashedEvent;
 
-/// Seed that decides which unsynced data survives when healing restarts a node with a failed disk.
+/// Random seed for the crash that restarts a node with a failed disk when all faults end.
 const HEALING_CRASH_SEED: u64 = 0;
 /// Time from the end of all faults until each node receives the newest member list, in microseconds.
 const MEMBER_LIST_DELAY_AFTER_HEALING_US: u64 = 500_000;
@@ -52,7 +52,7 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Makes a member run with a working disk and the newest member list. Stops a removed member.
+    /// Ends a node's faults: a member runs again with a working disk, and a removed node stops.
     fn heal_host(&mut self, host_index: u8) -> Result<(), Violation> {
         let disk = &mut self.hosts[host_index].disk;
         disk.set_full(false);
@@ -74,7 +74,7 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Sets all clocks to the same time, which is not earlier than any timestamp or deadline.
+    /// Sets all clocks to the same time, late enough that no timestamp or deadline is in the future.
     fn synchronize_clocks(&mut self) {
         // Replicas reject timestamps far in the future, so skip ahead to the latest timestamp
         // that any node has used or is allowed to use.
@@ -176,7 +176,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Ends the run. Checks that all operations have ended, and that all members have the same data.
+    /// Ends the simulation, and checks that no operation is pending and all members have the same data.
     pub(super) fn end_run(&mut self) -> Result<(), Violation> {
         self.run.is_over = true;
         self.check_no_pending_operations()?;
@@ -202,7 +202,7 @@ impl CrdtWorld {
         Err(OPERATION_ENDS.broken(format!("{count} operations have no outcome{descriptions}")))
     }
 
-    /// Checks that all members have the same entries in this kind of replica.
+    /// Checks that all members have the same entries in their volatile, or in their durable, replicas.
     fn check_convergence(&self, replica_kind: ReplicaKind) -> Result<(), Violation> {
         let mut replicas = Vec::new();
         for host_index in &self.member_hosts {

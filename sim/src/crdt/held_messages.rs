@@ -8,14 +8,15 @@ use super::events::Event;
 use super::packet::Packet;
 use crate::rng::Rng;
 
-/// Largest number of hosts in a simulated cluster.
+/// Largest number of nodes in a simulated cluster.
 const HOSTS_MAX: usize = 8;
 /// Largest number of messages that the simulator holds back. Further messages are sent normally.
 const HELD_MESSAGES_MAX: usize = 2_000;
-/// Chance per million that a restart of the receiver releases a message that was held back. The
-/// remaining messages wait for a later restart.
+/// Chance per million that a held-back message is delivered when its receiver restarts.
+///
+/// The same chance applies when the receiver saves a new member list.
 const RELEASE_PER_MILLION: u32 = 500_000;
-/// Delays from which one is picked for each released message, in microseconds.
+/// Possible delays between the release of a held-back message and its arrival, in microseconds.
 ///
 /// With a short delay, the message reaches a restarted node before the node has fetched its data.
 const RELEASE_DELAYS_US: [u64; 5] = [100, 500, 2_000, 100_000, 1_500_000];
@@ -23,7 +24,7 @@ const RELEASE_DELAYS_US: [u64; 5] = [100, 500, 2_000, 100_000, 1_500_000];
 /// Messages that the simulator holds back, to test that a restarted node ignores old messages.
 #[derive(Debug, Default)]
 pub(super) struct HeldMessages {
-    /// Period in which each sender's messages are held back, by host index.
+    /// For each node, the period in which the simulator holds back the node's outgoing messages.
     periods: [Option<HoldPeriod>; HOSTS_MAX],
     packets: Vec<Packet>,
 }
@@ -43,7 +44,7 @@ impl HeldMessages {
         self.periods[sender as usize] = Some(period);
     }
 
-    /// Lets the future messages of a sender pass. Its earlier messages remain held back.
+    /// Stops holding back new messages of a sender. Messages that are already held back stay so.
     pub const fn stop_holding(&mut self, sender: u8) {
         self.periods[sender as usize] = None;
     }
@@ -62,7 +63,7 @@ impl HeldMessages {
         packet_to_send_now
     }
 
-    /// Removes and returns a random part of the messages that wait for this receiver.
+    /// Removes and returns a random subset of the messages that are held back for `receiver`.
     fn release_some(&mut self, receiver: u8, rng: &mut Rng) -> Vec<Packet> {
         let should_release =
             |packet: &mut Packet| packet.receiver() == receiver && rng.chance(RELEASE_PER_MILLION);

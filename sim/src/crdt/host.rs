@@ -71,11 +71,11 @@ impl IndexMut<u8> for Hosts {
 /// Simulated computer with its node, its clock and its disk.
 #[derive(Debug)]
 pub(super) struct Host {
-    /// Counts the members that this host has had, from 1. Each new member gets a new id.
+    /// Number of cluster members that have lived on this computer, including the current one.
     member_generation: u64,
     /// Running node, or None while the node is down.
     pub node: Option<Node>,
-    /// Id of the running process, or of the next start while the node is down.
+    /// Id of the node's current process. Scheduled events with another process id are ignored.
     pub process_id: ProcessId,
     /// Number of attempts to start the node. The loss of the disk does not reset the count.
     pub start_count: u64,
@@ -92,8 +92,7 @@ pub(super) struct Host {
     pub clock: HostClock,
     /// Latest time that the wall clock has shown.
     pub highest_clock_reading: UnixMillis,
-    /// Highest wall clock reading since a write arrived at each replica. The reading is reset
-    /// whenever the replica has no unfinished writes.
+    /// For each replica, the highest wall clock reading since the replica last had no write in progress.
     ///
     /// A replica compares the timestamp of a write with the clock on arrival, but may accept the
     /// write later. The simulator checks that the timestamp is not far ahead of this reading.
@@ -101,7 +100,7 @@ pub(super) struct Host {
     pub observed: ObservedNode,
 }
 
-/// Tick of a node's timer that was scheduled last. Earlier ticks in the event queue are ignored.
+/// Most recently scheduled timer tick of a node. It replaces all ticks that were scheduled before.
 #[derive(Debug, Default)]
 pub(super) struct NextTick {
     pub number: u64,
@@ -112,7 +111,7 @@ pub(super) struct NextTick {
 /// Facts that the simulator has observed about a node since the node started.
 #[derive(Debug, Default)]
 pub(super) struct ObservedNode {
-    /// Clock times that the node's replicas have received from other members.
+    /// Record of when each replica last received the clock times of other members.
     pub clock_reports: PerReplica<ClockReports>,
     /// Time up to which the replica in memory has deleted expired values.
     pub expired_until: UnixMillis,
@@ -127,7 +126,7 @@ pub(super) struct HostDisk {
     /// Storage through which the node uses the disk, or None if the node is down or the disk has
     /// failed.
     pub storage: Option<Storage<MemDisk>>,
-    /// Files on the disk, or None while `storage` owns the files.
+    /// Simulated files of the disk, or None while the open `storage` owns them.
     pub files: Option<MemDisk>,
     /// Metadata that the node has saved.
     pub metadata: ReplicaMetadata,
@@ -194,7 +193,7 @@ impl Host {
         }
     }
 
-    /// Returns the id under which this host's node appears in member lists.
+    /// Returns the member id of the node that runs on this simulated computer.
     pub const fn member_id(&self) -> MemberId {
         let id = raft_id(self.process_id.host_index, self.member_generation);
         MemberId(id.0)
@@ -209,7 +208,7 @@ impl Host {
         self.postponed_events.is_some()
     }
 
-    /// Keeps an event until the pause of the node ends. Drops a message if too many events wait.
+    /// Queues an event until the node's pause ends. Drops a network message if the queue is full.
     pub fn postpone(&mut self, event: Event) {
         let postponed = self.postponed_events.as_mut().expect("the node is paused");
         let is_message = matches!(event, Event::Deliver(_));
@@ -234,7 +233,7 @@ impl Host {
         self.node.as_ref()?.replica(kind)
     }
 
-    /// Returns true if a replica is running and has finished all writes that it has received.
+    /// Returns true if a replica runs, and is neither fetching writes from a peer nor waiting for the disk.
     pub fn is_replica_idle(&self, kind: ReplicaKind) -> bool {
         let Some(replica) = self.replica(kind) else { return false };
         let is_fetching_writes = replica.exchange_server().is_some();
@@ -242,7 +241,7 @@ impl Host {
         !is_fetching_writes && !is_waiting_for_disk
     }
 
-    /// Gives the host an empty disk and a new member id.
+    /// Turns this simulated computer into a new cluster member, with an empty disk and a new id.
     pub fn become_new_member(&mut self) {
         self.disk.erase();
         self.member_generation += 1;
@@ -279,12 +278,12 @@ impl HostDisk {
         self.log_index_offset + record_number
     }
 
-    /// Queues a save of the metadata, and returns the queued copy for the caller to change.
+    /// Queues a disk write of the node's metadata, and returns the queued copy for the caller to change.
     pub fn queue_metadata(&mut self) -> &mut ReplicaMetadata {
         self.queue.metadata.get_or_insert_with(|| self.metadata.clone())
     }
 
-    /// Takes all free space from the disk, or gives the space back.
+    /// Simulates a full disk, or ends that fault.
     pub fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
         if let Some(storage) = &mut self.storage {
@@ -293,7 +292,7 @@ impl HostDisk {
         }
     }
 
-    /// Deletes all files. The backup remains.
+    /// Deletes all files of the simulated disk, but keeps the backup snapshot.
     pub fn erase(&mut self) {
         self.files = Some(MemDisk::new());
         self.metadata = ReplicaMetadata::default();

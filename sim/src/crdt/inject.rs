@@ -20,13 +20,13 @@ use crate::rng::Rng;
 use crate::trace::EventKind;
 use crate::world::SLOT_US;
 
-/// Divisor that turns the tolerated clock skew into the greatest initial error of a clock.
+/// A clock's initial error is at most the tolerated clock skew divided by this number.
 const INITIAL_CLOCK_ERROR_DIVISOR: u64 = 16;
 /// Greatest time between the restarts of two nodes after a crash of all nodes, in microseconds.
 const RESTART_JITTER_US: u64 = 500_000;
 
 impl CrdtWorld {
-    /// Begins the next time slot, and injects the slot's fault if one is drawn.
+    /// Begins the next 100 ms time slot of the simulation, and may inject one fault.
     pub(super) fn begin_fault_slot(&mut self) {
         if self.run.is_healed {
             return;
@@ -56,7 +56,7 @@ impl CrdtWorld {
         self.run.draw_fault(slot_id, |rates, rng| draw_crdt_cluster_fault(rates, host_count, rng))
     }
 
-    /// Injects a fault. Returns false if the fault does not apply to the current state of its node.
+    /// Injects a fault. Returns false if the fault is impossible now, such as a crash of a stopped node.
     fn try_inject(&mut self, fault: Fault) -> bool {
         let host_index = fault.node;
         if host_index >= self.hosts.count() {
@@ -101,7 +101,7 @@ impl CrdtWorld {
         true
     }
 
-    /// Ends a fault of a disk or of some links, unless the whole cluster is already healed.
+    /// Ends a disk fault or a network fault. Does nothing if the simulator has already ended all faults.
     pub(super) fn end_fault(&mut self, fault: Fault) {
         if self.run.is_healed {
             return;

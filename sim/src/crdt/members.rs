@@ -22,13 +22,13 @@ use crate::rng::Rng;
 pub(super) const MEMBERS_MIN: usize = 2;
 /// Shortest delay until a node receives a new member list, in microseconds.
 const SHORTEST_LIST_DELAY_US: u64 = 1_000;
-/// Delays from which one is picked for each node that receives a new member list, in microseconds.
+/// Possible delays until a node receives a new member list, in microseconds. Each node gets a random one.
 const LIST_DELAYS_US: [u64; 5] = [SHORTEST_LIST_DELAY_US, 30_000, 500_000, 3_000_000, 10_000_000];
 /// Delay before the next attempt to send the new member list to a paused node, in microseconds.
 const LIST_RETRY_US: u64 = 500_000;
 /// Delay between the addition of a member and its start, in microseconds.
 const NEW_MEMBER_START_DELAY_US: u64 = 200_000;
-/// Delays from which one is picked between the removal of a member and its stop, in microseconds.
+/// Possible times for which a removed member keeps running, in microseconds.
 const STOP_DELAYS_US: [u64; 3] = [1_000_000, 6_000_000, 20_000_000];
 /// Salt that makes the random stop delay of a removed member independent of other random choices.
 const STOP_DELAY_SALT: u64 = 1;
@@ -81,7 +81,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Returns the random numbers for the change to the member list with this epoch.
+    /// Returns the random number generator for one membership change, given the new list's version `epoch`.
     pub(super) fn rng_for_member_list(&self, epoch: u64) -> Rng {
         let membership_change_id = Subject::Joint { n: u32::try_from(epoch).expect("fits in u32") };
         self.run.rng_for(membership_change_id)
@@ -106,13 +106,13 @@ impl CrdtWorld {
         self.schedule_disk_write(host_index);
     }
 
-    /// Returns true if a host is free for a new member.
+    /// Returns true if a simulated computer is free for a new member: it has no member and runs no process.
     pub(super) fn can_add_member(&self, host_index: u8) -> bool {
         // The process of a removed member keeps running for a while.
         !self.member_hosts.contains(&host_index) && !self.hosts[host_index].is_up()
     }
 
-    /// Adds a new member with an empty disk on a free host.
+    /// Adds a member with an empty disk to the cluster, on an unused simulated computer.
     pub(super) fn add_member(&mut self, host_index: u8) {
         self.reset_host_for_new_member(host_index);
         let mut members = self.member_list.members.clone();
@@ -146,7 +146,7 @@ impl CrdtWorld {
         self.change_members(members, MemberListDelays::Random);
     }
 
-    /// Changes the members of a running cluster, and counts a change during a partition.
+    /// Changes the members of a running cluster. Notes for the coverage report if the network is partitioned.
     fn change_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
         let is_partitioned = self.network.has_cuts();
         if is_partitioned {
@@ -155,7 +155,7 @@ impl CrdtWorld {
         self.set_members(members, delays);
     }
 
-    /// Ends the process of a removed member for good. Does nothing if the host has a member again.
+    /// Stops a removed member and erases its disk. Does nothing if a new member has taken over its computer.
     pub(super) fn stop_removed_member(&mut self, host_index: u8) {
         if self.member_hosts.contains(&host_index) {
             return;
@@ -167,7 +167,7 @@ impl CrdtWorld {
         self.reset_host_for_new_member(host_index);
     }
 
-    /// Gives a host an empty disk and a new member id. The data of the previous member is lost.
+    /// Prepares a simulated computer for a new member: erases its disk and assigns a new member id.
     fn reset_host_for_new_member(&mut self, host_index: u8) {
         self.record_data_loss(host_index, ReplicaKind::Durable);
         let host = &mut self.hosts[host_index];

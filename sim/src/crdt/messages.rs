@@ -19,8 +19,7 @@ use crate::rng::mix;
 use crate::trace::CrdtMessage;
 use crate::trace::EventKind;
 
-/// Longest time for which delayed messages still arrive after all faults have ended, in
-/// microseconds.
+/// Time after the end of all faults within which every delayed message arrives, in microseconds.
 const ARRIVAL_AFTER_HEALING_US_MAX: u64 = 24_000_000;
 /// Delay of an event that occurs right after the current one, in microseconds.
 pub(super) const IMMEDIATELY_US: u64 = 1;
@@ -58,7 +57,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Wraps an outgoing message in a packet. Returns None unless the receiver is another host.
+    /// Wraps an outgoing message in a packet. Returns None if the receiver is unknown or is the sender.
     fn create_packet(&self, from: u8, transmit: Transmit) -> Option<Packet> {
         let clock_error_ms = self.hosts[from].clock.error_ms(self.run.now_us);
         let clock_ahead_ms = clock_error_ms.max(0).unsigned_abs();
@@ -150,8 +149,8 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Passes pushed writes to a volatile replica, and checks that it ignores them until it has
-    /// joined the cluster.
+    /// Passes unrequested writes to an in-memory replica. Checks that a replica that is still joining the
+    /// cluster ignores them.
     fn pass_and_check_pushed_writes(&mut self, packet: &Packet) -> Result<(), Violation> {
         let receiver = packet.receiver();
         let Some(replica) = self.unjoined_volatile_replica(receiver) else {
@@ -172,7 +171,7 @@ impl CrdtWorld {
         Err(UNJOINED_REPLICA_IGNORES_PUSHES.broken(details))
     }
 
-    /// Returns the volatile replica of a node, or None if the replica has joined or is not running.
+    /// Returns a node's in-memory replica if it runs but has not finished joining the cluster.
     fn unjoined_volatile_replica(&self, host_index: u8) -> Option<&Replica> {
         let replica = self.hosts[host_index].replica(ReplicaKind::Volatile);
         replica.filter(|replica| !replica.has_joined())

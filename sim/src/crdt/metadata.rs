@@ -22,7 +22,7 @@ pub(super) struct ReplicaMetadata {
 }
 
 impl ReplicaMetadata {
-    /// Saves the metadata in the slot in which a Raft node would save its identity.
+    /// Saves the metadata to disk. It takes the place of the node identity in the reused Raft storage.
     pub fn save<D: Disk>(&self, storage: &mut Storage<D>) -> Result<(), StorageError> {
         storage.save_identity(&self.encode())
     }

@@ -99,14 +99,14 @@ pub struct CrdtWorld {
     fault_script: Option<Script>,
     /// Newest member list. Some nodes may still use an older one.
     member_list: MemberList,
-    /// Indexes of the hosts whose nodes are on the newest member list.
+    /// Indexes of the simulated nodes that are on the newest member list.
     member_hosts: BTreeSet<u8>,
     clients: Clients,
     /// Writes that clients have made. The simulator compares the replicas with these writes.
     write_logs: PerReplica<WriteLog>,
     /// Latest time that any wall clock has shown.
     highest_clock_reading: UnixMillis,
-    /// Highest timestamp limit that any node has tried to save.
+    /// Highest timestamp that any node has tried to reserve on disk for its future writes.
     highest_timestamp_limit: UnixMillis,
     /// True once the simulator has changed the time or the speed of any clock.
     ///

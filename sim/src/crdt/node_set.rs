@@ -2,7 +2,7 @@
 
 use crate::world::links_between;
 
-/// Set of nodes, with one bit for each host index.
+/// Set of simulated nodes, as a bit mask of their indexes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct NodeSet {
     pub bits: u64,

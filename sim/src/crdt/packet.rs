@@ -19,13 +19,13 @@ use crate::world::host_of;
 const FAILURE_DETECTOR_TYPE: u8 = 0;
 /// First byte of a message that contains an encoded [`Envelope`] from one replica to another.
 const ENVELOPE_TYPE: u8 = 1;
-/// First byte of a hint: a message that lists recent writes of its sender.
+/// First byte of a hint message, in which a node announces its recent writes.
 const HINT_TYPE: u8 = 2;
 /// Second byte of a message for the durable replica.
 const DURABLE_REPLICA: u8 = 1;
 /// Number of bytes before the contents of a message between two replicas.
 const HEADER_BYTES: usize = 2;
-/// Receiver id of a message whose sender knows only the address of the receiver.
+/// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
 
 // Kinds of messages, as traces show them.
@@ -35,7 +35,7 @@ const SUMMARY: &str = "summary";
 pub(super) const EXCHANGE_REQUEST: &str = "ask";
 pub(super) const EXCHANGE_RESPONSE: &str = "answer";
 
-/// Message on the network.
+/// Message on the simulated network, with decoded details for traces and checks.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
     /// Summary of the message for the trace.
@@ -52,7 +52,7 @@ pub(super) struct Packet {
     pub author: Option<Author>,
     /// True if the message answers a request for data, and its sender has joined the cluster.
     pub is_response_from_joined_replica: bool,
-    /// True if the message requests nodes of the hash trie, to find the entries that differ.
+    /// True if the message requests hashes from the receiver's hash trie, to find the entries that differ.
     pub requests_key_hashes: bool,
     /// True if the message contains an entry so large that nodes send it only on request.
     pub has_large_entry: bool,
@@ -114,17 +114,17 @@ impl Packet {
         }
     }
 
-    /// Returns the host index of the sender.
+    /// Returns the index of the sending node.
     pub const fn sender(&self) -> u8 {
         self.message.link.0
     }
 
-    /// Returns the host index of the receiver.
+    /// Returns the index of the receiving node.
     pub const fn receiver(&self) -> u8 {
         self.message.link.1
     }
 
-    /// Returns true if the message is for this member, or for any member at the receiver's address.
+    /// Returns true if the message is addressed to `member`, or to a network address without a member id.
     pub fn is_addressed_to(&self, member: MemberId) -> bool {
         self.receiver_id == member || self.receiver_id == UNKNOWN_MEMBER
     }
@@ -176,7 +176,7 @@ pub(super) struct ReplicaHeader {
     pub sender_incarnation: u64,
     /// Version of the sender's member list.
     pub member_list_epoch: u64,
-    /// Number of the exchange to which the message belongs, or 0 outside of an exchange.
+    /// Id of the data transfer (exchange) between two replicas that the message belongs to, or 0.
     pub exchange_number: u64,
     step_in_exchange: u64,
 }
@@ -214,17 +214,17 @@ fn contains_large_entry(data: &ExchangeData) -> bool {
     entries.iter().any(|entry| entry.size() > GOSSIP_PUSHED_BYTES_MAX)
 }
 
-/// Returns the network address of a host.
+/// Returns the network address of a simulated node.
 pub(super) fn address(host_index: u8) -> String {
     format!("n{host_index}")
 }
 
-/// Returns the index of the host at this address, or None if the address is invalid.
+/// Returns the index of the simulated node at this address, or None if the address is invalid.
 fn host_at_address(address: &str) -> Option<u8> {
     address.strip_prefix('n')?.parse().ok()
 }
 
-/// Returns the index of the host on which a member runs.
+/// Returns the index of the simulated computer on which a member runs.
 pub(super) const fn host_of_member(MemberId(id): MemberId) -> u8 {
     // The simulator builds member ids and Raft ids from the host index in the same way.
     host_of(RaftId(id))

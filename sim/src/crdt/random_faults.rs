@@ -10,9 +10,9 @@ use crate::world;
 /// Faults that restart a node. A plain crash is listed twice, so that it is picked twice as often.
 pub(super) const RESTART_KINDS: [FaultKind; 4] =
     [FaultKind::Crash, FaultKind::Crash, FaultKind::LostDisk, FaultKind::SetBack];
-/// Flag in the seed of a lost disk: the node returns with a new member id.
+/// Bit in the random seed of a disk loss. If it is set, the node returns with a new member id.
 pub(super) const NEW_MEMBER_FLAG: u64 = 0b01;
-/// Flag in the seed of a lost disk: the simulator takes a backup just before the loss.
+/// Bit in the random seed of a disk loss. If it is set, the simulator takes a backup before the loss.
 pub(super) const KEEP_BACKUP_FLAG: u64 = 0b10;
 
 /// Multiplier that leaves the fault rates of a run unchanged.
@@ -40,10 +40,12 @@ const LONG_DELAY_PER_MILLION: u32 = 100_000;
 const LONG_DELAY_FACTORS: [u64; 3] = [20, 60, 600];
 /// Chance per million that the sender of a delayed message crashes right after sending.
 const SENDER_CRASH_PER_MILLION: u32 = 20_000;
-/// Downtimes from which one is picked for a sender that crashes right after sending, in milliseconds.
+/// Possible downtimes of a node that crashes right after sending a message, in milliseconds.
 const SENDER_DOWNTIMES_MS: [u64; 3] = [10, 20, 50];
 
-/// Draws the fault that begins in a time slot, or None. Some faults are made more severe.
+/// Picks a random fault for a CRDT cluster, or None.
+///
+/// Partitions, pauses and clock jumps can be larger than for a Raft cluster.
 pub(super) fn draw_crdt_cluster_fault(
     rates: &Rates,
     host_count: u8,
@@ -62,7 +64,7 @@ pub(super) fn draw_crdt_cluster_fault(
     Some(fault)
 }
 
-/// Draws a fault with the same rates and sizes as for a Raft cluster, or None.
+/// Picks a random fault, or None, with the same rates and sizes as for a Raft cluster.
 pub(super) fn draw_raft_cluster_fault(
     rates: &Rates,
     host_count: u8,
@@ -83,7 +85,7 @@ pub(super) fn vary_clock_jump(jump: Fault, rng: &mut Rng) -> Fault {
     jump.lasting(corrected_after_ms)
 }
 
-/// Draws a fault that drops, duplicates or delays one message, or None.
+/// Picks a random fault that drops, duplicates or delays one message, or None.
 ///
 /// In rare cases, the fault also asks for a crash of the sender, so that the message arrives after
 /// the sender has restarted.

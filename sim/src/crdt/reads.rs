@@ -64,7 +64,7 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Ends a successful read.
+    /// Records a successful read in the event trace, and marks the client's operation as finished.
     fn finish_read(&mut self, host_index: u8, operation: Operation) {
         self.run.record(Some(host_index), operation.success_event());
         self.clients.finish(operation.number);
@@ -105,7 +105,7 @@ impl CrdtWorld {
         write_log.check_read(key, result.as_ref(), previously_seen, self.highest_clock_reading)
     }
 
-    /// Returns the current and the highest past clock readings, each of which can expire a value.
+    /// Returns the clock readings that decide whether a read may treat a value as expired.
     fn clock_readings_for_expiry(
         &self,
         host_index: u8,

@@ -21,7 +21,7 @@ use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::trace::EventKind;
 
-/// Room for the operation number with which each written value begins, in bytes.
+/// Bytes reserved for the operation number at the start of each test value.
 const OPERATION_NUMBER_BYTES_MAX: usize = 32;
 /// Largest number of bytes by which a large test value exceeds [`GOSSIP_PUSHED_BYTES_MAX`].
 const LARGE_VALUE_EXCESS_BYTES_MAX: u64 = 20_000;
@@ -83,7 +83,7 @@ impl ReplicaRequest {
         }
     }
 
-    /// Returns a random request for a key, with the mix of reads and writes that the plan sets.
+    /// Returns a random get, list, put or delete request, in the proportions that `plan` sets.
     pub fn random(plan: &Plan, key: QualifiedKey, operation_number: u64, rng: &mut Rng) -> Self {
         let is_read = percent_chance(plan.read_percent, rng);
         if is_read {
@@ -109,7 +109,7 @@ fn random_ttl(plan: &Plan, rng: &mut Rng) -> Option<Ttl> {
     Ttl::from_ms(ttl_ms).expect("the plan allows only valid TTLs")
 }
 
-/// Draws the number of bytes by which a written value is enlarged. Most values get no padding.
+/// Picks a random number of padding bytes for a test value. Most values get no padding.
 fn random_padding_bytes(plan: &Plan, rng: &mut Rng) -> usize {
     let large_per_thousand = if has_shifting_partitions(plan) {
         LARGE_PER_THOUSAND_WITH_SHIFTING_PARTITIONS

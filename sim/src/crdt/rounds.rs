@@ -12,7 +12,9 @@
 use crate::scenario::Plan;
 use crate::world::SLOT_US;
 
-/// Length of the repeating network pattern: one round without partitions, then three with them.
+/// Number of rounds after which the network pattern repeats: one without partitions, then three with.
+///
+/// A round is the few seconds between two changes of the partitions.
 pub(super) const ROUNDS_PER_CYCLE: usize = 4;
 
 /// Returns true if the network partitions of a run change every few seconds.
@@ -25,7 +27,7 @@ pub(super) const fn partition_duration_ms(plan: &Plan) -> u64 {
     plan.shift_ms
 }
 
-/// Point in time of a run that is divided into rounds, each with its own network partitions.
+/// Simulated time, given as a round and a slot. The network partitions change with each round.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RoundTime {
     /// Number of the round since the start of the run, from 0.
@@ -36,7 +38,7 @@ pub(super) struct RoundTime {
 }
 
 impl RoundTime {
-    /// Splits the number of slots since the start of the run into a round and a slot in that round.
+    /// Converts the number of elapsed 100 ms slots to a round and a slot within that round.
     pub fn new(plan: &Plan, elapsed_slots: u32) -> Self {
         let round_ms = partition_duration_ms(plan);
         let slots_per_round = round_ms * 1_000 / SLOT_US;
@@ -53,13 +55,12 @@ impl RoundTime {
         self.round % ROUNDS_PER_CYCLE
     }
 
-    /// Returns how many rounds with partitions directly precede this one, or None if all members are
-    /// connected in this round.
+    /// Returns the number of rounds since the network was partitioned, or None if it is not partitioned now.
     pub const fn rounds_since_partitions_began(self) -> Option<usize> {
         self.round_in_cycle().checked_sub(1)
     }
 
-    /// Returns the duration of a round in milliseconds.
+    /// Returns the time between two changes of the network partitions, in milliseconds.
     pub const fn round_ms(self) -> u64 {
         self.slots_per_round * (SLOT_US / 1_000)
     }

@@ -18,13 +18,13 @@ use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
 use Role::{A, B, C};
 
-/// Number of members that a fault script needs.
+/// Smallest cluster in which a predefined sequence of faults (a script) can run.
 pub(super) const SCRIPT_MEMBERS: usize = 3;
 /// Chance per million that the simulator follows a fault script instead of drawing random faults.
 const SCRIPT_PER_MILLION: u32 = 500_000;
-/// Number of rounds for which some nodes do not learn that a member was removed.
+/// Delay until the last nodes learn of a member's removal, in rounds of a few seconds each.
 const LATE_MEMBER_LIST_ROUNDS: u64 = 2;
-/// Downtimes from which one is picked for a restarting member, in milliseconds.
+/// Possible downtimes of a restarting member, in milliseconds.
 const DOWNTIMES_MS: [u64; 3] = [20, 50, OVERLAPPING_DOWNTIME_MS];
 /// Downtime that is long enough for several restarts to overlap, in milliseconds.
 const OVERLAPPING_DOWNTIME_MS: u64 = 300;
@@ -42,15 +42,15 @@ enum Role {
     C,
 }
 
-/// Faults that a script prescribes for one round of a few seconds.
+/// One step of a predefined fault sequence: the faults of a round that lasts a few seconds.
 #[derive(Debug)]
 struct ScriptedRound {
-    /// Role whose member is disconnected from all other members.
+    /// Member that is disconnected from all other members in this round.
     isolated: Role,
-    /// Roles whose members restart at the beginning of the round.
+    /// Members that restart at the beginning of the round.
     restarting: &'static [Role],
-    /// Role whose messages arrive a second time, after the receiver has restarted or has changed its
-    /// member list.
+    /// Member whose messages arrive a second time, after the receiver has restarted or
+    /// changed its member list.
     replayed_sender: Option<Role>,
     removal: Option<Removal>,
 }
@@ -59,11 +59,11 @@ struct ScriptedRound {
 #[derive(Debug)]
 struct Removal {
     removed: Role,
-    /// Roles that learn of the removal immediately. The remaining members learn of it much later.
+    /// Members that learn of the removal immediately. The remaining members learn of it much later.
     informed: &'static [Role],
 }
 
-/// Returns a scripted round whose only fault is the isolation of one role.
+/// Returns a step of a fault script whose only fault is to disconnect one member from all others.
 const fn isolate(role: Role) -> ScriptedRound {
     ScriptedRound { isolated: role, restarting: &[], replayed_sender: None, removal: None }
 }
@@ -108,7 +108,7 @@ const SCRIPTS: &[&[ScriptedRound]] = &[
 #[derive(Debug)]
 pub(super) struct Script {
     rounds: &'static [ScriptedRound],
-    /// Host indexes of all members in random order. The first three play the roles A, B and C.
+    /// Node indexes of all members in random order. The first three play the script's roles A, B and C.
     shuffled_members: Vec<u8>,
 }
 
@@ -212,7 +212,7 @@ mod tests {
     const MEMBERS: [u8; 4] = [1, 3, 4, 6];
     const DRAWS: usize = 100;
 
-    /// Draws many times, and returns the scripts of the draws that chose one.
+    /// Calls `Script::draw` many times, and returns all fault scripts that it picked.
     fn draw_scripts(members: &[u8]) -> Vec<Script> {
         let members = members.iter().copied().collect();
         let mut rng = Rng::new(1);

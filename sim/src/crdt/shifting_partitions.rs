@@ -31,15 +31,16 @@ const BACKGROUND_KINDS: [FaultKind; 5] = [
     FaultKind::DiskFull,
     FaultKind::ClockDrift,
 ];
-/// Chance per million that a node restarts, for each round of a cycle.
+/// Chance per million that a node restarts, for each of the four rounds of the partition pattern.
 const RESTART_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 0, 900_000, 500_000];
-/// Chance per million that the messages of a node arrive late, for each round of a cycle.
+/// Chance per million that a node's messages arrive late, for each of the four rounds of
+/// the partition pattern.
 const LATE_MESSAGES_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 600_000, 200_000, 200_000];
 /// Downtimes of a restarting node in milliseconds. 50 is listed twice, to be picked twice as often.
 const DOWNTIMES_MS: [u64; 4] = [20, 50, 50, 300];
 /// Shortest time for which the messages of a node are held back, in milliseconds.
 const LATE_MESSAGES_MS_MIN: u64 = 300;
-/// Chance per million that a member is added or removed in a round.
+/// Chance per million that a member is added or removed between two changes of the network partitions.
 const MEMBERSHIP_CHANGE_PER_MILLION: u32 = 250_000;
 /// Chance per million that a membership change removes a member instead of adding one.
 const REMOVAL_PER_MILLION: u32 = 500_000;
@@ -79,7 +80,7 @@ impl CrdtWorld {
         self.run.choices.choose_fault(slot_id, |rng| chooser.draw(rng))
     }
 
-    /// Draws the fault script that begins in this round, or None if the faults are to be random.
+    /// Picks a predefined sequence of faults that begins in `first_round`, or None to use random faults.
     fn draw_script(&self, first_round: usize) -> Option<Script> {
         // Mix the round into the seed, so that a run does not draw the same script each time.
         let salt = SCRIPT_SALT ^ first_round as u64;
@@ -88,7 +89,7 @@ impl CrdtWorld {
     }
 }
 
-/// Draws the fault for one time slot, from the state of the cluster at that time.
+/// Picks a random fault for one 100 ms time slot, based on the current state of the cluster.
 struct FaultChooser<'a> {
     time: RoundTime,
     /// Time between two changes of the network partitions, in milliseconds.
@@ -96,7 +97,7 @@ struct FaultChooser<'a> {
     rates: &'a Rates,
     script: Option<&'a Script>,
     member_hosts: &'a BTreeSet<u8>,
-    /// Number of simulated hosts, including those without a member.
+    /// Number of simulated computers, including spare ones that run no member.
     host_count: u8,
 }
 
@@ -105,7 +106,7 @@ impl FaultChooser<'_> {
         self.draw_round_fault(rng).or_else(|| self.draw_background_fault(rng))
     }
 
-    /// Draws a partition, a restart, late messages or a membership change, or None.
+    /// Picks the partition, restart, message delay or membership change that begins now, or None.
     fn draw_round_fault(&self, rng: &mut Rng) -> Option<Fault> {
         // A run consists of rounds of a few seconds, most of them with a network partition. In
         // those rounds, a script (a predefined sequence of faults) may replace the random faults.
@@ -139,7 +140,7 @@ impl FaultChooser<'_> {
         }
     }
 
-    /// Draws a pause, a slow link, a disk fault or a clock fault, or None.
+    /// Picks a random fault that leaves the partitions unchanged: a pause, slow link, disk or clock fault.
     fn draw_background_fault(&self, rng: &mut Rng) -> Option<Fault> {
         let fault = draw_raft_cluster_fault(self.rates, self.host_count, rng)?;
         match fault.kind {
@@ -149,7 +150,7 @@ impl FaultChooser<'_> {
         }
     }
 
-    /// Draws the restart of a member that can now reach a different member than before, or None.
+    /// May pick a member to restart, among those that the new partitions connect to a different peer.
     fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
         let should_restart = rng.chance(RESTART_PER_MILLION[self.time.round_in_cycle()]);
         if !should_restart {
@@ -174,7 +175,8 @@ impl FaultChooser<'_> {
         Some(Fault::new(kind).at(restarting).with_crash_seed(crash_seed).lasting(down_ms))
     }
 
-    /// Draws a fault that delays the messages of a sender until their receivers restart, or None.
+    /// Decides at random whether to delay a node's messages until their receivers restart.
+    /// Returns that fault.
     fn draw_late_messages(&self, sender: u8, rng: &mut Rng) -> Option<Fault> {
         let should_delay = rng.chance(LATE_MESSAGES_PER_MILLION[self.time.round_in_cycle()]);
         if !should_delay {
@@ -184,7 +186,7 @@ impl FaultChooser<'_> {
         Some(Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms))
     }
 
-    /// Draws the removal of this member or the addition of a new member, or None.
+    /// Decides at random whether to remove `member`, add a new member, or do neither. Returns that fault.
     fn draw_membership_change(&self, member: u8, rng: &mut Rng) -> Option<Fault> {
         let should_change = rng.chance(MEMBERSHIP_CHANGE_PER_MILLION);
         if !should_change {
@@ -198,7 +200,7 @@ impl FaultChooser<'_> {
         self.draw_addition(rng)
     }
 
-    /// Draws the addition of a member on a random spare host, or None if all hosts have members.
+    /// Returns a fault that adds a member on a random spare computer, or None if there is no spare one.
     fn draw_addition(&self, rng: &mut Rng) -> Option<Fault> {
         let is_spare = |host_index: &u8| !self.member_hosts.contains(host_index);
         let spare_hosts: Vec<_> = (0..self.host_count).filter(is_spare).collect();
@@ -209,7 +211,9 @@ impl FaultChooser<'_> {
     }
 }
 
-/// Returns the members that are paired with another member both in this round and in the last one.
+/// Returns the members that have a partner both in this round and in the previous round.
+///
+/// A partner is the only peer that the network partitions let a member reach. It changes each round.
 fn members_with_new_partners(members: &[u8], round: usize) -> Vec<u8> {
     // If the number of members is odd, one member has no partner in each round.
     let previous = partners(members, round - 1);

@@ -15,7 +15,7 @@ use crate::invariants::ReplicaChanges;
 /// Version number of the member list with which a cluster begins.
 const FIRST_MEMBER_LIST_EPOCH: u64 = 1;
 
-/// Counters of a replica at the simulator's last check, from which the next check detects changes.
+/// Counters of a replica at the simulator's last check. The next check compares them to detect changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaProgress {
     has_joined: bool,
@@ -36,7 +36,7 @@ impl ReplicaProgress {
 }
 
 impl CrdtWorld {
-    /// Counts a message for the coverage report if sender and receiver use different member lists.
+    /// Notes for the coverage report if the sender and the receiver of a message use different member lists.
     pub(super) fn count_member_list_mismatch(&mut self, packet: &Packet) {
         let ReplicaHeader { sender_incarnation, member_list_epoch: sender_epoch, .. } =
             packet.header;
@@ -63,7 +63,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Counts for the coverage report how a replica has reacted to data that it had requested.
+    /// Notes for the coverage report which rare cases occurred when a replica received requested data.
     ///
     /// `before` contains the counters of the replica before it handled the answer.
     pub(super) fn count_exchange_situations(&mut self, answer: &Packet, before: ReplicaProgress) {
@@ -100,8 +100,8 @@ impl CrdtWorld {
         }
     }
 
-    /// Counts for the coverage report whether a replica has just rejected a write from the future,
-    /// or dropped a tombstone.
+    /// Notes for the coverage report if a replica has just dropped a tombstone, or rejected a write with a
+    /// future timestamp.
     pub(super) fn count_replica_situations(
         &mut self,
         host_index: u8,
@@ -135,7 +135,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Counts for the coverage report whether a node sees a failed peer alive again.
+    /// Notes for the coverage report if a node sees a failed peer alive again.
     pub(super) fn count_peer_recovery(&mut self, host_index: u8) {
         let host = &mut self.hosts[host_index];
         let Some(node) = &host.node else { return };

@@ -27,7 +27,7 @@ use crate::world::{
     HashedEvent, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open,
 };
 
-/// Multiplier for the disk fault rates during a start. Starts are as rare as snapshots.
+/// Multiplier for the disk fault rates while a node starts. Starts are rare, and would otherwise seldom fail.
 const START_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
 /// Time until a failed start is repeated, in microseconds.
 const START_RETRY_US: u64 = 500_000;
@@ -35,7 +35,7 @@ const START_RETRY_US: u64 = 500_000;
 const LIST_DELAY_US_MIN: u64 = 10_000;
 /// Longest time until a started node receives the newest member list, in microseconds.
 const LIST_DELAY_US_MAX: u64 = 3_000_000;
-/// Previous incarnation of a replica that starts without any saved data.
+/// Placeholder for a replica's previous incarnation number, if the replica starts without saved data.
 const NO_INCARNATION: Incarnation = Incarnation(0);
 
 /// Log of the durable replica, as a starting node finds it on disk.
@@ -97,7 +97,7 @@ impl CrdtWorld {
         }
     }
 
-    /// Returns the id that seeds the random choices of a node's current start.
+    /// Returns the id of a node's current start attempt, from which the attempt's random choices are derived.
     fn current_start_id(&self, host_index: u8) -> Subject {
         let start_count = self.hosts[host_index].start_count;
         Subject::Start { node: host_index, n: u32::try_from(start_count).expect("fits in u32") }

@@ -13,7 +13,7 @@ use super::requests::{Change, Operation, record_seen_stamp};
 use crate::invariants::{Violation, check_deadline};
 use crate::trace::EventKind;
 
-/// Decision of a replica about the write of a client.
+/// Whether a replica has accepted or rejected a client's write.
 pub(super) enum WriteDecision {
     Accepted,
     Rejected(ReplicaRejection),
@@ -26,7 +26,7 @@ pub(super) struct AcceptedWrite {
     key: QualifiedKey,
     stamp: Stamp,
     id: WriteId,
-    /// Number of the log record that must be synced first, or None for a write that stays in memory.
+    /// Number of the log record to sync before the write is acknowledged, or None for an in-memory write.
     record_number: Option<u64>,
     /// Time on the node's monotonic clock at which the write times out, in milliseconds.
     timeout_at_ms: u64,
@@ -76,7 +76,8 @@ impl CrdtWorld {
         Ok(WriteDecision::Accepted)
     }
 
-    /// Adds an accepted write to the trace, and to the log with which the replicas are compared.
+    /// Adds an accepted write to the event trace, and to the list of writes that replicas
+    /// are checked against.
     fn record_write(
         &mut self,
         host_index: u8,

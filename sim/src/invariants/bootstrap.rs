@@ -44,8 +44,8 @@ pub(crate) struct BootstrapChecker {
 }
 
 impl BootstrapChecker {
-    /// Checks that a node has neither lost nor changed the pledge on its disk, and records a new
-    /// pledge.
+    /// Records the bootstrap agreement (pledge) on a node's disk, and checks that it never
+    /// changes or vanishes.
     pub fn check_and_record_pledge(&mut self, identity: &Identity) -> Result<(), Violation> {
         // A pledge is a node's agreement to start one particular cluster with certain founders.
         let previous_agreement = self.agreements.get(&identity.id);
@@ -82,7 +82,8 @@ impl BootstrapChecker {
         )))
     }
 
-    /// Returns true if the cluster has already started, and the node took no part in a bootstrap.
+    /// Returns true if a node can only join `cluster`: the cluster has started, and the
+    /// node never agreed to a bootstrap.
     pub fn joins_existing_cluster(&self, id: RaftId, cluster: ClusterId) -> bool {
         !self.agreements.contains_key(&id) && self.started_clusters.contains_key(&cluster)
     }
@@ -115,7 +116,7 @@ impl BootstrapChecker {
         !self.started_clusters.is_empty()
     }
 
-    /// Records that a founder has started a cluster, and checks that all founders had agreed to it.
+    /// Records that an initial member has started a cluster, and checks that all initial members had agreed.
     pub fn record_cluster_start(
         &mut self,
         founder: RaftId,

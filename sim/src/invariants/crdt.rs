@@ -67,8 +67,7 @@ enum WriteState {
     Lost,
 }
 
-/// All writes to the volatile or to the durable replicas, and the last observed state of each
-/// replica.
+/// Record of all client writes to one kind of replica (volatile or durable), used to check the replicas.
 #[derive(Debug)]
 pub(crate) struct WriteLog {
     writes: BTreeMap<WriteId, Write>,
@@ -83,8 +82,7 @@ pub(crate) struct WriteLog {
     /// A write becomes this lower bound once all members have received it, or once a member has
     /// dropped its tombstone.
     oldest_readable_writes: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
-    /// For each key, the minimum timestamp that a new replica must have received before it serves
-    /// clients.
+    /// For each key, the timestamp that a new replica must catch up to before it serves clients.
     min_stamps_to_join: BTreeMap<QualifiedKey, Stamp>,
     /// Largest tolerated difference between the clocks of two nodes, in milliseconds.
     clock_bound_ms: u64,
@@ -129,7 +127,7 @@ pub(crate) struct ClockReadings {
     pub highest_on_any_node: UnixMillis,
 }
 
-/// Changes in a replica since its previous check. The simulator counts them.
+/// Changes in a replica since the simulator last checked it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaChanges {
     /// True if the replica has changed since the last check.
@@ -188,8 +186,7 @@ impl WriteLog {
         )))
     }
 
-    /// Checks that a new write has a greater timestamp than all writes that its node has seen or
-    /// made.
+    /// Checks that a new write has a greater timestamp than all writes that its node has received or made.
     fn check_stamp_grows(
         &self,
         node: u8,
@@ -213,8 +210,7 @@ impl WriteLog {
         )))
     }
 
-    /// Checks that a new write reuses an id only if a crash has undone the earlier write with that
-    /// id.
+    /// Checks that the id of a new write is unused, or belonged to a write that a crash has undone.
     fn check_id_reuse(&self, new_id: WriteId) -> Result<(), Violation> {
         let Some(earlier_write) = self.writes.get(&new_id) else { return Ok(()) };
 
@@ -240,8 +236,8 @@ impl WriteLog {
         }
     }
 
-    /// Records that a replica has acknowledged a write to its client, and checks that it still has
-    /// the write.
+    /// Records that a replica has acknowledged a write to a client, and checks that the
+    /// replica has the write.
     pub fn acknowledge(&mut self, node: u8, id: WriteId) -> Result<(), Violation> {
         self.observed[usize::from(node)].acknowledged.push(id);
         let write = self.writes.get_mut(&id).expect("the write is recorded");
@@ -265,8 +261,7 @@ impl WriteLog {
         self.last_stamps.remove(&member);
     }
 
-    /// Forgets the writes that all members have lost, so that older values of their keys may
-    /// reappear.
+    /// Allows older values of a key to reappear if all members have lost the key's newer write.
     ///
     /// Call this after each change of the members.
     pub fn forget_lost_writes(&mut self, member_nodes: &BTreeSet<u8>) {
@@ -278,7 +273,7 @@ impl WriteLog {
         self.drop_unreachable_join_requirements(member_nodes);
     }
 
-    /// Clears `min_stamps_to_join` if a new replica could fetch writes from no member.
+    /// Stops requiring new replicas to catch up on earlier writes, if no member can supply those writes.
     fn drop_unreachable_join_requirements(&mut self, member_nodes: &BTreeSet<u8>) {
         // New replicas fetch their data from members that have joined.
         let has_source =
@@ -394,7 +389,7 @@ impl WriteLog {
         Ok(newly_received)
     }
 
-    /// Returns true if a write is a delete, or has expired so long ago that it counts as a delete.
+    /// Returns true if a write is a delete, or expired so long ago that replicas may have removed it.
     fn is_delete_or_long_expired(&self, write: &Write, fastest_clock_time: UnixMillis) -> bool {
         let has_passed = |deadline| self.earliest_removal_time(deadline) <= fastest_clock_time;
         write.value.is_none() || write.deadline.is_some_and(has_passed)
@@ -406,8 +401,7 @@ impl WriteLog {
         deadline.after(self.clock_bound_ms)
     }
 
-    /// Records the writes that have now reached all members, so that older values must not
-    /// reappear.
+    /// Records which writes have now reached all members. Older values of their keys must never reappear.
     fn record_fully_replicated_writes(
         &mut self,
         node: u8,
@@ -441,7 +435,8 @@ impl WriteLog {
         })
     }
 
-    /// Makes a write the lower bound of its key: no replica may return an older value from now on.
+    /// Records that from now on, no replica may return a value of this write's key that is
+    /// older than the write.
     fn forbid_values_older_than(&mut self, id: WriteId) {
         let Write { key, stamp, .. } = &self.writes[&id];
         let oldest = self.oldest_readable_writes.entry(key.clone()).or_insert((*stamp, id));
@@ -452,8 +447,7 @@ impl WriteLog {
         *required = (*required).max(*stamp);
     }
 
-    /// Returns the identifier of the write with this key and stamp, or None if no replica has
-    /// accepted one.
+    /// Returns the id of the write with this key and timestamp, or None if no replica has accepted one.
     fn find_write_id(&self, key: &QualifiedKey, stamp: Stamp) -> Option<WriteId> {
         self.writes_by_key.get(key)?.get(&stamp).copied()
     }

@@ -42,7 +42,7 @@ pub(crate) struct DurableState {
     pub snapshot: u64,
 }
 
-/// Tracks how far the leader of each term has sent its log to a node, since the node started.
+/// Highest log index that a node has received from the leader of each term, since the node started.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReceivedEntries {
     last_index_by_term: BTreeMap<u64, u64>,
@@ -92,7 +92,7 @@ impl DurableState {
         }
     }
 
-    /// Records a batch that the node has synced.
+    /// Updates this state with a batch of Raft writes that the node has synced to disk.
     pub fn record_batch(&mut self, batch: &Batch) {
         if let Some(hard_state) = batch.hard_state {
             self.term = hard_state.term;
@@ -115,7 +115,7 @@ impl DurableState {
         self.snapshot = self.snapshot.max(meta.index);
     }
 
-    /// Returns the state without the log entries after an index. None stands for no limit.
+    /// Returns this state with its log truncated after `last_index`, or unchanged if `last_index` is None.
     pub fn without_entries_after(self, last_index: Option<u64>) -> Self {
         let last_index = last_index.map_or(self.last_index, |index| self.last_index.min(index));
         Self { last_index, ..self }
@@ -161,8 +161,8 @@ impl DurableState {
     /// Checks that a node has synced the term, vote or log entries that its outgoing message
     /// confirms.
     ///
-    /// An old leader cannot commit an entry that a later leader has replaced, because the majority
-    /// that elected the later leader lacked the entry.
+    /// A delayed response to an old leader may confirm entries that were replaced since. That is harmless,
+    /// because the old leader can no longer commit them.
     pub fn check_message(
         &self,
         envelope: &Envelope,
@@ -219,7 +219,7 @@ pub(crate) fn disk_does_not_open(node: u8, why: &StorageError) -> Violation {
     start_violation(&format!("the disk of {} cannot be opened: {why}", NodeName(node)))
 }
 
-/// Creates the violation for a cluster whose term went back when it was recovered from one node.
+/// Creates the violation for a cluster that was rebuilt from one surviving node and starts in too low a term.
 pub(crate) fn term_was_forgotten(durable: u64, recovered: u64) -> Violation {
     NOTHING_FORGOTTEN.broken(format!(
         "the survivor had synced term {durable}, but the recovered cluster starts in term {recovered}"

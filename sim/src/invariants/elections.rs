@@ -31,7 +31,7 @@ impl CampaignMonitor {
         self.ticks_without_leader += 1;
     }
 
-    /// Records a message that the node receives, if it comes from a current leader.
+    /// Notes an incoming heartbeat, append or leadership transfer from the current leader.
     pub fn record_message(&mut self, envelope: &Envelope, node: &Node) {
         let Body::Raft(message) = &envelope.body else { return };
 

@@ -36,7 +36,7 @@ pub(super) const NOT_LATE: Promise = Promise {
 
 /// Largest drift of a simulated clock, in percent.
 pub(crate) const DRIFT_PERCENT_MAX: u64 = 2;
-/// If no command is applied for longer than this, the checker assumes that there was no leader.
+/// Gap between two applied commands above which the checker assumes there was no leader, in microseconds.
 const LEADERLESS_GAP_US: u64 = 300_000;
 /// How much too early an entry may expire even if all clocks are right, in microseconds.
 ///
@@ -61,7 +61,7 @@ pub(crate) struct ExpiryChecker {
     total_leaderless_us: u64,
 }
 
-/// Entry with a deadline, together with the time and the term of its write.
+/// Key-value entry that will expire, with the facts needed to check that it expires on time.
 #[derive(Clone, Copy, Debug)]
 struct ExpiringEntry {
     deadline: UnixMillis,
@@ -81,7 +81,7 @@ struct ExpiringEntry {
     timestamp_lag_us: u64,
 }
 
-/// Times and clock errors of an applied command, from which the expiry tolerances are computed.
+/// Times and clock errors when a command is applied. They determine how early or late entries may expire.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpiryConditions {
     /// Current simulator time in microseconds.
@@ -90,7 +90,7 @@ pub(crate) struct ExpiryConditions {
     pub proposed_us: u64,
     /// Term in which the command was proposed.
     pub term: u64,
-    /// Largest error of the time that a new leader takes from the voters' clocks.
+    /// Largest possible error of a new leader's time, which the leader derives from the voters' clocks.
     ///
     /// In microseconds. None if so many clocks have been wrong that the error is unbounded.
     pub leader_clock_error_max_us: Option<u64>,
@@ -101,7 +101,7 @@ pub(crate) struct ExpiryConditions {
 }
 
 impl ExpiryChecker {
-    /// Checks the deadlines and expiries of a command, when the first node applies it.
+    /// Checks the deadlines that a command sets and the entries that it expires. Runs once for each command.
     ///
     /// Returns true if an entry expired under a later leader than the one that wrote it.
     pub fn check_applied(
@@ -144,8 +144,8 @@ impl ExpiryChecker {
         Ok(has_expired_under_later_leader)
     }
 
-    /// Records that a command was applied. A long gap since the last command counts as leaderless
-    /// time.
+    /// Records when a command was applied. A long gap since the previous command counts as
+    /// time without a leader.
     const fn record_command_time(&mut self, now_us: u64) {
         let gap_us = now_us - self.last_command_us;
         self.last_command_us = now_us;
@@ -154,8 +154,9 @@ impl ExpiryChecker {
         }
     }
 
-    /// Returns how far a new leader's timestamps may lag if the voters' clocks disagree, in
-    /// microseconds.
+    /// Returns how far a new leader's timestamps may lag behind simulator time, in microseconds.
+    ///
+    /// This limit applies if the voters' clocks disagreed at the leader's election.
     pub const fn tolerated_lag_us(&self, previous_term_lag_us: u64, now_us: u64) -> u64 {
         // The leader continues from the timestamp of the last command, so the time since then is
         // lost.

@@ -51,12 +51,12 @@ struct LastCommand {
     index: u64,
     log_time: UnixMillis,
     epoch: u64,
-    /// Revision after the command, or None if no change was observed in this epoch yet.
+    /// Revision after the command, or None if no entry has changed since the cluster's start or recovery.
     revision: Option<u64>,
 }
 
 impl StateMachineChecker {
-    /// Checks that a node's state equals that of other nodes at the same index.
+    /// Checks that a node's state hash (digest) equals that of other nodes at the same log index.
     pub fn check_digest(
         &mut self,
         node: &Node,
@@ -89,11 +89,9 @@ impl StateMachineChecker {
         applied.index > self.last_command.index
     }
 
-    /// Checks the timestamp, revision, session and versions of a command, when the first node
-    /// applies it.
+    /// Checks a command's timestamp, revision, session and entry versions. Runs once for each command.
     ///
-    /// `epoch` identifies the cluster's incarnation: each recovery from one node begins a new
-    /// epoch.
+    /// `epoch` is an id that changes each time the cluster is rebuilt from one surviving node.
     pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
         self.check_log_time_grows(applied)?;
         let last_revision = self.last_revision_in(epoch);
@@ -120,14 +118,13 @@ impl StateMachineChecker {
         )))
     }
 
-    /// Returns the revision of the last change in an epoch, or None before its first change.
+    /// Returns the latest revision, or None if no entry has changed yet in the state machine with id `epoch`.
     const fn last_revision_in(&self, epoch: u64) -> Option<u64> {
         // A recovered cluster begins a new epoch, whose first revision is unknown to the checker.
         if epoch == self.last_command.epoch { self.last_command.revision } else { None }
     }
 
-    /// Resets the checker after the cluster was recovered from one node, at this index and log
-    /// time.
+    /// Resets the checker to this log index and time, after the cluster was rebuilt from one surviving node.
     pub fn reset_after_recovery(&mut self, index: u64, log_time: UnixMillis) {
         self.last_command = LastCommand { index, log_time, ..LastCommand::default() };
         self.digests.clear();
@@ -155,7 +152,9 @@ fn check_revision_grows(
     )))
 }
 
-/// Checks that the state machine rejects a command whose session was opened in another epoch.
+/// Checks that the state machine rejects commands of client sessions from before the cluster's recovery.
+///
+/// Each recovery from one surviving node gives the cluster a new `epoch`.
 fn check_session_epoch(applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
     let Some(stamp) = applied.command.session else { return Ok(()) };
     if stamp.session.epoch == epoch || applied.outcome.reply.is_session_rejection() {

@@ -23,7 +23,7 @@ pub(super) const EQUAL_CONFIGURATIONS: Promise = Promise {
     sentence: "members that have applied the same log index have the same configuration",
 };
 
-/// Voters of a configuration.
+/// Voting members of a Raft configuration, which may be a joint configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Voters {
     /// Current voters. While voters are being replaced, these are the new voters.
@@ -88,7 +88,7 @@ impl MembershipChecker {
         Ok(has_become_joint)
     }
 
-    /// Returns true if the voters at a log index replace the newest known configuration.
+    /// Returns true if `voters` at log index `index` are newer than, and differ from, the last known voters.
     fn is_new_configuration(&self, index: u64, voters: &Voters) -> bool {
         // A node that has just joined does not know the voters yet.
         if voters.current.is_empty() {
@@ -115,7 +115,7 @@ impl MembershipChecker {
         )))
     }
 
-    /// Records membership changes that a node has applied in one step, and the resulting voters.
+    /// Records the log indexes of membership changes that a node has just applied, and the resulting voters.
     fn record_changes(&mut self, change_indexes: &[u64], resulting_voters: &Voters) {
         let Some((last_index, earlier_indexes)) = change_indexes.split_last() else { return };
 
@@ -144,7 +144,7 @@ impl MembershipChecker {
         )))
     }
 
-    /// Forgets all configurations, after the cluster was recovered from one node with new members.
+    /// Forgets all configurations, after the cluster was rebuilt from one surviving node.
     pub fn reset_after_recovery(&mut self) {
         self.newest_configuration = None;
         self.voters_after_change.clear();

@@ -63,14 +63,14 @@ pub struct Promise {
 }
 
 impl Promise {
-    /// Creates a violation of this invariant, and adds the caller's file and line to the details.
+    /// Creates the error that reports this invariant as broken, with the caller's file and line.
     #[track_caller]
     pub(crate) fn broken(&self, details: impl Into<String>) -> Violation {
         let caller = Location::caller();
         self.broken_in(&format!("{}:{}", caller.file(), caller.line()), details)
     }
 
-    /// Creates a violation of this invariant, and adds the `location` of the check to the details.
+    /// Creates the error that reports this invariant as broken, with the `location` of the failed check.
     pub(crate) fn broken_in(&self, location: &str, details: impl Into<String>) -> Violation {
         let details = format!("{}\nchecked in {location}", details.into());
         Violation { name: self.name, sentence: self.sentence, details }

@@ -45,13 +45,13 @@ const NOT_COMMITTED: u64 = 0;
 pub(crate) struct RaftChecker {
     /// Leader of each term.
     leaders: BTreeMap<u64, RaftId>,
-    /// Number of leaders that were elected before the cluster's last recovery from one node.
+    /// Number of leaders that were elected before the cluster was last rebuilt from one surviving node.
     leader_count_before_recovery: usize,
     /// Lower bound for the time at which each log entry was proposed, in microseconds.
     proposal_times_us: BTreeMap<EntryId, u64>,
     /// For each log index, the first entry that became durable on any node.
     first_durable_by_index: Vec<Option<EntryFingerprint>>,
-    /// Durable entries whose log index was first taken by an entry of another term.
+    /// Durable entries that conflict with the first durable entry at their index: they have another term.
     conflicting_entries: BTreeMap<EntryId, EntryFingerprint>,
     /// Term of the committed entry at each index, or [`NOT_COMMITTED`].
     committed_terms: Vec<u64>,
@@ -78,8 +78,7 @@ pub(crate) struct EntryFingerprint {
 }
 
 impl RaftChecker {
-    /// Records the log entries that a node is about to write, and returns their hashes and
-    /// positions.
+    /// Records the log entries that a node is about to write. Returns the index, term and hash of each.
     ///
     /// `proposed_us` is a lower bound for the time at which the entries were proposed.
     pub fn record_entries(

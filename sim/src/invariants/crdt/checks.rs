@@ -85,8 +85,7 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Checks that a replica has dropped the tombstone of a delete only after all others have
-    /// received the delete.
+    /// Checks that a replica drops a tombstone only after all other replicas have received the delete.
     pub(super) fn check_dropped_tombstones(
         &self,
         node: u8,
@@ -121,7 +120,8 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Checks that a replica that has just joined has every write that had reached all members.
+    /// Checks that a replica that has just begun to serve clients has every write that had
+    /// reached all members.
     pub(super) fn check_newly_joined(
         &self,
         node: u8,
@@ -149,7 +149,7 @@ impl WriteLog {
         )))
     }
 
-    /// Checks a replica's belief about which writes have reached all members.
+    /// Checks that a replica considers a write fully replicated only if all members have received it.
     pub fn check_known_to_all(
         &self,
         node: u8,
@@ -180,8 +180,8 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Checks that a replica returns no value that is older than a write that has reached all
-    /// members.
+    /// Checks that a replica never returns an older value of a key once a newer write has
+    /// reached all members.
     pub(super) fn check_no_older_value(
         &self,
         node: u8,
@@ -210,8 +210,7 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Checks that a replica contains the same values as all others that have received the same
-    /// writes.
+    /// Checks that replicas that have received the same writes contain the same values.
     ///
     /// Only values that expire may differ, because each replica removes them by its own clock.
     pub(super) fn check_equal_values(

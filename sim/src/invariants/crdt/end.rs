@@ -12,10 +12,10 @@ use crate::invariants::Violation;
 use crate::names::{NodeName, member_names};
 
 impl WriteLog {
-    /// Returns the greatest timestamp or expiry deadline of all writes.
+    /// Returns the latest point in time that any write mentions, as its timestamp or its expiry deadline.
     ///
-    /// At the end of a run, the simulator sets all clocks to this time. Otherwise, replicas would
-    /// reject writes whose timestamps a wrong clock has set far into the future.
+    /// The simulator finally advances all clocks at least this far, so that no write seems
+    /// to be from the future.
     pub fn latest_instant(&self) -> UnixMillis {
         let mut latest = UnixMillis(0);
         for write in self.writes.values() {
@@ -43,8 +43,7 @@ impl WriteLog {
         self.check_newest_writes_won(first, replicas)
     }
 
-    /// Checks that each key of a converged replica has its newest write, and no stored write was
-    /// lost.
+    /// Checks that the newest write of each key has won after convergence, and that no stored write was lost.
     fn check_newest_writes_won(
         &self,
         converged: &Replica,
@@ -96,8 +95,7 @@ impl WriteLog {
         Some(&self.writes[id])
     }
 
-    /// Returns true if a write is still stored on the node that accepted it, and that node is a
-    /// member.
+    /// Returns true if the node that accepted a write still stores it, and is still a member.
     fn has_survived(&self, id: &WriteId, members: &[(u8, &Replica)]) -> bool {
         let write = &self.writes[id];
         write.state == WriteState::Stored && members.iter().any(|(node, _)| *node == write.node)
@@ -143,8 +141,7 @@ impl Write {
     }
 }
 
-/// Checks that a replica has dropped all tombstones, and that nothing would keep it from dropping
-/// more.
+/// Checks that a replica has dropped all tombstones, and that nothing blocks the removal of future ones.
 fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation> {
     // A replica may drop tombstones once it is whole (has fetched the missing entries from all
     // members), and no member blocks it by possibly lacking a delete.

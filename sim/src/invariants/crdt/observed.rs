@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use plimsoll::crdt::{Author, Entry, Replica, Stamp, WriteId, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
-/// State of a replica when the simulator last observed it. The state is retained while the node is
-/// down.
+/// State of a replica when the simulator last observed it. The simulator keeps it while the node is down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ObservedReplica {
     /// Identity under which the replica writes, or None before the first observation.
@@ -24,11 +23,11 @@ pub(super) struct ObservedReplica {
     pub entries_hash: u128,
     /// Newest write of each key that the replica has received.
     pub newest_received: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
-    /// Greatest stamp of all writes that the replica has received.
+    /// Greatest timestamp of all writes that the replica has received.
     pub greatest_stamp: Option<Stamp>,
-    /// Stamp of the replica's entry for each key.
+    /// Timestamp of the replica's entry for each key.
     pub entries: BTreeMap<QualifiedKey, Stamp>,
-    /// Entries that have a value and no deadline.
+    /// Key and timestamp of each entry that is not a tombstone and never expires.
     pub non_expiring_values: Vec<(QualifiedKey, Stamp)>,
     /// Writes that the replica has acknowledged to clients.
     pub acknowledged: Vec<WriteId>,
@@ -77,12 +76,12 @@ impl ObservedReplica {
         self.received_writes.contains(id)
     }
 
-    /// Returns true if the replica has received the write of a key with this stamp, or a newer one.
+    /// Returns true if the replica has received a write of `key` with this timestamp or a later one.
     pub fn has_received_write_or_newer(&self, key: &QualifiedKey, stamp: Stamp) -> bool {
         self.newest_received_stamp(key).is_some_and(|newest| newest >= stamp)
     }
 
-    /// Returns the stamp of the newest write of a key that the replica has received.
+    /// Returns the timestamp of the newest write of `key` that the replica has received.
     pub fn newest_received_stamp(&self, key: &QualifiedKey) -> Option<Stamp> {
         self.newest_received.get(key).map(|(stamp, _)| *stamp)
     }

@@ -13,7 +13,8 @@ use super::{ACKNOWLEDGED_IS_KEPT, Write, WriteLog, WriteState};
 use crate::invariants::Violation;
 
 impl WriteLog {
-    /// Checks the acknowledgement that a client has received for a put (with `value`) or a delete.
+    /// Checks that a client's acknowledgement matches its put (with `value`) or delete, and that the replica
+    /// still has the write.
     pub fn check_acknowledgement(
         &mut self,
         key: &QualifiedKey,
@@ -43,7 +44,8 @@ impl WriteLog {
         self.acknowledge(node, id)
     }
 
-    /// Describes the write of a value to a key, or returns None if no replica has accepted one.
+    /// Describes the write that set `key` to `value`, or returns None if no replica has
+    /// accepted such a write.
     pub fn describe_write(&self, key: &QualifiedKey, value: &Encoded) -> Option<String> {
         let mut ids = self.writes_by_key.get(key)?.values();
         let id = ids.find(|id| self.writes[*id].value.as_ref() == Some(value))?;
@@ -67,7 +69,7 @@ impl WriteLog {
         self.writes.keys().filter(|id| is_only_on_node(**id)).count()
     }
 
-    /// Returns how often a replica has merged a write from another node, summed over all replicas.
+    /// Returns the total number of writes that the replicas have received from other nodes.
     pub fn count_merged(&self) -> usize {
         // A replica merges each write that it receives from another node.
         let mut merged_count = 0;

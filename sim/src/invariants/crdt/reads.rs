@@ -10,8 +10,7 @@ use crate::invariants::Violation;
 use crate::names::NodeName;
 
 impl WriteLog {
-    /// Checks that a read returns a value that was written, and nothing older than the client saw
-    /// before.
+    /// Checks that a read returns a value that was written, and not an older one than the client has seen.
     ///
     /// `last_seen_stamp` is the timestamp of the key's newest write that the client has seen at
     /// this replica. `latest_clock_time` is the highest reading of any node's clock so far.
