@@ -19,7 +19,7 @@ use crate::rng::Rng;
 use crate::scenario::Plan;
 use crate::world::Context;
 
-/// Offset that gives retries other random numbers than operations and watches.
+/// Offset for the seed of retries, so that their random numbers differ from those of operations and watches.
 const RETRY_RNG_OFFSET: u32 = 1 << 30;
 /// Shortest wait before a retry, in microseconds.
 const RETRY_WAIT_MIN_US: u64 = 50_000;
@@ -27,9 +27,9 @@ const RETRY_WAIT_MIN_US: u64 = 50_000;
 const RETRY_WAIT_MAX_US: u64 = 1_500_000;
 /// Longest wait before a retry once all faults are repaired, in microseconds.
 const RETRY_WAIT_MAX_AFTER_HEALING_US: u64 = 300_000;
-/// Offset that gives watches other random numbers than operations and retries.
+/// Offset for the seed of watches, so that their random numbers differ from those of operations and retries.
 const WATCH_RNG_OFFSET: u32 = 1 << 29;
-/// Probability, per million, that a client sends an operation to its connected node.
+/// Probability, per million, that a client sends an operation to its usual node instead of a random one.
 const CONNECTED_NODE_PER_MILLION: u32 = 700_000;
 /// Probability, per million, that a list request continues after the client's previous page.
 const CONTINUED_LISTINGS_PER_MILLION: u32 = 500_000;
@@ -92,7 +92,7 @@ impl Clients {
         self.send_operation(operation, node, context);
     }
 
-    /// Counts a new operation of a client, and returns the id that determines its random choices.
+    /// Returns the id for a client's next operation. The id seeds the random choices of that operation.
     pub(super) fn next_operation_id(&mut self, client_index: u8) -> Subject {
         let client = &mut self.clients[usize::from(client_index)];
         client.operation_count += 1;
@@ -185,7 +185,7 @@ impl Clients {
         self.send_stamped_write(write, stamp, node, context);
     }
 
-    /// Sends a write again, if the cluster can still deduplicate it.
+    /// Resends a write, or gives it up if a retry could execute it twice.
     fn resend_write(
         &mut self,
         write: OpenOperation,
@@ -291,7 +291,7 @@ impl Clients {
         }
     }
 
-    /// Records that the outcome of a write is unknown, and schedules another attempt to learn it.
+    /// Records that the client does not know whether a write took effect, and schedules a retry of the write.
     pub(super) fn handle_unknown_outcome(
         &mut self,
         mut write: OpenOperation,
@@ -333,7 +333,7 @@ impl Clients {
         self.retries.insert(timer_token, operation);
     }
 
-    /// Returns the token that identifies the most recently started retry timer.
+    /// Returns the id (token) of the most recently started retry timer.
     const fn last_retry_token(&self) -> u32 {
         RETRY_TOKEN_OFFSET + self.retry_count
     }
@@ -403,16 +403,16 @@ impl Clients {
         self.finish_in_session(write);
     }
 
-    /// Marks a write as finished in its client's session, so that the cluster may discard its
-    /// result.
+    /// Marks a write as finished in its client's session, so that the cluster may discard the stored result.
     fn finish_in_session(&mut self, operation: &OpenOperation) {
         if let Some(stamp) = operation.session_stamp {
             self.clients[usize::from(operation.client)].session.finish(stamp);
         }
     }
 
-    /// Remembers the key versions and the list cursor in a result, for the client's later
-    /// operations.
+    /// Remembers the key versions and the list cursor that an operation has returned.
+    ///
+    /// The client uses them in later conditional writes and list requests.
     pub(super) fn remember_result(&mut self, operation: &OpenOperation, result: &CallResult) {
         use history::Request;
 
@@ -465,7 +465,7 @@ pub(super) fn random_node(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.known())
 }
 
-/// Returns a random generator that depends only on the run's seed, `client` and `stream`.
+/// Returns a random generator for a client. The same simulation seed and `stream` give the same numbers.
 fn client_rng(client: u8, stream: u32, context: &Context<'_>) -> Rng {
     context.rng_for(Subject::Operation { client, n: stream })
 }
@@ -482,7 +482,7 @@ pub(super) fn watch_rng(client: u8, operation_count: u32, context: &Context<'_>)
     client_rng(client, WATCH_RNG_OFFSET + operation_count, context)
 }
 
-/// Returns true if the run replays a schedule file that omits this operation.
+/// Returns true if the simulator is replaying a recorded run, and the replay leaves out this operation.
 fn is_omitted_from_replay(operation: Subject, context: &mut Context<'_>) -> bool {
     // A schedule file lists omitted operations among its faults. Random runs omit no operations.
     let draw_no_fault = |_: &mut Rng| None;

@@ -50,8 +50,9 @@ use recording::{HistoryVerdict, Purpose, Recording};
 use table::{Method, Variant};
 use watch::Watch;
 
-/// Timer tokens from this value on trigger retries. A smaller token is the index of a client, and
-/// triggers that client's next operations.
+/// Smallest id (token) of a retry timer.
+///
+/// A timer with a smaller id starts the next operations of the client with that index.
 const RETRY_TOKEN_OFFSET: u32 = 1_000;
 /// Timeout for connecting a watch to a node, in milliseconds.
 const WATCH_TIMEOUT_MS: u64 = 500;
@@ -99,7 +100,7 @@ struct Client {
     connected_node: u8,
     /// Versions that the client has seen of each key, indexed by [`Keys::key_index`].
     known_versions: Vec<KnownVersions>,
-    /// Cursor after the last listed page, or empty if that page completed the listing.
+    /// Cursor at which the client's next list request can continue; empty if its last listing is complete.
     list_cursor: String,
 }
 
@@ -117,7 +118,7 @@ impl Client {
     }
 }
 
-/// Operation that is not finished. The client may have to send it several times.
+/// Client read or write that has no final result yet. The client may have to send it several times.
 #[derive(Clone, Debug)]
 struct OpenOperation {
     client: u8,
@@ -155,7 +156,7 @@ struct PendingRequest {
     give_up_us: u64,
 }
 
-/// Work for which a client has sent a request, and which continues when the response arrives.
+/// Reason why a client has sent a request. It determines how the client handles the response.
 #[derive(Debug)]
 enum RequestOrigin {
     /// The request performs an operation.
@@ -165,7 +166,7 @@ enum RequestOrigin {
 }
 
 impl Clients {
-    /// Creates the clients of a run with these settings.
+    /// Creates the simulated clients, with the settings in `plan`.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let keys = Keys::new(plan.keys);
@@ -229,7 +230,7 @@ impl Clients {
         matching.map(|(id, _)| *id).collect()
     }
 
-    /// Records a command when the first node applies it.
+    /// Adds an applied command to the history of operations. Called only for the first node that applies it.
     fn record_command(&mut self, applied: &AppliedCommand, epoch: u64, context: &mut Context<'_>) {
         let execution = self.recording.record_command(applied, epoch);
 
@@ -432,7 +433,7 @@ fn wake_client_at(client_index: u8, at_us: u64, context: &mut Context<'_>) {
     context.wake_at(at_us, timer_token);
 }
 
-/// Creates the watches of a run. They cycle through both keyspaces and three key prefixes.
+/// Creates `count` key watches, spread over both keyspaces and three key prefixes.
 fn create_watches(count: u64, keys: &Keys) -> Vec<Watch> {
     let mut watches = Vec::new();
     for id in 0..count {
@@ -444,7 +445,7 @@ fn create_watches(count: u64, keys: &Keys) -> Vec<Watch> {
     watches
 }
 
-/// Returns true if a client's write has removed expired entries before the leader's cleanup did.
+/// Returns true if an applied command has removed expired entries, and is not the leader's own cleanup.
 fn is_write_that_expires_entries(applied: &AppliedCommand) -> bool {
     let Some(change) = &applied.outcome.change else { return false };
     let is_leader_cleanup = applied.command.action == Action::Advance;

@@ -20,7 +20,7 @@ use crate::scenario::Plan;
 const DELETE_PERCENT: u64 = 25;
 /// Probability, per million, that an operation uses the second of the two keyspaces.
 const SECOND_KEYSPACE_PER_MILLION: u32 = 300_000;
-/// Probability, per million, of drawing a condition for a transaction's second or third operation.
+/// Probability, per million, that the second or third step of a transaction may get a condition.
 const FURTHER_CONDITIONS_PER_MILLION: u32 = 300_000;
 /// Probability, per million, that a written value is only a number, without padding.
 const SHORT_VALUES_PER_MILLION: u32 = 900_000;
@@ -102,7 +102,7 @@ pub(crate) struct KnownVersions {
 }
 
 impl KnownVersions {
-    /// Records a version that the client has seen. A new version displaces `latest` to `previous`.
+    /// Records a version of the key that the client has seen. Only the last two versions are kept.
     pub fn add(&mut self, version: Version) {
         if self.latest != Some(version) {
             self.previous = self.latest;
@@ -118,14 +118,14 @@ enum ConditionKind {
     IfAbsent,
     /// The key must still have the version that the client saw last.
     IfLatestVersion,
-    /// The key must have a version that it no longer has.
+    /// The write expects an older version of the key, so it must fail.
     IfOutdatedVersion,
-    /// The key must have a version with another epoch, as if from another cluster.
+    /// The write expects a version that seems to come from another cluster, so it must fail.
     IfVersionOfOtherCluster,
 }
 
 impl ConditionKind {
-    /// Returns the variant under which the coverage statistics count a write with this condition.
+    /// Returns the category in which the test coverage report counts a write with this condition.
     const fn coverage_variant(self) -> Variant {
         match self {
             Self::Unconditional => Variant::Plain,
@@ -351,8 +351,7 @@ impl OperationGenerator<'_> {
         self.draw_condition_kind(rng)
     }
 
-    /// Builds a write condition of the given kind, from the key's versions that the client has
-    /// seen.
+    /// Builds the condition for a write, such as "the key still has the version that the client saw last".
     fn condition(&self, key_id: KeyId, condition_kind: ConditionKind) -> Condition {
         // Stands in for a version that the client has not seen yet.
         const DUMMY_VERSION: Version = Version::Numbered { epoch: 1, revision: 1 };
@@ -385,7 +384,7 @@ impl OperationGenerator<'_> {
         Ttl::from_ms(ttl_ms).expect("the time to live is in range")
     }
 
-    /// Returns a number that no other operation uses in its values.
+    /// Returns a number that makes the value of this write differ from all other written values.
     ///
     /// A transaction also uses the next numbers, at most [`WRITES_MAX`] in total.
     const fn unique_number(&self) -> i64 {
@@ -393,7 +392,7 @@ impl OperationGenerator<'_> {
     }
 }
 
-/// Returns a value that consists of `unique_number`, and sometimes of padding with a random length.
+/// Generates a value to write: `unique_number`, sometimes followed by padding of random length.
 fn draw_value(unique_number: i64, rng: &mut Rng) -> Value {
     if rng.chance(SHORT_VALUES_PER_MILLION) {
         return Value::from(unique_number);

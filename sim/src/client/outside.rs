@@ -22,7 +22,7 @@ use crate::invariants::{Promise, Violation};
 use crate::scenario::Plan;
 use crate::trace::SimTime;
 
-/// Operation that a client in its own simulated process sends over the network.
+/// Read or write that a simulated client sends to the cluster over the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteOperation {
     /// Request id under which traces and failure reports show the operation.
@@ -35,11 +35,10 @@ pub(crate) struct RemoteOperation {
     open_operation: OpenOperation,
 }
 
-/// Subscription to changes of keys, for a client in its own simulated process.
+/// Subscription to key changes, held by a client that connects over the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteWatch {
-    /// Id under which the delivered changes are recorded. Changes when the watch restarts after a
-    /// gap.
+    /// Id under which the watch's changes are recorded. A watch that cannot resume gets a new id.
     pub id: u64,
     pub client: u8,
     pub keyspace: Keyspace,
@@ -69,7 +68,7 @@ impl RemoteOperation {
 }
 
 impl Clients {
-    /// Marks clients as remote: the caller must send their requests over the simulated network.
+    /// Marks clients as remote, which means that they connect to the nodes over the simulated network.
     ///
     /// Returns the key ranges that these clients watch, so that the caller can start those watches.
     pub(crate) fn make_remote(&mut self, clients: &[u8]) -> Vec<RemoteWatch> {
@@ -78,7 +77,7 @@ impl Clients {
         watches.map(RemoteWatch::from_local).collect()
     }
 
-    /// Sets the current time. All events are recorded with this time until the next call.
+    /// Sets the simulated time with which the following client events are recorded.
     pub(crate) const fn set_time(&mut self, now: SimTime) {
         self.recording.now = now;
     }
@@ -117,7 +116,7 @@ impl Clients {
         RemoteOperation { request_id, keyspace, request, write_action, open_operation }
     }
 
-    /// Records the stamp (session id and sequence number) of a remote client's write.
+    /// Records the session id and sequence number (the stamp) of a remote client's write.
     ///
     /// The stamp links the client's call to the command that the nodes apply.
     pub(crate) fn record_remote_stamp(
@@ -202,7 +201,7 @@ impl Clients {
         watch.last = Some(version);
     }
 
-    /// Restarts a watch under a new id, because the cluster has discarded changes that it missed.
+    /// Restarts a watch under a new id, after the cluster has discarded changes that the watch still needed.
     ///
     /// With the old id, the checker would report the missed changes as a violation.
     pub(crate) fn restart_remote_watch(&mut self, watch: &mut RemoteWatch) {

@@ -22,12 +22,12 @@ use crate::names::NodeName;
 use crate::report::text::{replace_words, shorten};
 use crate::trace::{Seconds, SimTime};
 
-/// Placeholder for the node of a recorded call, if the client chose the node itself.
+/// Node index that is recorded for an operation when the simulator does not know which node receives it.
 pub(super) const UNKNOWN_NODE: u8 = u8::MAX;
-/// Offset for the ids of calls that were never sent, so that they differ from all request ids.
+/// Offset added to the id of an operation that was never sent, so that the id matches no request id.
 const UNSENT_CALL_ID_OFFSET: u64 = 1 << 40;
 
-/// History of the calls of all simulated clients, and the simulated time of each event in it.
+/// Record of all operations of the simulated clients and their times, for the linearizability check.
 #[derive(Debug, Default)]
 pub(super) struct Recording {
     recorder: Recorder,
@@ -35,9 +35,9 @@ pub(super) struct Recording {
     pub now: SimTime,
     /// Simulated time of each recorded event. Event number 1 has index 0.
     event_times: Vec<SimTime>,
-    /// Purpose of each request.
+    /// Reason why each request was sent, for traces and failure reports.
     purposes: BTreeMap<RequestId, Purpose>,
-    /// Requests that were sent for each call: the first attempt, then the retries.
+    /// Ids of the requests sent for each client operation: the first attempt, then the retries.
     requests_by_call: BTreeMap<u32, Vec<RequestId>>,
 }
 
@@ -52,7 +52,7 @@ pub(super) enum HistoryVerdict {
 /// Reason why a client sends a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
-    /// The request is the first attempt or a retry of a recorded call.
+    /// The request is the first attempt or a retry of a client's read or write.
     Call { call_index: u32 },
     /// The request opens a session for the client.
     OpenSession { client: u8 },
@@ -61,7 +61,7 @@ pub(super) enum Purpose {
 }
 
 impl Recording {
-    /// Records the start of a call, and returns the index of the call.
+    /// Records the start of a client operation (a call), and returns its index in the history.
     pub fn begin_call(
         &mut self,
         client: u8,
@@ -88,14 +88,16 @@ impl Recording {
         self.recorder.stamp(call_index, stamp);
     }
 
-    /// Records the end of a call.
+    /// Records the result of a client operation.
     pub fn end_call(&mut self, call_index: u32, result: CallResult) {
         // The log position is recorded separately, when a node executes the call.
         let log_position = None;
         self.end_call_at(call_index, result, log_position);
     }
 
-    /// Records the end of a call, and for a read the position of the last log entry that it saw.
+    /// Records the result of a client operation.
+    ///
+    /// For a read, `log_position` is the last Raft log entry that the read saw.
     pub fn end_call_at(
         &mut self,
         call_index: u32,
@@ -112,25 +114,24 @@ impl Recording {
         self.recorder.deliver(delivery);
     }
 
-    /// Records a command when the first node applies it.
+    /// Adds an applied command to the history. Called only for the first node that applies it.
     ///
     /// The result distinguishes the first execution of a write from a deduplicated retry.
     pub fn record_command(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
         self.recorder.applied(applied, epoch)
     }
 
-    /// Records that the cluster was recovered from one surviving node, at this log position.
+    /// Records that the cluster was rebuilt from one surviving node, and continues at `log_position`.
     pub fn record_recovery(&mut self, log_position: LogPosition) {
         self.recorder.restored(log_position);
     }
 
-    /// Returns the epoch of the last applied command. Each recovery of the cluster begins a new
-    /// epoch.
+    /// Returns the cluster's epoch, a number that changes each time the cluster is rebuilt from one node.
     pub const fn epoch(&self) -> u64 {
         self.recorder.epoch()
     }
 
-    /// Returns the number of calls.
+    /// Returns the number of recorded client operations.
     pub fn call_count(&self) -> usize {
         self.recorder.history.calls.len()
     }
@@ -140,7 +141,7 @@ impl Recording {
         &self.recorder.history.calls[call_index as usize]
     }
 
-    /// Returns the log position at which a call was executed, or None if it was not executed yet.
+    /// Returns the Raft log position at which a client operation was executed, or None if it has none yet.
     pub fn log_position(&self, call_index: u32) -> Option<LogPosition> {
         executed_at(self.call(call_index))
     }
@@ -150,7 +151,7 @@ impl Recording {
         self.recorder.history.calls[call_index as usize].label = Some(log_position);
     }
 
-    /// Returns the request id of a call's first attempt, or None if the call was never sent.
+    /// Returns the id of the first request sent for a client operation, or None if none was sent.
     pub fn first_request(&self, call_index: u32) -> Option<RequestId> {
         self.requests_by_call.get(&call_index).map(|requests| requests[0])
     }
@@ -198,7 +199,8 @@ impl Recording {
         text
     }
 
-    /// Returns a copy of the recorded calls that uses simulated times and request ids.
+    /// Returns a copy of the history for failure reports, with the times and request ids that the
+    /// trace shows.
     ///
     /// The copy has the same order of events, so it violates the same invariants.
     fn history_for_report(&self) -> History {
@@ -239,7 +241,7 @@ impl Recording {
         event_times_ns
     }
 
-    /// Returns the index of the event at a time from [`Self::event_times_ns`], or None.
+    /// Returns the index of the recorded event that happened at exactly `time_ns`, or None.
     fn find_event_at(&self, time_ns: u64) -> Option<usize> {
         self.event_times_ns().binary_search(&time_ns).ok()
     }
@@ -273,7 +275,7 @@ impl Recording {
         Some(seconds.to_string())
     }
 
-    /// Returns true if the event with this index is a watch's delivery of a change.
+    /// Returns true if the recorded event with this index is a change that a watch delivered to its client.
     fn is_watch_delivery(&self, event_index: usize) -> bool {
         // The history numbers its events from 1.
         let event_number = event_index as u64 + 1;
@@ -357,7 +359,8 @@ impl Recording {
         text
     }
 
-    /// Returns the distinct epochs of all recorded log positions. Each recovery begins a new epoch.
+    /// Returns all epochs that occur in the history. Each rebuild of the cluster from one node
+    /// begins an epoch.
     fn epochs(&self) -> Vec<u64> {
         let history = &self.recorder.history;
         let call_positions = history.calls.iter().filter_map(executed_at);
@@ -375,7 +378,7 @@ impl Recording {
     }
 }
 
-/// Returns the log position at which a call was executed, or None if it was not executed yet.
+/// Returns the Raft log position at which a client operation was executed, or None if it has none yet.
 const fn executed_at(call: &Call) -> Option<LogPosition> {
     // The history labels each executed call with its log position.
     call.label

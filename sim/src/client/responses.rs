@@ -30,7 +30,7 @@ impl Clients {
         }
     }
 
-    /// Executes a read on a node that has confirmed that its state is current as of `read_index`.
+    /// Completes a linearizable read from a node's state machine, after the node has confirmed `read_index`.
     fn finish_read(
         &mut self,
         read: &OpenOperation,
@@ -166,7 +166,7 @@ impl Clients {
     }
 }
 
-/// Counts a write whose unknown outcome a retry has resolved, for the coverage report.
+/// Counts, for the coverage report, a write whose outcome the client has learned only through a retry.
 fn count_resolved_outcome(write: &OpenOperation, coverage: &mut Coverage) {
     if write.was_applied_before_retry {
         // The retry found that an earlier attempt had already been applied.

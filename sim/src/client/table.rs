@@ -35,12 +35,11 @@ pub enum Method {
     OpenSession,
     /// Starts or resumes a watch.
     Watch,
-    /// Repeats a write to learn its unknown outcome.
+    /// Retries a write to find out whether it took effect.
     Resolve,
 }
 
-/// Variant of a client call: plain, with a time to live, with a condition, or with a start
-/// position.
+/// Optional argument of a client call: none, a time to live, a condition, or a start position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Variant {
     /// The call has only its required arguments.
@@ -86,7 +85,7 @@ pub struct Cell {
 /// Whether a simulated call can end in a certain way.
 enum Possibility {
     Possible,
-    /// The ending cannot occur, for the reason that the coverage report shows.
+    /// The call cannot end in this way. The text is the reason, which the coverage report shows.
     Impossible(&'static str),
 }
 
@@ -114,7 +113,7 @@ const VARIANTS: [Variant; 7] = [
 ];
 const ENDING_COUNT: usize = 2 + ErrorKind::ALL.len();
 
-/// Number of cells in the coverage table, including impossible ones.
+/// Number of combinations of a client call's method, variant and ending, including impossible ones.
 pub(crate) const CELLS: usize = METHODS.len() * VARIANTS.len() * ENDING_COUNT;
 
 /// Counts a client call for the coverage report.
@@ -139,7 +138,7 @@ impl Ending {
 }
 
 impl Cell {
-    /// Returns all cells of the coverage table, except for variants that a method does not support.
+    /// Returns every combination of a client method, a variant that the method supports, and an ending.
     pub fn all() -> impl Iterator<Item = Self> {
         // Combine each method with each of its variants, and with each way in which a call can end.
         let mut combinations = Vec::new();
@@ -170,7 +169,7 @@ impl Cell {
         (method_index * VARIANTS.len() + variant_index) * ENDING_COUNT + ending_index
     }
 
-    /// Returns the reason why no simulated call can end like this cell, or None if a call can.
+    /// Returns the reason why this combination of call and result cannot occur, or None if it can.
     #[must_use]
     pub fn why_impossible(self) -> Option<&'static str> {
         let possibility = match self.ending {

@@ -20,8 +20,7 @@ use crate::world::Context;
 /// Subscription of a client to the changes of all keys with a prefix.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    /// Id under which the delivered changes are recorded. Changes when the watch restarts after a
-    /// gap.
+    /// Id under which the watch's changes are recorded. A watch that cannot resume gets a new id.
     pub id: u64,
     pub client: u8,
     /// Node to which the watch is connected, or was connected last.
@@ -37,7 +36,7 @@ pub(crate) struct Watch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Connection {
     Disconnected,
-    /// The watch has sent this read request, and waits for the node to confirm that it is current.
+    /// The watch waits for the response to this read request, which proves that the node is up to date.
     Connecting(RequestId),
     /// The watch has delivered all changes up to this revision.
     Connected {
@@ -104,7 +103,9 @@ impl Watch {
         }
     }
 
-    /// Delivers the changes after `last_delivered`, or restarts the watch if they are discarded.
+    /// Resumes the watch by delivering the changes after `last_delivered`.
+    ///
+    /// If the node has discarded these changes, the watch starts over under a new id.
     fn resume_after(
         &mut self,
         last_delivered: Version,

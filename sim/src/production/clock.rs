@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use madsim::time::TimeHandle;
 use plimsoll::clock::{Clock, UnixMillis};
 
-/// Wall clock of a host: the simulated time plus an offset.
+/// Wall clock of a simulated machine: the correct simulated time plus an error offset.
 pub(super) struct HostClock {
     /// Offset from the simulated time in milliseconds. A fault can change it.
     pub offset_ms: AtomicI64,
@@ -25,7 +25,7 @@ impl Clock for HostClock {
     }
 }
 
-/// Returns the simulated wall-clock time, without the offset of any host.
+/// Returns the simulated wall-clock time that a clock without any error shows.
 pub(super) fn correct_wall_time() -> UnixMillis {
     let now = TimeHandle::current().now_time();
     let since_epoch = now.duration_since(UNIX_EPOCH).expect("a run starts after 1970");

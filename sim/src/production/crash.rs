@@ -14,13 +14,13 @@ use super::state::SharedState;
 use crate::trace::Crash;
 use crate::world::Workload;
 
-/// Last index of the Raft log and of the CRDT replica's log on a host.
+/// Index of the last entry in each of a node's two logs: the Raft log and the CRDT replica's log.
 struct LastLogIndexes {
     raft_log: u64,
     replica_log: u64,
 }
 
-/// Data that the disks of a host lose in a crash.
+/// Data that the disks of a simulated machine lose in a crash.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum DataLoss {
     /// The power fails, and all unsynced data is lost.
@@ -52,7 +52,7 @@ impl SharedState {
         self.end_process(host_index, "is killed: its disks kept everything written");
     }
 
-    /// Ends the process of a host, together with its requests and its volatile replica.
+    /// Kills a node's process, which loses its pending requests and its in-memory CRDT replica.
     fn end_process(&self, host_index: u8, description: &str) {
         {
             let mut state = self.lock();
@@ -69,7 +69,7 @@ impl SharedState {
     }
 }
 
-/// Applies a crash to the Raft disk and the replica disk of a host.
+/// Simulates the effect of a crash on a node's two disks, and returns whether the power has failed.
 fn crash_disks(disks: [&HostDisk; 2], data_loss: DataLoss) -> CrashKind {
     match data_loss {
         DataLoss::AllUnsynced => {

@@ -44,9 +44,9 @@ struct PendingRequest {
     timeout: Duration,
 }
 
-/// Call of a remote client that has not ended.
+/// Unfinished call of a client that connects over the simulated network.
 struct PendingCall {
-    /// Client and contents of the call, for the text of a violation.
+    /// Text that names the client and its call in a failure report.
     description: String,
     /// Simulated time at which the call started.
     started: Duration,
@@ -54,7 +54,7 @@ struct PendingCall {
 }
 
 impl RunState {
-    /// Fails if a response is overdue, or if another check has recorded a violation.
+    /// Returns an error if a response is overdue, or if an invariant violation has been recorded.
     pub fn check_violations(&mut self) -> Result<(), Violation> {
         self.check_requests()?;
         self.check_calls()?;
@@ -151,7 +151,7 @@ impl RunState {
 }
 
 impl Deadlines {
-    /// Registers a request that starts now.
+    /// Starts tracking the deadline of a request that a node receives now.
     pub fn add_request(&mut self, id: RequestId, node: u8, timeout: Duration) {
         self.requests.insert(id, PendingRequest { node, started_us: now_us(), timeout });
     }

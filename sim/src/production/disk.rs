@@ -13,11 +13,11 @@ use plimsoll::storage::{Disk, DiskError, MemDisk, SharedDisk, Storage, StorageOp
 
 use crate::world::{crash_and_maybe_lose_power, cut_power};
 
-/// Disk that a host shares with the process that runs on it. Clones refer to the same disk.
+/// In-memory disk of a simulated machine. It survives crashes, and clones refer to the same disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HostDisk(Arc<Mutex<MemDisk>>);
 
-/// Extent of a crash.
+/// Kind of crash: only the process dies, or the whole machine loses power.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CrashKind {
     /// Only the process ends. The disk keeps all written data.
@@ -69,7 +69,7 @@ impl HostDisk {
         self.lock().fail_next_sync();
     }
 
-    /// Makes the disk full, or gives it unlimited space again.
+    /// Simulates a full disk by limiting it to its current size, or removes that limit.
     pub fn set_full(&self, is_full: bool) {
         let mut disk = self.lock();
         let used_bytes = disk.bytes();

@@ -27,7 +27,7 @@ pub(super) struct EventLog {
     lines: VecDeque<Line>,
     /// Number of the latest event, or 0 before the first event.
     last_step: u64,
-    /// Filter for the events to print while the run lasts; None prints nothing.
+    /// Selects the events that are printed during the simulation; None prints nothing.
     trace_filter: Option<Filter>,
 }
 
@@ -41,9 +41,9 @@ struct Line {
 /// Category of an event, which decides whether a failure report shows the event.
 #[derive(Clone, Copy)]
 pub(super) enum EventKind {
-    /// The event rarely explains a failure.
+    /// The event is routine, and rarely helps to explain a test failure.
     Routine,
-    /// The event can explain a failure that follows shortly after it, but no later one.
+    /// The event matters only for a test failure that follows shortly after it.
     Normal,
     /// A fault, or the start or end of a node. Reports show these events even long after they
     /// happened.

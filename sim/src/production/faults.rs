@@ -101,19 +101,20 @@ impl FaultKind {
     }
 }
 
-/// Kinds of faults that occur in one run, each with its rate.
+/// Kinds of faults that are enabled in one simulation, each with its rate.
 ///
 /// The rate is the probability, per million, that the fault begins in a time slot of 100 ms.
 pub(super) struct FaultRates(Vec<(FaultKind, u32)>);
 
 impl FaultRates {
-    /// Draws the fault rates of a run: a random subset of all kinds of faults, each with 30 % to
-    /// 200 % of its usual rate.
+    /// Chooses at random which kinds of faults a simulation injects, and how often.
+    ///
+    /// Each chosen kind gets 30 % to 200 % of its usual rate.
     pub fn draw(rng: &mut Rng) -> Self {
         Self(draw_rates(USUAL_RATES, rng))
     }
 
-    /// Draws the faults that begin in the next 100 ms of simulated time.
+    /// Chooses at random the faults that begin in the next 100 ms of simulated time.
     pub fn draw_faults(&self, rng: &mut Rng) -> Vec<FaultKind> {
         let mut faults = Vec::new();
         for &(kind, rate_per_million) in &self.0 {

@@ -45,12 +45,11 @@ const EPOCH: u64 = 0x006d_6164_7369_6d31;
 /// Simulated computer, on which at most one node runs.
 pub(super) struct Host {
     pub index: u8,
-    /// Simulated process of the node. It keeps its id when it is killed and restarted.
+    /// Id of the simulated process in which the node runs. The id stays the same across restarts.
     pub process: ProcessId,
     /// Disk of the Raft engine.
     pub raft_disk: HostDisk,
-    /// Disk of the CRDT replicas. A power failure affects it together with the disk of the Raft
-    /// engine.
+    /// Disk of the CRDT replicas. It loses power together with the Raft disk.
     pub replica_disk: HostDisk,
     pub process_state: ProcessState,
     /// Handle of the running node, or None if no node runs.
@@ -60,8 +59,7 @@ pub(super) struct Host {
     pub is_paused: bool,
     /// Simulated time at which the last pause ended, in microseconds.
     pub last_resumed_at_us: u64,
-    /// True if a disk fault was injected since the process started. The node may then stop by
-    /// itself.
+    /// True if a disk fault was injected since the process started, which allows the node to stop by itself.
     pub has_disk_fault: bool,
     /// True if the disks have no free space.
     pub is_disk_full: bool,
@@ -77,13 +75,13 @@ pub(super) struct Host {
     clock: Arc<HostClock>,
     /// Extra duration of each disk write in microseconds.
     disk_delay_us: Arc<AtomicU64>,
-    /// Asks the running node to close.
+    /// Channel through which the simulator asks the running node to shut down.
     close_sender: Option<oneshot::Sender<()>>,
     /// Last status that the node has reported, and the simulated time of the report.
     pub status: Option<(Duration, MemberStatus)>,
 }
 
-/// Identifies a node by its host, and by how often the host's disks were replaced before.
+/// Identity of a node on a simulated machine. Each replacement of the machine's disks makes a new node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Incarnation {
     pub host_index: u8,
@@ -185,12 +183,12 @@ impl Host {
         self.can_respond() && !self.has_disk_fault
     }
 
-    /// Identifies the node that belongs to the host's current disks.
+    /// Returns the identity of the node on this machine, which changes each time the disks are replaced.
     pub const fn incarnation(&self) -> Incarnation {
         Incarnation { host_index: self.index, replaced_disks: self.replaced_disks }
     }
 
-    /// Kills the process, and forgets its state. The disks and the clock survive.
+    /// Kills the node's process, which loses its memory. The disks and the clock survive.
     pub fn kill_process(&mut self) {
         Handle::current().kill(self.process);
         self.process_state = ProcessState::Down;
@@ -300,7 +298,8 @@ impl Host {
         options
     }
 
-    /// Creates the hooks that pass the node's changes to the checks and delay its disk writes.
+    /// Creates the hooks that report the node's state changes to the invariant checks, and delay
+    /// its disk writes.
     fn observer(&self, shared: SharedState, plan: &Plan, seed: u64) -> HostObserver {
         HostObserver {
             shared,
@@ -324,7 +323,8 @@ fn replica_options(plan: &Plan) -> crdt::Options {
     }
 }
 
-/// Draws the ids and the seed that a real node takes from the operating system.
+/// Generates the random ids and the seed for a simulated node. A real node gets them from the
+/// operating system.
 fn draw_node_numbers(rng: &mut Rng) -> RandomNumbers {
     RandomNumbers {
         // Raft ids start at 1.
@@ -341,7 +341,7 @@ pub(super) fn secret() -> Secret {
 }
 
 impl SharedState {
-    /// Starts a node on a host, unless the host is a spare or its process already runs.
+    /// Starts a node on a simulated machine, unless the machine is unused or its process already runs.
     pub fn start_node(&self, host_index: u8) {
         let mut state = self.lock();
         let base_seed = state.plan.fault_free_seed();

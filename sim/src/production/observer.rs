@@ -15,8 +15,7 @@ use plimsoll::value::Encoded;
 use super::state::SharedState;
 use crate::rng::Rng;
 
-/// Hooks inside a simulated node. They pass the node's changes to the checks, and delay the node's
-/// disk writes.
+/// Hooks that report a simulated node's state changes to the invariant checks, and delay its disk writes.
 pub(super) struct HostObserver {
     pub shared: SharedState,
     /// Index of the host on which the node runs.

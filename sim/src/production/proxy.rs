@@ -36,8 +36,7 @@ pub(super) const OPERATOR: Endpoint = 31;
 pub(super) const PROXY_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 9, 1));
 /// Proxy port for client connections to host 0. Host `n` uses this port plus `n`.
 const FIRST_CLIENT_PROXY_PORT: u16 = 6_900;
-/// Proxy port for member connections to host 0. Host `n` uses this port plus `n`, until it moves to
-/// a higher port.
+/// Proxy port at which other members reach host 0. Host `n` starts with this port plus `n`.
 const FIRST_MEMBER_PROXY_PORT: u16 = 7_000;
 /// Largest number of hosts and clients in the simulated network.
 const ENDPOINTS_MAX: u16 = 32;
@@ -96,14 +95,14 @@ struct ProxyState {
     last_connections: BTreeMap<Endpoint, u64>,
 }
 
-/// Fault that closes a connection once its link has forwarded some more bytes.
+/// Fault that closes a connection after a given number of further bytes.
 #[derive(Debug)]
 struct Truncation {
     link: Link,
     remaining_bytes: usize,
 }
 
-/// Treatment of bytes that arrive at the proxy.
+/// Action that the proxy takes on the bytes that it has just received.
 enum Forwarding {
     /// Forward all bytes.
     All,
@@ -114,7 +113,7 @@ enum Forwarding {
 }
 
 impl Proxy {
-    /// Blocks exactly these links. Their bytes wait in the proxy until the link is unblocked.
+    /// Replaces the set of blocked network links. The proxy holds back a link's bytes while it is blocked.
     pub fn set_blocked_links(&self, links: BTreeSet<Link>) {
         self.lock().blocked_links = links;
         self.0.changed.notify_waiters();
@@ -300,8 +299,9 @@ pub(super) fn client_listen_address(host: u8) -> SocketAddr {
     SocketAddr::new(ip_address(host), CLIENT_PORT)
 }
 
-/// Returns the address of the proxy through which other members reach a host. Each change of the
-/// host's address leads to another port.
+/// Returns the proxy address at which other members reach a host.
+///
+/// The port changes each time the host moves to a new address.
 pub(super) fn member_proxy_address(host: u8, address_changes: u16) -> SocketAddr {
     let port = FIRST_MEMBER_PROXY_PORT + u16::from(host) + ENDPOINTS_MAX * address_changes;
     SocketAddr::new(PROXY_IP, port)

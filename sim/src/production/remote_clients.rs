@@ -60,13 +60,13 @@ const STAYS_UNKNOWN: Promise = Promise {
                name",
 };
 
-/// Client in a process of its own, which connects to the hosts over the network.
+/// Simulated client that runs in its own process and connects to the nodes over the network.
 pub(super) struct RemoteClient {
     pub shared: SharedState,
     pub index: u8,
     pub client: Client,
     session: ClusterSession,
-    /// Log position at which the cluster executed this client's latest operation.
+    /// Records the Raft log position at which the cluster executed this client's latest operation.
     ///
     /// Concurrent operations share the recorder, so each operation must read it right after its
     /// response, before the next `await`.
@@ -193,7 +193,8 @@ impl RemoteClient {
         }
     }
 
-    /// Returns where the cluster has executed the operation whose response has just arrived.
+    /// Returns the Raft log position of the operation whose response has just arrived, and its id
+    /// if it is a write.
     fn take_last_execution(&self) -> Option<Execution> {
         // Responses lack the log position. `Client` passes it to the recorder instead.
         let OperationPosition { label, stamp } = self.position_recorder.take()?;
@@ -228,7 +229,7 @@ impl RemoteClient {
         }
     }
 
-    /// Performs a write and records its result, after resolving an unknown outcome.
+    /// Performs a write and records its result. If the outcome is unknown, first asks the cluster for it.
     async fn write(&self, mut operation: RemoteOperation, action: Action) {
         let timeout = self.timeout_for(&operation);
         let write = self.session.write(action, timeout);
@@ -282,7 +283,7 @@ impl RemoteClient {
         }
     }
 
-    /// Draws the wait before the next attempt to learn the outcome of a write.
+    /// Returns a random wait before the client asks again whether a write took effect.
     fn draw_resolve_backoff(&self, rng: &mut Rng) -> Duration {
         let max_ms = if self.shared.lock().are_faults_repaired {
             RESOLVE_BACKOFF_MAX_AFTER_REPAIR_MS
@@ -292,7 +293,8 @@ impl RemoteClient {
         Duration::from_millis(rng.between(RESOLVE_BACKOFF_MIN_MS, max_ms))
     }
 
-    /// Checks that a failed query for a write's outcome reports the outcome as still unknown.
+    /// Checks the error of a failed attempt to learn a write's outcome: it must report the outcome
+    /// as unknown.
     fn check_resolve_error(&self, operation: &RemoteOperation, expected_id: &str, error: &Error) {
         let is_still_unknown = error.outcome() == Some(Outcome::Unknown);
 
@@ -367,7 +369,7 @@ impl RemoteClient {
         self.finish(operation, answers::failed(error.kind()), None);
     }
 
-    /// Records the violation for a response that does not match its request.
+    /// Records an invariant violation, because a response does not fit its request.
     fn record_invalid_response(&self, operation: &RemoteOperation, response: &str) {
         let RemoteOperation { request_id, request, .. } = operation;
         let number = request_id.0;
@@ -409,8 +411,8 @@ impl RemoteClient {
         Duration::from_millis(timeout_ms.max(TIMEOUT_MIN_MS))
     }
 
-    /// Awaits a call to the cluster. The run fails if the call lasts much longer than its timeout,
-    /// or times out early.
+    /// Awaits a call to the cluster, and fails the simulation if the call overruns its timeout or
+    /// times out early.
     pub async fn await_with_deadline_check<T>(
         &self,
         description: &str,
@@ -428,7 +430,7 @@ impl RemoteClient {
     }
 }
 
-/// Draws the pause between two bursts of operations: 50 % to 150 % of the average.
+/// Returns a random pause between two bursts of operations: 50 % to 150 % of `average_ms`.
 pub(super) fn draw_burst_pause(rng: &mut Rng, average_ms: u64) -> Duration {
     Duration::from_millis(rng.between(average_ms / 2, average_ms * 3 / 2))
 }

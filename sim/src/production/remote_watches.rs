@@ -31,7 +31,7 @@ const WATCH_STAGGER_MS: u64 = 53;
 const RECEIVE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause between the end of a watch and its restart.
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
-/// A client reopens a watch after a random number of receive timeouts, at most this many.
+/// Largest number of times that a client's wait for a change times out before the client reopens its watch.
 const RECEIVE_TIMEOUTS_MAX: u64 = 60;
 
 impl RemoteClient {
@@ -102,7 +102,7 @@ impl RemoteClient {
         self.receive_changes(stream, watch, stable_id, timeouts_max).await
     }
 
-    /// Records the changes from a stream until waiting for one has timed out `timeouts_max` times.
+    /// Receives and records the changes of a watch, until `timeouts_max` waits for a change have timed out.
     ///
     /// Returns the version of the last change received.
     async fn receive_changes(

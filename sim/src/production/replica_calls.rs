@@ -41,7 +41,7 @@ pub(super) struct ReplicaCall {
 /// How a client reaches a replica: within the node's process, or over the network.
 #[derive(Clone)]
 pub(super) enum Route {
-    /// The client calls the node on this host from within the node's process.
+    /// The client runs inside the process of the node with this index, and calls the node directly.
     Local { host_index: u8 },
     /// The client has a process of its own, and connects to the nodes over the network.
     Remote { endpoint: Endpoint, access: ClusterAccess, proxy: Proxy },
@@ -58,7 +58,7 @@ pub(super) enum CallStatus {
 }
 
 impl ReplicaCall {
-    /// Performs the call, checks the response, and updates the statistics of the run.
+    /// Sends this call to a CRDT replica, checks the response, and counts the call in the statistics.
     pub async fn perform(self) -> CallStatus {
         let shared = self.shared.clone();
         let status = match self.route.clone() {
@@ -201,7 +201,7 @@ impl ReplicaCall {
         CallStatus::Succeeded
     }
 
-    /// Checks that the error of a failed put or delete states whether the write can take effect.
+    /// Handles a failed put or delete, and checks that its error states whether the write may take effect.
     fn handle_write_error(
         &self,
         key: &QualifiedKey,
@@ -246,8 +246,9 @@ impl ReplicaCall {
         format!("{} of replica client {}", self.request.text(self.replica_kind), self.client)
     }
 
-    /// Returns the client's session with the replica that has just responded, or None if that
-    /// replica is unknown.
+    /// Returns the client's session with the replica that sent the latest response.
+    ///
+    /// Returns None if the simulator does not know which replica that was.
     fn session_with_responding_replica(&self) -> Option<ReplicaSession> {
         let source = match &self.route {
             // A replica that loses its data gets a new id, which starts a new session.
@@ -263,8 +264,7 @@ impl ReplicaCall {
         Some(ReplicaSession { client: self.client, replica_kind: self.replica_kind, source })
     }
 
-    /// Awaits a request to a replica. The run fails if the request lasts much longer than its
-    /// timeout, or times out early.
+    /// Awaits a request to a replica, and fails the simulation if it overruns its timeout or times out early.
     async fn await_with_deadline_check<T>(
         &self,
         request: impl Future<Output = Result<T, Error>>,

@@ -43,9 +43,9 @@ const REJECTED_HAS_NO_EFFECT: Promise = Promise {
 pub(super) struct ReplicaChecker {
     /// Recorded writes to the volatile and to the durable replicas.
     write_logs: [WriteLog; 2],
-    /// Host of each current or former member.
+    /// Index of the simulated machine of each current or former member.
     member_hosts: BTreeMap<MemberId, u8>,
-    /// Epoch of the newest member list. Each new list begins an epoch.
+    /// Version number (epoch) of the newest member list.
     list_epoch: u64,
     /// Hosts of the current cluster members, according to the newest member list.
     current_hosts: BTreeSet<u8>,
@@ -59,8 +59,9 @@ pub(super) struct ReplicaChecker {
     pub counts: ReplicaCounts,
 }
 
-/// Session of a client with one replica. Within it, the client must see its own writes, and never
-/// an older state than before.
+/// Session of a client with one CRDT replica.
+///
+/// Within a session, the client must see its own writes, and its reads must never go back in time.
 #[derive(Clone, Copy)]
 pub(super) struct ReplicaSession {
     pub client: u8,
@@ -91,7 +92,7 @@ struct RejectedWrite {
     value: Encoded,
 }
 
-/// Statistics of the CRDT replicas in a run. They show whether the run tested enough.
+/// Statistics of the CRDT replicas in a simulation. They show whether it has tested enough.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaCounts {
     /// Number of client calls.
@@ -119,7 +120,9 @@ impl ReplicaCounts {
         self.tombstone_collections += other.tombstone_collections;
     }
 
-    /// Returns true if most calls have an unknown outcome, or no write was merged or lost.
+    /// Returns true if the simulation has tested too little.
+    ///
+    /// That is the case if most calls have an unknown outcome, or if no write was merged or lost.
     pub const fn is_weak(&self) -> bool {
         let are_most_outcomes_known =
             self.operations > 0 && self.known_outcomes * 2 >= self.operations;
@@ -128,8 +131,8 @@ impl ReplicaCounts {
         !are_most_outcomes_known || !has_merged_or_lost
     }
 
-    /// Returns true if the runs have tested enough, including merged writes, lost writes and the
-    /// collection of tombstones.
+    /// Returns true if the simulations have tested enough: merged writes, lost writes and tombstone
+    /// collection.
     pub const fn has_full_coverage(&self) -> bool {
         !self.is_weak()
             && self.merged_writes > 0
@@ -172,8 +175,7 @@ impl ReplicaChecker {
         self.write_logs.iter().map(WriteLog::latest_instant).max().unwrap_or(UnixMillis(0))
     }
 
-    /// Checks that the volatile or the durable replicas of all hosts have converged to the expected
-    /// contents.
+    /// Checks at the end of a simulation that all CRDT replicas of one kind have the expected contents.
     pub fn check_end(
         &self,
         replica_kind: ReplicaKind,
@@ -204,7 +206,7 @@ impl ReplicaChecker {
         self.counts.merged_writes = merged as u64;
     }
 
-    /// Stops requiring that the write timestamps of a host keep growing.
+    /// Allows the next write timestamps of a node to be smaller than its earlier ones.
     ///
     /// The host has lost the disk on which its replicas saved their clock.
     pub fn forget_last_stamps(&mut self, host_index: u8) {
@@ -221,7 +223,7 @@ impl ReplicaChecker {
         &mut self.write_logs[replica_kind_index(replica_kind)]
     }
 
-    /// Updates the checker's set of current members if `reporter` uses a newer member list.
+    /// Updates the set of current members from a member list that a node reports, if that list is newer.
     fn update_current_members(&mut self, reporter: MemberId, list: &MemberList) {
         // Ignore outdated lists, and lists from a node that is no longer a member.
         let is_newer = list.epoch > self.list_epoch;
@@ -240,7 +242,7 @@ impl ReplicaChecker {
 }
 
 impl RunState {
-    /// Records and checks a write that a node has accepted: a put of `value`, or else a delete.
+    /// Records and checks a write that a CRDT replica has accepted. `value` is None for a delete.
     pub fn record_replica_write(
         &mut self,
         host_index: u8,
@@ -407,8 +409,7 @@ impl RunState {
         counts.known_outcomes += u64::from(is_outcome_known);
     }
 
-    /// Returns the id with which a host's replica marks its writes, or None if the host has not
-    /// reported a replica yet.
+    /// Returns the id with which a node's CRDT replica marks its writes, or None if it is not known yet.
     ///
     /// A replica that loses its data gets a new id.
     pub fn replica_id(&self, host_index: u8, replica_kind: ReplicaKind) -> Option<Author> {
@@ -473,7 +474,7 @@ impl RunState {
         self.record_any_violation(result);
     }
 
-    /// Returns the timestamp of the newest write that the client has seen in this session, by key.
+    /// Returns, for each key, the timestamp of the newest write that the client has seen in this session.
     fn seen_stamps(&mut self, session: ReplicaSession) -> &mut BTreeMap<QualifiedKey, Stamp> {
         let ReplicaSession { client, replica_kind, source } = session;
         self.replica_checker

@@ -39,7 +39,7 @@ const START_STAGGER_MS: u64 = 41;
 const SWITCH_CHANCE_AFTER_SUCCESS: u32 = 20_000;
 /// Probability, per million, that a client switches to another host after a failed call.
 const SWITCH_CHANCE_AFTER_FAILURE: u32 = 300_000;
-/// Padding of the values that check whether a replica accepts writes again.
+/// Bytes of padding in each value that the simulator writes at the end to test that replicas accept writes.
 const FINAL_CHECK_PADDING_BYTES: usize = 0;
 
 /// Simulated client of the CRDT replicas.
@@ -119,7 +119,8 @@ impl ReplicaClient {
         }
     }
 
-    /// Moves a local client to a random host: rarely after a success, and often after a failure.
+    /// Sometimes moves an in-process client to a random node: rarely after a success, more often
+    /// after a failure.
     fn maybe_switch_host(&mut self, last_call: CallStatus) {
         let switch_chance = match last_call {
             CallStatus::Succeeded => SWITCH_CHANCE_AFTER_SUCCESS,

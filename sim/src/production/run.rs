@@ -57,7 +57,7 @@ pub(super) use report::{Report, run};
 use setup::draw_remote_clients;
 pub(super) use setup::has_automatic_membership;
 
-/// Length of a time slot. Faults begin only between two slots.
+/// Length of one step of the simulation. New faults begin only between two steps.
 const TIME_SLOT: Duration = Duration::from_millis(100);
 /// Delay between the start of one node and the next at the beginning of a run, in milliseconds.
 const START_STAGGER_MS: u64 = 7;
@@ -85,12 +85,13 @@ struct Run {
     proxy_process: ProcessId,
     /// Process of the operator, who changes the membership.
     operator_process: ProcessId,
-    /// Host that all clock faults hit. A cluster must tolerate one wrong clock, but not several.
+    /// Index of the only machine that gets clock faults. A cluster must tolerate one wrong clock,
+    /// but not several.
     wrong_clock_host: u8,
     membership: MembershipMonitor,
 }
 
-/// Scheduled event: the end of a fault, or a later step of one.
+/// Action that the simulator performs at a later time, such as ending a fault or restarting a node.
 ///
 /// A `u8` is the index of a host.
 #[derive(Clone, Copy, Debug)]
@@ -294,7 +295,7 @@ impl Run {
         self.shared.lock().host_count()
     }
 
-    /// Draws the data that a crash destroys.
+    /// Chooses at random whether a crash is a power failure, and which unsynced data it destroys.
     fn draw_data_loss(&mut self) -> DataLoss {
         DataLoss::Random { crash_seed: self.rng.next() }
     }
@@ -337,7 +338,7 @@ fn new_hosts(plan: &Plan, has_automatic_membership: bool, rng: &mut Rng) -> Vec<
     hosts
 }
 
-/// Draws how far the wall clock of a new host is ahead, in milliseconds.
+/// Returns a random amount by which the wall clock of a new machine is ahead, in milliseconds.
 fn draw_clock_offset_ms(plan: &Plan, rng: &mut Rng) -> i64 {
     // Take a random fraction of half the clock skew that the cluster tolerates.
     let offset_max_ms = plan.clock_bound_ms / 2;

@@ -46,7 +46,7 @@ use crate::scenario::Plan;
 use crate::trace::Filter;
 use crate::world::{ClientAction, Context, Nodes, Workload};
 
-/// Time until a client learns that no node runs on a host.
+/// Time until a client's request is refused if the target node is down.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1);
 
 const APPLIED_ONCE: Promise = Promise {
@@ -58,12 +58,12 @@ const APPLIED_ONCE: Promise = Promise {
 #[derive(Clone)]
 pub(super) struct SharedState(Arc<Mutex<RunState>>);
 
-/// State that the hosts, the clients and the checks of a run share.
+/// State of one simulation, shared by its nodes, its clients and its invariant checks.
 pub(super) struct RunState {
     pub plan: Plan,
     pub hosts: Vec<Host>,
     pub clients: Clients,
-    /// Host of the current leader, or None.
+    /// Index of the machine on which the current leader runs, or None.
     pub leader: Option<u8>,
     /// Number of injected faults of each kind.
     pub fault_counts: BTreeMap<FaultKind, u64>,
@@ -84,13 +84,12 @@ pub(super) struct RunState {
     /// Command at each log index, as reported by the first node to apply it. All other nodes must
     /// apply the same command.
     applied: BTreeMap<u64, AppliedCommand>,
-    /// First invariant violation found. It ends the run after the current time slot.
+    /// First invariant violation found. It ends the simulation after the current 100 ms step.
     pub violation: Option<Violation>,
     /// Process in which the timers of the clients run.
     pub client_process: ProcessId,
     pub replica_checker: ReplicaChecker,
-    /// Rules by which the leader replaces unreachable voters, or None if it does not do so in this
-    /// run.
+    /// Rules by which the leader replaces unreachable voters, or None if this simulation disables that.
     pub membership_rules: Option<MembershipRules>,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
@@ -146,7 +145,7 @@ impl SharedState {
         self.0.lock().expect("the lock is not poisoned, because a panic ends the run")
     }
 
-    /// Returns the state of a run that a panic has ended.
+    /// Locks the simulation's state even if a panic has poisoned the lock.
     pub fn lock_after_panic(&self) -> MutexGuard<'_, RunState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -167,7 +166,7 @@ impl SharedState {
         }
     }
 
-    /// Wakes the clients at a simulated time in microseconds. `token` identifies the wake-up.
+    /// Sets a client timer that fires at the simulated time `at_us`. `token` identifies the timer.
     fn schedule_wake_up(&self, at_us: u64, token: u32) {
         let shared = self.clone();
         let process = self.lock().client_process;
@@ -278,7 +277,7 @@ impl RunState {
         self.plan.patience_ms
     }
 
-    /// Sets the time at which the history records the clients' next results to the current time.
+    /// Updates the clock of the operation history, so that the next client results get the current time.
     pub fn update_history_time(&mut self) {
         self.clients.set_time(self.event_log.step_and_time());
     }
@@ -308,7 +307,7 @@ impl RunState {
         actions
     }
 
-    /// Records a command that a node has applied, and compares it with that of other nodes.
+    /// Records a command that a node has applied, and checks that other nodes applied the same at that index.
     fn record_applied_command(&mut self, node: u8, applied: &AppliedCommand) {
         let AppliedCommand { index, term, .. } = *applied;
         let text = format_args!("applies index {index} of term {term}");

@@ -71,8 +71,7 @@ impl Run {
         }
     }
 
-    /// Sets all wall clocks to one time that is later than every timestamp and expiry time of the
-    /// run.
+    /// Sets all wall clocks to the same time, later than the timestamp and expiry time of every write so far.
     fn advance_clocks_past_all_writes(&self) {
         let mut state = self.shared.lock();
         let latest_time_in_writes = state.replica_checker.latest_time_in_writes();
@@ -88,7 +87,7 @@ impl Run {
         state.event_log.add(None, EventKind::Major, text);
     }
 
-    /// Waits until both replicas of every member accept a write.
+    /// Waits until the volatile and the durable CRDT replica of every member accept a write.
     async fn expect_accepted_writes(&mut self) -> Result<(), Violation> {
         let deadline = now() + ACCEPT_WRITES_TIMEOUT;
         for host_index in self.expected_members() {

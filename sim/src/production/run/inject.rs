@@ -23,9 +23,9 @@ use crate::world::Workload;
 const CRASH_ALL_WITHIN_MS: u64 = 300;
 /// Shortest time for which a crashed host is down, in milliseconds.
 const DOWN_MS_MIN: u64 = 50;
-/// Upper bounds for the downtime of a crashed host, in milliseconds. Each crash picks one.
+/// Upper bounds for the downtime after a crash, in milliseconds. Each crash picks one bound at random.
 const DOWN_MS_BOUNDS: [u64; 3] = [500, 2_000, 8_000];
-/// A failing disk first completes a random number of operations below this limit.
+/// Upper bound (exclusive) for the number of operations that a disk completes before an injected failure.
 const DISK_OPERATIONS_MAX: u64 = 12;
 /// Shortest and longest time for which a disk is slow or full, in milliseconds.
 const DISK_FAULT_MS: (u64, u64) = (500, 4_000);
@@ -35,12 +35,12 @@ const DISK_DELAYS_US: [u64; 3] = [20_000, 100_000, 400_000];
 const PAUSE_MS: (u64, u64) = (100, 4_000);
 /// Offsets from the correct time to which a fault can set a wall clock, in milliseconds.
 const CLOCK_OFFSETS_MS: [i64; 7] = [-600_000, -20_000, -1_500, 0, 1_500, 20_000, 600_000];
-/// Shortest and longest delay from the start of a clock-set-back fault to the restart of the node,
+/// Shortest and longest time for which a node runs with a slow disk before its clock is set back,
 /// in milliseconds.
 const SET_BACK_AFTER_MS: (u64, u64) = (200, 1_500);
 /// Timeout of a request to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Extra latency of disk writes during a clock-set-back fault, in microseconds.
+/// Extra latency of a node's disk writes shortly before a fault sets its clock back, in microseconds.
 ///
 /// The latency makes it likely that the node restarts before its replica has saved its clock.
 const SET_BACK_DISK_DELAY_US: u64 = 700_000;
@@ -52,7 +52,7 @@ const SET_BACK_MS: i64 = 2_300;
 const RESTART_DOWNTIME_MS: u64 = 50;
 
 impl Run {
-    /// Draws the faults for the next 100 ms of the run, and injects each at a random host.
+    /// Injects the random faults for the next 100 ms of simulated time.
     pub(super) async fn inject_faults(&mut self) {
         let host_count = self.host_count();
         for kind in self.fault_rates.draw_faults(&mut self.rng) {
@@ -63,7 +63,7 @@ impl Run {
         }
     }
 
-    /// Injects one fault. Faults that choose their own target ignore the given host.
+    /// Injects one fault at the given machine. Some kinds of faults choose their own target instead.
     async fn inject_fault(&mut self, kind: FaultKind, host_index: u8) {
         match kind {
             // Faults of processes.
@@ -372,8 +372,9 @@ impl Run {
         self.rng.between(shortest_ms, longest_ms)
     }
 
-    /// Returns a random downtime for a host, in milliseconds. Many are shorter than an election
-    /// timeout.
+    /// Returns a random downtime for a crashed node, in milliseconds.
+    ///
+    /// Many downtimes are shorter than an election timeout.
     pub(super) fn draw_down_ms(&mut self) -> u64 {
         let down_ms_max = self.rng.pick(&DOWN_MS_BOUNDS);
         self.rng.between(DOWN_MS_MIN, down_ms_max)

@@ -24,7 +24,7 @@ use crate::production::state::{SharedState, spawn_in};
 /// Smallest number of voters after a removal. With fewer, the cluster could not survive the loss of
 /// a disk.
 const VOTERS_MIN: usize = 3;
-/// Possible times for which a removed node keeps running, in milliseconds.
+/// Possible delays between a node's removal from the cluster and its shutdown, in milliseconds.
 const SHUTDOWN_AFTER_MS: [u64; 3] = [0, 300, 5_000];
 /// Timeout of one attempt to change the membership.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);

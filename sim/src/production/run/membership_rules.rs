@@ -18,7 +18,8 @@ use crate::production::state::now_us;
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
-/// Probability, per million, that a run with three initial nodes has automatic membership changes.
+/// Probability, per million, that a simulation with three initial nodes lets the leader replace
+/// failed voters.
 const AUTOMATIC_MEMBERSHIP_CHANCE: u32 = 400_000;
 /// Probability, per million, that a run has a host that is not eligible to vote.
 const INELIGIBLE_HOST_CHANCE: u32 = 300_000;
@@ -26,14 +27,13 @@ const INELIGIBLE_HOST_CHANCE: u32 = 300_000;
 const TWO_RACKS_CHANCE: u32 = 300_000;
 /// Possible times after which the leader may demote an unreachable voter, in milliseconds.
 const FAILURE_TIMEOUTS_MS: [u64; 2] = [3_000, 6_000];
-/// Shortest time that a host stays down after the leader may have demoted it, in milliseconds.
+/// Shortest time by which a long outage of a node exceeds the leader's failure timeout, in milliseconds.
 const EXTRA_OUTAGE_MS_MIN: u64 = 6_000;
-/// Longest time that a host stays down after the leader may have demoted it, in milliseconds.
+/// Longest time by which a long outage of a node exceeds the leader's failure timeout, in milliseconds.
 const EXTRA_OUTAGE_MS_MAX: u64 = 14_000;
 /// Probability, per million, that a further fault is injected while a host is in a long outage.
 const FAULT_DURING_OUTAGE_CHANCE: u32 = 150_000;
-/// Time for which the leader may still count a voter as reachable after the voter has stopped, in
-/// microseconds.
+/// Longest time that the leader may need to notice that a voter has stopped, in microseconds.
 const FAILURE_DETECTION_MAX_US: u64 = 10_000_000;
 /// Longest time that the leader needs to reach a host after a restart or a network fault, in
 /// microseconds.
@@ -60,7 +60,7 @@ pub(in crate::production) struct MembershipRules {
     has_two_racks: bool,
 }
 
-/// Last observed membership, and the data needed to check the next change.
+/// Tracks the cluster's members and their outages, to check the leader's membership changes.
 #[derive(Debug, Default)]
 pub(super) struct MembershipMonitor {
     /// Applied log index of the leader when the membership was last checked.
@@ -73,8 +73,9 @@ pub(super) struct MembershipMonitor {
     member_hosts: BTreeMap<RaftId, u8>,
     /// Raft id of every node seen so far. A host gets a new id when its disks are replaced.
     raft_ids: BTreeMap<Incarnation, RaftId>,
-    /// Simulated time at which the last long outage of a host ends, in microseconds. During a long
-    /// outage, the leader may demote the host from voter to learner.
+    /// Simulated time at which the latest long outage of a node ends, in microseconds.
+    ///
+    /// Such an outage lasts so long that the leader may demote the node from voter to learner.
     long_outage_until_us: u64,
     /// Last time at which the network had a fault, in microseconds.
     last_network_fault_us: u64,
@@ -119,8 +120,9 @@ impl MembershipRules {
         domains.len()
     }
 
-    /// Returns true if the voters are as numerous as `voters_max` and eligibility allow, and span
-    /// as many failure domains as possible. All other members must be learners.
+    /// Returns true if the cluster has the best possible set of voters, and all other members are learners.
+    ///
+    /// The best set is as large as `voters_max` and eligibility allow, and spans the most failure domains.
     fn is_best_membership(&self, status: &Status, member_hosts: &BTreeMap<RaftId, u8>) -> bool {
         // Calculate how many voters and failure domains the current members allow.
         let eligible = member_hosts.values().copied().filter(|host| self.is_eligible(*host));
@@ -150,14 +152,15 @@ impl MembershipMonitor {
         }
     }
 
-    /// Returns the members from the last check that `status` no longer lists.
+    /// Returns the members that have left the cluster since the membership was last checked.
     fn removed_since_last_check(&self, status: &MemberStatus) -> Vec<RaftId> {
         let previous_members = self.voters.union(&self.learners).copied();
         previous_members.filter(|id| !status.members.contains_key(id)).collect()
     }
 
-    /// Returns the time for which the host of a member has been down or paused, in microseconds. It
-    /// is close to 0 for a running host, and None if the host has never been running.
+    /// Returns how long a member's machine has been down or paused, in microseconds.
+    ///
+    /// The result is close to 0 for a running machine, and None for one that has never run.
     fn down_us(&self, id: RaftId) -> Option<u64> {
         let last_running_us = self.last_running_us.get(&self.member_hosts[&id])?;
         Some(now_us() - last_running_us)
@@ -208,7 +211,7 @@ impl Run {
         self.membership.long_outage_until_us = now_us() + down_ms * 1_000;
     }
 
-    /// Returns true for most new faults while a host is in a long outage.
+    /// Decides at random whether to skip a new fault. Most are skipped while a node is in a long outage.
     ///
     /// The outage tests that the leader demotes the host. Further faults would often depose the
     /// leader before it does so.
@@ -254,7 +257,7 @@ impl Run {
         }
     }
 
-    /// Records which node runs on a host.
+    /// Records the Raft id of the node that runs on a simulated machine.
     pub(super) fn observe_node(&mut self, host_index: u8, id: RaftId) {
         let incarnation = self.shared.lock().host(host_index).incarnation();
         self.membership.raft_ids.insert(incarnation, id);
@@ -332,8 +335,10 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that a change of voters keeps a reachable majority, demotes voters only for a reason,
-    /// and replaces demoted voters if possible.
+    /// Checks that the leader's change of the voters is allowed.
+    ///
+    /// A majority of the new voters must be reachable. A voter may be demoted only if it is
+    /// unreachable or to cover more failure domains, and must be replaced if possible.
     fn check_voter_change(&self, rules: &MembershipRules, raft: &Status) -> Result<(), Violation> {
         let monitor = &self.membership;
         let before = &monitor.voters;
@@ -381,8 +386,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns true if a node and the network have worked for so long that the leader has certainly
-    /// reached the node.
+    /// Returns true if the leader can certainly reach a node, because node and network have worked
+    /// long enough.
     fn is_reachable(&self, id: RaftId) -> bool {
         let MembershipMonitor {
             member_hosts,

@@ -17,9 +17,9 @@ const PARTITION_MS: (u64, u64) = (200, 6_000);
 const CLOSING_PARTITION_CHANCE: u32 = 500_000;
 /// Shortest and longest time for which the traffic of a host or client is blocked, in milliseconds.
 const BLOCKED_TRAFFIC_MS: (u64, u64) = (200, 3_000);
-/// A connection that breaks mid-stream first forwards a random number of bytes below this limit.
+/// Upper bound (exclusive) for the number of bytes that a connection forwards before a fault breaks it.
 const TRUNCATE_AFTER_BYTES_MAX: u64 = 600;
-/// Probability of one half, per million.
+/// Probability of 50 %, in parts per million.
 const EVEN_CHANCE: u32 = 500_000;
 
 impl Run {

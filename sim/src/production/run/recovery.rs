@@ -21,7 +21,7 @@ use crate::world::Workload;
 const REPORTED_OPERATIONS_MAX: usize = 5;
 /// Number of election timeouts within which a leader must be elected after all faults are repaired.
 const ELECTION_TIMEOUTS: u32 = 10;
-/// Number of attempts that a client gets to learn an outcome once all faults are repaired.
+/// Number of attempts that a client gets to learn whether a write took effect, once all faults are repaired.
 const OUTCOME_QUERIES_MAX: u32 = 3;
 /// Time allowed for the pauses between a client's attempts to learn the outcome of a write.
 const TIME_FOR_BACKOFFS: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ const WATCHES_CATCH_UP: Promise = Promise {
     sentence: "every watch receives all changes soon after all faults are repaired",
 };
 
-/// Number of a change to the cluster's data. Later changes have higher revisions.
+/// Sequence number of a change to the cluster's data.
 type Revision = u64;
 
 impl Run {
@@ -108,8 +108,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the violation for operations whose outcome is still unknown long after all faults
-    /// were repaired.
+    /// Builds the error that lists client operations which are still unfinished long after all
+    /// faults were repaired.
     fn unresolved_operations(&self) -> Violation {
         let state = self.shared.lock();
         let mut details = format!("{} operations have no outcome", state.clients.pending());

@@ -27,11 +27,11 @@ use crate::world::{Summary, status_text};
 #[derive(Debug)]
 pub(in crate::production) struct Report {
     pub result: Result<Summary, Violation>,
-    /// Events and nodes that explain the violation; None if the run succeeded.
+    /// Events and node states that explain a failed simulation; None if it succeeded.
     pub failure: Option<Failure>,
     /// Hash of all recorded events. Two runs of a seed must have the same hash.
     pub hash: u64,
-    /// Simulated time.
+    /// Simulated time that the run covered.
     pub simulated: Duration,
     /// Real time that the run took.
     pub real_time: Duration,
@@ -94,7 +94,7 @@ fn runtime_config(plan: &Plan) -> Config {
     config
 }
 
-/// Calls `simulate` with a fixed seed for the order in which tokio's channels wake their tasks.
+/// Calls `simulate` so that tokio's channels wake their tasks in an order that depends only on `seed`.
 ///
 /// The channels are not simulated, and a `watch` channel wakes its tasks in random order. Only a
 /// real tokio runtime can seed this order, so the simulation runs inside one.
@@ -155,7 +155,7 @@ impl Run {
 }
 
 impl RunState {
-    /// Returns the report of the run, which has ended at this simulated time.
+    /// Builds the report of a finished simulation. `end` is the simulated time at which it ended.
     fn report(&self, result: Result<Summary, Violation>, end: Duration) -> Report {
         // Replace the long node ids by names such as `n1` in all texts.
         let replacements = self.text_substitutions();

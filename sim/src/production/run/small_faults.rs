@@ -21,7 +21,7 @@ use crate::production::proxy::{Link, OPERATOR};
 use crate::production::remote_clients::client_options;
 use crate::production::state::spawn_in;
 
-/// Number of calls that the final check interrupts by breaking the client's connections.
+/// Number of client calls whose connection the simulator breaks in its last check.
 const INTERRUPTED_CALL_COUNT: u32 = 4;
 /// Longest delay from the start of a call until its connection breaks, in microseconds.
 const CUT_WITHIN_US: u64 = 30_000;
@@ -44,8 +44,9 @@ const CALLS_SURVIVE_BROKEN_CONNECTIONS: Promise = Promise {
 };
 
 impl Run {
-    /// Checks that broken connections fail no call, and that neither they nor short pauses of nodes
-    /// cause an election.
+    /// Checks that a healthy cluster tolerates broken client connections and short pauses of nodes.
+    ///
+    /// No call may fail, and no node may start an election.
     pub(super) async fn expect_tolerance_of_small_faults(&mut self) -> Result<(), Violation> {
         let elections_before = self.count_elections();
         self.check_calls_over_cut_connections().await?;
@@ -137,8 +138,9 @@ impl Run {
     }
 }
 
-/// Makes a write for an even `call_number`, and a read for an odd one. Neither touches the keys of
-/// the other simulated clients.
+/// Performs a test call: a write if `call_number` is even, otherwise a read.
+///
+/// The call touches no key of the other simulated clients.
 async fn perform_call(client: &Client, call_number: u32) -> Result<(), String> {
     // Alternate between writes and reads, so that the broken connections hit both.
     if call_number.is_multiple_of(2) {
