@@ -71,7 +71,7 @@ impl Replicas {
     pub async fn get(&self, key: QualifiedKey, timeout: Duration) -> Result<Option<VisibleValue>> {
         match &self.access {
             ClusterAccess::Node(node) => {
-                replica_requests::get(self.local_replicas(node)?, self.kind, &key).await
+                replica_requests::get(self.local_replicas(node)?, self.kind, &key)
             }
             ClusterAccess::Client(client) => client.replica_get(self.kind, key, timeout).await,
         }
@@ -84,7 +84,7 @@ impl Replicas {
     pub async fn has(&self, key: QualifiedKey, timeout: Duration) -> Result<bool> {
         match &self.access {
             ClusterAccess::Node(node) => {
-                replica_requests::has(self.local_replicas(node)?, self.kind, &key).await
+                replica_requests::has(self.local_replicas(node)?, self.kind, &key)
             }
             ClusterAccess::Client(client) => client.replica_has(self.kind, key, timeout).await,
         }

@@ -164,7 +164,7 @@ impl WriteIdSet {
         self.by_author.is_empty()
     }
 
-    /// Returns the highest sequence number among the writes of `author` in the set, or 0 if there are none.
+    /// Returns the highest sequence number among the writes of `author` in the set, or 0 without writes.
     #[must_use]
     pub fn last(&self, author: Author) -> u64 {
         let Some(counters) = self.by_author.get(&author) else { return 0 };

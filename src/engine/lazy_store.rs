@@ -86,10 +86,15 @@ impl LazyStore {
 
     /// Chooses where to read from. Starts the node only if the files on disk may lack entries.
     async fn read_source(&self) -> Result<ReadSource<'_>> {
-        // Prefer a node that is already running in this process.
-        if let Some(store) = self.live_store.get() {
-            return Ok(ReadSource::Live(store));
+        match self.live_store.get() {
+            Some(store) => Ok(ReadSource::Live(store)),
+            // The future of this rare case is large. Without the box, every read would copy it.
+            None => Box::pin(self.find_read_source()).await,
         }
+    }
+
+    async fn find_read_source(&self) -> Result<ReadSource<'_>> {
+        // Prefer a node that is already running in this process.
         let lazy_node = self.node.upgrade()?;
         if let Some(running_node) = lazy_node.get_if_open().await? {
             return Ok(ReadSource::Live(self.live_store_for(running_node).await));

@@ -50,7 +50,7 @@ pub struct Peer {
     pub id: MemberId,
     /// Restart counter of the node: a number that grows each time the node starts.
     pub start: u64,
-    /// Number of times that the node has announced itself anew, because others had wrongly declared it down.
+    /// Number of times that the node has announced itself again, because others had wrongly declared it down.
     ///
     /// A restart resets it to 0.
     pub renewal: u64,

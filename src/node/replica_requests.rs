@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 
 use super::replica_driver::{CrdtHandle, rejection_error};
-use crate::crdt::{VisibleValue, WriteResult};
+use crate::crdt::{Replica, VisibleValue, WriteResult};
 use crate::entry::ListQuery;
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::gossip::ReplicaKind;
@@ -48,14 +48,14 @@ async fn execute(
     // there by an earlier configuration stay readable, so reads check only if they find nothing.
     match request {
         ReplicaRequest::Get(key) => {
-            let entry = get(replicas, kind, &key).await?;
+            let entry = get(replicas, kind, &key)?;
             if entry.is_none() {
                 replicas.check_durability(kind, key.keyspace())?;
             }
             Ok(ClientResponse::ReplicaEntry(entry))
         }
         ReplicaRequest::Has(key) => {
-            let is_present = has(replicas, kind, &key).await?;
+            let is_present = has(replicas, kind, &key)?;
             if !is_present {
                 replicas.check_durability(kind, key.keyspace())?;
             }
@@ -79,7 +79,7 @@ async fn execute(
         ReplicaRequest::Delete(key) => {
             // In the wrong replica, only a key that is present can be deleted.
             if let Err(error) = replicas.check_durability(kind, key.keyspace()) {
-                let is_present = has(replicas, kind, &key).await.unwrap_or(false);
+                let is_present = has(replicas, kind, &key).unwrap_or(false);
                 if !is_present {
                     return Err(error);
                 }
@@ -91,22 +91,19 @@ async fn execute(
 }
 
 /// Returns the entry of a key, or None if the key is absent or expired.
-pub(crate) async fn get(
+pub(crate) fn get(
     replicas: &CrdtHandle,
     kind: ReplicaKind,
     key: &QualifiedKey,
 ) -> Result<Option<VisibleValue>> {
-    replicas.replica(kind).await?.visible_value(key, replicas.wall()).map_err(rejection_error)
+    let look_up = |replica: &Replica| replica.visible_value(key, replicas.wall());
+    replicas.with_replica(kind, look_up)?.map_err(rejection_error)
 }
 
 /// Returns true if a key is present.
-pub(crate) async fn has(
-    replicas: &CrdtHandle,
-    kind: ReplicaKind,
-    key: &QualifiedKey,
-) -> Result<bool> {
-    let replica = replicas.replica(kind).await?;
-    Ok(replica.get(key, replicas.wall()).map_err(rejection_error)?.is_some())
+pub(crate) fn has(replicas: &CrdtHandle, kind: ReplicaKind, key: &QualifiedKey) -> Result<bool> {
+    let is_present = |replica: &Replica| Ok(replica.get(key, replicas.wall())?.is_some());
+    replicas.with_replica(kind, is_present)?.map_err(rejection_error)
 }
 
 /// Returns one page of a keyspace. It contains only keys for which `filter` returns true.

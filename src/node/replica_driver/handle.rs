@@ -140,6 +140,17 @@ impl CrdtHandle {
     /// `UNAVAILABLE` before the replica has received the other nodes' data, after this node has
     /// been removed from the cluster, and after it has stopped.
     pub async fn replica(&self, kind: ReplicaKind) -> Result<Replica> {
+        self.with_replica(kind, Replica::clone)
+    }
+
+    /// Reads from a replica without copying it. The errors are those of [`CrdtHandle::replica`].
+    ///
+    /// `read` must be quick, because the node cannot publish new writes while it runs.
+    pub(crate) fn with_replica<T>(
+        &self,
+        kind: ReplicaKind,
+        read: impl FnOnce(&Replica) -> T,
+    ) -> Result<T> {
         self.check_disk()?;
 
         // An aborted replica driver publishes no stop reason, but its request queue closes.
@@ -148,7 +159,7 @@ impl CrdtHandle {
             return Err(stopped_error(&published));
         }
 
-        published.readable_replica(kind).cloned().map_err(rejection_error)
+        published.readable_replica(kind).map(read).map_err(rejection_error)
     }
 
     /// Checks that the cluster stores a namespace in the given kind of replica (durable or
