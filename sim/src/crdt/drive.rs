@@ -46,7 +46,7 @@ impl CrdtWorld {
         self.check_node(host_index)
     }
 
-    /// Takes a node's next outgoing message or log record. Returns None if there is none or the node is down.
+    /// Takes a node's next outgoing message or log record. Returns None if the node is idle or down.
     fn poll_node<T>(
         &mut self,
         host_index: u8,

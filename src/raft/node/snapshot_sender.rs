@@ -82,7 +82,7 @@ impl Transfer {
 impl Node {
     /// Keeps a new snapshot in memory, so that the leader can send it to followers that are far behind.
     ///
-    /// If `bytes` (the encoded snapshot) is None, the node only drops the previously cached snapshot.
+    /// Without `bytes` (the encoded snapshot), the node only drops the previously cached snapshot.
     pub(super) fn cache_snapshot_for_followers(
         &mut self,
         meta: SnapshotMeta,
