@@ -5,7 +5,7 @@ use std::sync::Arc;
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::WriteIdSet;
 
-use crate::collection::types::{EpochSet, MemberSet, Stamp, WriteSet};
+use crate::collection::types::{EpochSet, Incarnation, MemberSet, Replica, Stamp, WriteSet};
 use crate::lww_map::history::Writes;
 use crate::{collection, exchange, lww_map};
 
@@ -139,6 +139,14 @@ impl collection::state::State {
     #[must_use]
     pub fn representative(&self) -> Self {
         self.canonical()
+    }
+}
+
+impl collection::weakened_rules::Rules {
+    /// Former name of [`Self::record_requester_data_losses`].
+    #[deprecated(note = "renamed to `record_requester_data_losses`")]
+    pub fn record_joiner(self, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
+        self.record_requester_data_losses(server, joiner, incarnation);
     }
 }
 

@@ -72,6 +72,16 @@ impl Bounds {
         self.message_omission_level == OMIT_NOTHING
     }
 
+    /// Returns true if a member may restart and lose some or all of its data.
+    pub(super) fn allows_data_loss(&self) -> bool {
+        self.empty_restarts + self.snapshot_restarts > 0
+    }
+
+    /// Returns true if the cluster may add or remove a member.
+    pub(super) fn allows_membership_changes(&self) -> bool {
+        self.removals + self.additions > 0
+    }
+
     /// Returns the field that `name` stands for in the command-line option `--bounds`, if any.
     fn field_by_option_name(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
@@ -91,14 +101,18 @@ impl Bounds {
         })
     }
 
-    /// Checks that the writes and the delayed messages fit into the model's fixed-size arrays.
+    /// Checks that the writes and the delayed messages fit into the model's state.
     fn validate_capacity(&self) -> Result<(), String> {
+        // The model tracks a single expiry deadline, so only one put can expire.
         if self.expiring_puts > 1 {
             return Err(format!(
                 "too many expiring puts; set their option `{EXPIRING_PUTS_OPTION}` to 0 or 1"
             ));
         }
-        if usize::from(self.puts + self.expiring_puts + self.deletes) > WRITES_MAX {
+
+        // The model stores its writes and its delayed messages in arrays of a fixed size.
+        let total_writes = self.puts + self.expiring_puts + self.deletes;
+        if usize::from(total_writes) > WRITES_MAX {
             return Err(format!("at most {WRITES_MAX} writes"));
         }
         if usize::from(self.delayed_messages) > DELAYED_MAX {
@@ -117,8 +131,10 @@ impl Bounds {
         if usize::from(self.removals + self.additions) > MEMBERSHIP_CHANGES_MAX {
             return Err(format!("use at most {MEMBERSHIP_CHANGES_MAX} removals and additions"));
         }
-        // A value counts as deleted once all clocks have passed its deadline.
-        // An added member starts with a clock before the deadline. The value would then be live again.
+
+        // The model can't combine expiry with adding members. It treats a put as expired once every
+        // member has seen it expire. A new member hasn't seen that yet, so adding one would bring
+        // an expired put back to life.
         if self.expiring_puts > 0 && self.additions > 0 {
             return Err(
                 "expiring puts cannot be combined with additions; set additions=0".to_owned()

@@ -20,7 +20,7 @@ pub use crate::old_names::collection_effects::*;
 pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     let mut next = state.clone();
     apply_event(&mut next, rules, event);
-    update_replicated_delete_stamp(&mut next);
+    record_fully_replicated_delete(&mut next);
     next.normalize();
     next
 }
@@ -77,22 +77,25 @@ fn apply_event(state: &mut State, rules: Rules, event: Event) {
     }
 }
 
-/// Creates a new write and stores it at the given member. Its peers receive the write in later events.
-fn accept_write(state: &mut State, member: usize, kind: WriteKind, stamp: Stamp) {
-    let write = Write::new(&state.replicas[member], member, kind);
+/// Creates a new write and stores it at its author. The peers receive the write in later events.
+fn accept_write(state: &mut State, author: usize, kind: WriteKind, stamp: Stamp) {
+    // Add the write to the history of all writes. Its stamp is its position in timestamp order,
+    // and also serves as its id.
+    let write = Write::new(&state.replicas[author], author, kind);
     state.insert_write(stamp, write);
 
-    // The model has a single key, so the write replaces the author's only entry.
-    let author = &mut state.replicas[member];
-    author.entry = Some(stamp);
-    author.mark_received(WriteSet::single(stamp));
+    // The author stores the write at once. There is only one key, so it replaces any earlier write.
+    let author_replica = &mut state.replicas[author];
+    author_replica.set_stored_write(Some(stamp));
+    author_replica.mark_received(WriteSet::single(stamp));
 
+    // To keep the model finite, clients may only make a limited number of writes of each kind.
+    let remaining = &mut state.remaining_budget;
     match kind {
-        WriteKind::Put => state.remaining_budget.puts -= 1,
-        WriteKind::ExpiringPut => state.remaining_budget.expiring_puts -= 1,
-        WriteKind::Delete => state.remaining_budget.deletes -= 1,
-        // Only the writes of clients are limited.
-        WriteKind::ExpiryDelete => {}
+        WriteKind::Put => remaining.puts -= 1,
+        WriteKind::ExpiringPut => remaining.expiring_puts -= 1,
+        WriteKind::Delete => remaining.deletes -= 1,
+        WriteKind::ExpiryDelete => {} // No client makes this write.
     }
 }
 
@@ -116,15 +119,18 @@ fn answer_state_request(
     requester: usize,
 ) -> Message {
     let request = Request::new(&state.replicas[requester], requester);
-    let request_epoch = state.replicas[requester].membership_epoch();
 
-    // The requester may be rejoining after a data loss. The answer must already reflect that loss.
-    rules.record_joiner(&mut state.replicas[server], requester, request.incarnation);
+    // The server first records how often the requester has lost its data. After a new loss, the
+    // server must stop assuming that the requester still has the writes that it had before.
+    let data_loss_count = state.replicas[requester].data_loss_count(requester);
+    rules.record_requester_data_losses(&mut state.replicas[server], requester, data_loss_count);
 
-    let mut sender_state = copy_sender_state(state, rules, server);
-    // Only a deliberate bug makes this epoch differ from the server's own epoch.
-    sender_state.epoch = rules.answer_epoch(&state.replicas[server], requester, request_epoch);
-    Message { sender_state, answered_request: Some(request) }
+    // The answer carries the server's state, labelled with an epoch (a version number of the member
+    // list). The requester will only accept an answer from its own epoch.
+    let mut server_state = copy_sender_state(state, rules, server);
+    let requester_epoch = state.replicas[requester].membership_epoch();
+    server_state.epoch = rules.answer_epoch(&state.replicas[server], requester, requester_epoch);
+    Message { sender_state: server_state, answered_request: Some(request) }
 }
 
 /// Builds a message that a member sends on its own initiative, not as an answer.
@@ -133,17 +139,25 @@ fn unrequested_message(state: &State, rules: Rules, from: usize) -> Message {
 }
 
 /// Copies the parts of a member's state that go into an outgoing message.
-fn copy_sender_state(state: &State, rules: Rules, from: usize) -> SenderState {
-    let replica = &state.replicas[from];
+fn copy_sender_state(state: &State, rules: Rules, sender_index: usize) -> SenderState {
+    let sender = &state.replicas[sender_index];
     SenderState {
-        member: index_as_u8(from),
-        epoch: replica.membership_epoch(),
-        entry: replica.entry,
-        coverage: replica.coverage,
-        reported_writes: writes_to_report(state, rules, replica),
-        incarnations: replica.incarnations,
-        has_joined: replica.has_joined,
-        has_exchanged_with_all: has_exchanged_with_all(replica, from),
+        // The sender's identity, and the version of the member list that it uses.
+        member: index_as_u8(sender_index),
+        epoch: sender.membership_epoch(),
+
+        // The sender's data: the one write that it stores, and the ids of all that it has received.
+        entry: sender.stored_write(),
+        coverage: sender.received_writes(),
+
+        // The writes that the sender claims to have received. Peers rely on this claim when they
+        // drop tombstones. It equals the received writes, unless a test has injected a bug.
+        reported_writes: writes_to_report(state, rules, sender),
+
+        // How often each member has lost its data, and how far the sender has caught up.
+        incarnations: sender.incarnations,
+        has_joined: sender.has_joined,
+        has_exchanged_with_all: has_exchanged_with_all(sender, sender_index),
     }
 }
 
@@ -151,25 +165,28 @@ fn copy_sender_state(state: &State, rules: Rules, from: usize) -> SenderState {
 fn writes_to_report(state: &State, rules: Rules, replica: &Replica) -> WriteSet {
     // Deliberate bug: omit all writes that follow a missing write.
     if rules.has_injected_bug(Mutant::ReportsStopAtGaps) {
-        return writes_before_first_gap(state, replica.received_writes());
+        return writes_before_each_authors_first_gap(state, replica.received_writes());
     }
     replica.received_writes()
 }
 
 /// Returns the received writes, except those that follow a missing write of the same author.
-fn writes_before_first_gap(state: &State, received_writes: WriteSet) -> WriteSet {
-    let mut writes_before_gap = WriteSet::default();
+fn writes_before_each_authors_first_gap(state: &State, received_writes: WriteSet) -> WriteSet {
+    // We visit all writes from the oldest to the newest, and keep each author's writes up to the
+    // first one that is missing. For example, if we have received A1, A3 and B1, we keep A1 and B1,
+    // but not A3, because A2 is missing.
+    let mut kept_writes = WriteSet::default();
     let mut authors_with_gap = Vec::new();
-    // Visit the writes from the oldest to the newest.
-    for (stamp, write) in state.stamped_writes() {
+    for (write_id, write) in state.stamped_writes() {
+        // A member that has lost its data continues as a new incarnation, and so as a new author.
         let author = (write.member, write.incarnation);
-        if !received_writes.contains(stamp) {
+        if !received_writes.contains(write_id) {
             authors_with_gap.push(author);
         } else if !authors_with_gap.contains(&author) {
-            writes_before_gap.insert(stamp);
+            kept_writes.insert(write_id);
         }
     }
-    writes_before_gap
+    kept_writes
 }
 
 /// Stores a message so that it can arrive at any later time.
@@ -200,7 +217,7 @@ fn receive_forwarded_write(state: &mut State, rules: Rules, to: usize, sender_st
 
 fn receive_digest(state: &mut State, rules: Rules, to: usize, sender_state: &SenderState) {
     let receiver = &mut state.replicas[to];
-    rules.record_data_losses(receiver, to, sender_state);
+    rules.merge_data_loss_counts(receiver, to, sender_state);
 
     // A digest reports which writes the sender has received.
     rules.record_reported_writes(receiver, sender_state);
@@ -212,7 +229,7 @@ fn receive_full_state(state: &mut State, rules: Rules, to: usize, message: Messa
     let answered_request = message.answered_request.filter(is_still_valid);
 
     let mut sender_state = message.sender_state;
-    late_writes::remove_if_bug_injected(state, rules, to, &mut sender_state);
+    late_writes::strip_late_writes_if_bug_injected(state, rules, to, &mut sender_state);
     rules.receive_sync(&mut state.replicas[to], to, &sender_state, answered_request);
 }
 
@@ -234,24 +251,20 @@ fn merge_write(state: &mut State, rules: Rules, to: usize, write: Stamp) {
 
 /// Takes a snapshot of a member, from which the member can restart later.
 fn take_snapshot(state: &mut State, rules: Rules, member: usize) {
-    let replica = &state.replicas[member];
+    let mut replica = state.replicas[member];
 
-    // Omit the fields that a restart never restores. This reduces the number of states to check.
-    let saved_replica = Replica {
-        reported_writes: Default::default(),
-        list: MemberList::default(),
-        exchanged_with: copied_peers_to_save(rules, replica),
-        ..*replica
-    };
-    state.snapshot = Some(Snapshot { member: index_as_u8(member), replica: saved_replica });
-}
+    // Clear the fields that a restart never restores. Otherwise, the model checker would explore
+    // snapshots that differ only in these fields as separate cases.
+    replica.forget_writes_reported_by_peers();
+    replica.list = MemberList::default();
 
-fn copied_peers_to_save(rules: Rules, replica: &Replica) -> MemberSet {
-    // Deliberate bug: remember across a data loss which peers the member has copied.
-    if rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
-        return replica.exchanged_with;
+    // A correct restart also forgets whose state the member has copied. But tests can inject a bug
+    // that restores this set of peers, and then the snapshot has to keep it.
+    if !rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
+        replica.set_copied_peers(MemberSet::default());
     }
-    MemberSet::default()
+
+    state.snapshot = Some(Snapshot { member: index_as_u8(member), replica });
 }
 
 /// Restarts a member with all of its data, with none, or from a snapshot.
@@ -281,7 +294,8 @@ fn restart_with_data_loss(state: &mut State, rules: Rules, member: usize, snapsh
         state.replicas[member].list
     };
     let before_restart = state.replicas[member];
-    state.replicas[member] = rules.new_incarnation(&before_restart, snapshot, member, member_list);
+    state.replicas[member] =
+        rules.restart_with_data_loss(&before_restart, snapshot, member, member_list);
 }
 
 fn oldest_list_containing(state: &State, member: usize) -> MemberList {
@@ -311,35 +325,42 @@ fn commit_member_list(state: &mut State, members: MemberSet) {
 }
 
 /// Switches a member to a newer version of the member list.
-pub fn adopt_list(state: &mut State, rules: Rules, member: usize, list: MemberList) {
-    rules.set_member_list(&mut state.replicas[member], member, list);
+pub fn adopt_list(state: &mut State, rules: Rules, member: usize, new_member_list: MemberList) {
+    rules.set_member_list(&mut state.replicas[member], member, new_member_list);
 
-    // Peers reject messages that were sent under the old list. So the member resends its own writes.
+    // Each version of the member list has a number, its epoch, and peers reject messages from other
+    // epochs. So the member resends its own writes in the new epoch.
+    //
+    // A member that loses its data restarts as a new incarnation. It only resends the writes of its
+    // current incarnation, since the loss wiped out any older writes that were waiting to be sent.
     let current_incarnation = state.current_incarnation(member);
     for write in state.writes.iter_mut().flatten() {
-        let is_own_write = write.author() == member;
-        let is_from_before_data_loss = write.incarnation != current_incarnation;
-        if is_own_write && !is_from_before_data_loss {
-            write.record_resend_in_epoch(list.epoch);
+        if write.author() == member && write.incarnation == current_incarnation {
+            write.record_resend_in_epoch(new_member_list.epoch);
         }
     }
 }
 
-/// Advances [`State::replicated_delete_stamp`] to the newest delete that all members have received.
-fn update_replicated_delete_stamp(state: &mut State) {
-    // A member that is still joining may yet copy a deleted value from a peer.
+/// Advances [`State::replicated_delete_stamp`].
+fn record_fully_replicated_delete(state: &mut State) {
+    // Once a delete is fully replicated, no member may serve an older value again. We record the
+    // newest such delete, so that the model checker can verify this in all later states.
+
+    // No delete counts while a member is still joining, since it may yet copy a deleted value.
     if state.current_replicas().any(|replica| !replica.has_joined) {
         return;
     }
-    // A member with an old member list still accepts old messages, which may carry a deleted value.
+    // No delete counts while a member uses an outdated member list, since that member still accepts
+    // old messages, which may carry a deleted value.
     if state.current_replicas().any(|replica| replica.membership_epoch() != state.epoch) {
         return;
     }
 
+    // Otherwise, a delete is fully replicated once all members have received its tombstone.
     let is_received_by_all =
-        |stamp: Stamp| state.current_replicas().all(|replica| replica.has_received(stamp));
-    let stamps = state.stamped_writes().map(|(stamp, _)| stamp);
-    let newest_delete_stamp =
-        stamps.filter(|stamp| state.is_tombstone(*stamp) && is_received_by_all(*stamp)).max();
-    state.replicated_delete_stamp = state.replicated_delete_stamp.max(newest_delete_stamp);
+        |write: Stamp| state.current_replicas().all(|replica| replica.has_received(write));
+    let all_writes = state.stamped_writes().map(|(stamp, _)| stamp);
+    let tombstones = all_writes.filter(|write| state.is_tombstone(*write));
+    let newest_delete = tombstones.filter(|tombstone| is_received_by_all(*tombstone)).max();
+    state.replicated_delete_stamp = state.replicated_delete_stamp.max(newest_delete);
 }

@@ -66,18 +66,25 @@ pub enum RestartData {
 
 /// Appends all events that can happen next to `events`. Some of the events may have no effect.
 ///
-/// The order of the events decides which of several equally short counterexamples the model checker finds.
+/// Their order decides which of several equally short counterexamples the model checker finds.
 pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
-    // Most messages arrive immediately. A delayed message takes two events: its sending and its arrival.
+    // List everything that could happen next in the cluster. The model checker tries each event.
     let members = state.all_members();
     for member in members.iter() {
+        // A client writes at the member, or a peer's new write reaches the member.
         add_possible_client_writes(state, member, events);
-        add_possible_arrivals_of_writes(state, rules, member, events);
+        add_possible_pushes(state, rules, member, events);
+
+        // A message that the network has delayed finally reaches the member.
         add_possible_arrivals_of_delayed_messages(state, rules, member, events);
+
+        // A peer sends the member a message now, which either arrives at once or is delayed.
         for peer in members.iter().filter(|peer| *peer != member) {
-            add_possible_immediate_messages(state, rules, peer, member, events);
+            add_possible_undelayed_messages(state, rules, peer, member, events);
             add_possible_delayed_answer(state, rules, peer, member, events);
         }
+
+        // The member acts on its own.
         add_possible_value_expiry(state, member, events);
         add_possible_delayed_broadcast(state, member, events);
         add_possible_tombstone_drop(state, rules, member, events);
@@ -86,6 +93,8 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
         add_possible_snapshot_events(state, member, events);
         add_possible_member_list_updates(state, member, events);
     }
+
+    // The cluster adds or removes a member.
     add_possible_membership_changes(state, events);
 }
 
@@ -112,24 +121,22 @@ fn add_possible_client_writes(state: &State, member: usize, events: &mut Vec<Eve
     }
 }
 
-/// Appends to `events` each write that could arrive at member `to` directly from its author.
-fn add_possible_arrivals_of_writes(
-    state: &State,
-    rules: Rules,
-    to: usize,
-    events: &mut Vec<Event>,
-) {
-    // Small models omit the messages that push single writes, to shrink the state space.
+/// Appends to `events` each write that could reach the receiver directly from its author.
+fn add_possible_pushes(state: &State, rules: Rules, receiver: usize, events: &mut Vec<Event>) {
+    // A push is a message in which the author of a write sends that write to a peer. A test can
+    // turn pushes off, so that the model checker has fewer states to explore.
     if !state.bounds().includes_pushes() {
         return;
     }
 
-    // Any earlier write can still be in transit. Skip the writes that the receiver would reject.
-    let receiver = &state.replicas[to];
+    // A push can arrive late or repeatedly, so the push of any past write could arrive next. We
+    // skip the receiver's own writes, and the pushes that it would reject anyway.
+    let receiver_replica = &state.replicas[receiver];
     for (stamp, write) in state.stamped_writes() {
-        let header = MessageHeader::for_write(write);
-        if write.author() != to && header.is_accepted_by(receiver, rules, Payload::Push) {
-            events.push(Event::Push { stamp, to });
+        let is_own_write = write.author() == receiver;
+        let push_header = MessageHeader::for_write(write);
+        if !is_own_write && push_header.is_single_write_accepted_by(receiver_replica, rules) {
+            events.push(Event::Push { stamp, to: receiver });
         }
     }
 }
@@ -148,7 +155,9 @@ fn add_possible_arrivals_of_delayed_messages(
             continue;
         }
 
-        // One stored copy of the sender's state stands for every kind of message. Try each kind.
+        // A delayed message has no fixed payload. It holds a copy of its sender's state, from which
+        // we can deliver a single write (push), the full state (sync), or the ids of the received
+        // writes (digest). Add an event for each payload that the receiver would accept.
         let header = MessageHeader::for_delayed_message(&message.sender_state);
         for payload in [Payload::Push, Payload::Sync, Payload::Digest] {
             if header.is_accepted_by(receiver, rules, payload) {
@@ -159,62 +168,72 @@ fn add_possible_arrivals_of_delayed_messages(
 }
 
 /// Appends to `events` each message that member `from` could deliver to member `to` without delay.
-fn add_possible_immediate_messages(
+fn add_possible_undelayed_messages(
     state: &State,
     rules: Rules,
     from: usize,
     to: usize,
     events: &mut Vec<Event>,
 ) {
-    // In an exchange, the receiver copies the sender's full state.
+    // Each event that we add here sends a message and delivers it in the same step.
+    let sender = &state.replicas[from];
+    let receiver = &state.replicas[to];
+
+    // Exchange: the receiver copies the sender's full state.
     let can_exchange = can_copy_full_state(state, rules, from, to);
     if can_exchange {
         events.push(Event::Exchange { from, to });
     }
 
-    // Small models omit the remaining messages, to shrink the state space.
-    if !state.bounds().includes_all_messages() {
-        return;
-    }
-    let sender = &state.replicas[from];
-    let receiver = &state.replicas[to];
-    if !sender.has_joined || !receiver.has_joined {
+    // A test can turn the other messages off, so that the model checker has fewer states to
+    // explore. They also only travel between members that have finished joining the cluster.
+    if !state.bounds().includes_all_messages() || !sender.has_joined || !receiver.has_joined {
         return;
     }
 
-    // The sender relays its stored write in a push message.
+    // Relay: the sender passes on the write that it stores, whichever member made that write.
     let header = MessageHeader::for_sender(sender, from);
-    if sender.entry.is_some() && header.is_accepted_by(receiver, rules, Payload::Push) {
+    if sender.stored_write().is_some() && header.is_single_write_accepted_by(receiver, rules) {
         events.push(Event::Relay { from, to });
     }
-    // The connection fails halfway through an exchange.
+    // Partial exchange: the connection fails halfway through an exchange.
     if can_exchange {
         events.push(Event::PartialExchange { from, to });
     }
-    // The sender reports which writes it has received.
+    // Digest: the sender reports which writes it has received.
     if header.is_accepted_by(receiver, rules, Payload::Digest) {
         events.push(Event::Digest { from, to });
     }
 }
 
-/// Returns true if the server would answer a request for its state, and the requester would accept the answer.
-fn can_copy_full_state(
+fn can_copy_full_state(state: &State, rules: Rules, server: usize, requester: usize) -> bool {
+    // The copy takes a request and an answer. Each side rejects the other's message unless both use
+    // the same version of the member list, and the message's sender is on that list.
+    would_server_answer(state, rules, server, requester)
+        && would_requester_accept_answer(state, rules, server, requester)
+}
+
+fn would_server_answer(state: &State, rules: Rules, server: usize, requester: usize) -> bool {
+    // The server only answers if the requester is on its member list, and uses the same version
+    // (epoch) of that list.
+    let requester_epoch = state.replicas[requester].membership_epoch();
+    rules.answers_request(&state.replicas[server], requester, requester_epoch)
+}
+
+fn would_requester_accept_answer(
     state: &State,
     rules: Rules,
-    server_index: usize,
-    requester_index: usize,
+    server: usize,
+    requester: usize,
 ) -> bool {
-    let server = &state.replicas[server_index];
-    let requester = &state.replicas[requester_index];
+    // The server labels its answer with an epoch, which is a version number of the member list.
+    let requester_replica = &state.replicas[requester];
+    let requester_epoch = requester_replica.membership_epoch();
+    let answer_epoch = rules.answer_epoch(&state.replicas[server], requester, requester_epoch);
 
-    // The server checks the membership epoch of the request.
-    let request_epoch = requester.membership_epoch();
-    if !rules.answers_request(server, requester_index, request_epoch) {
-        return false;
-    }
-    // The requester checks the membership epoch of the answer.
-    let answer_epoch = rules.answer_epoch(server, requester_index, request_epoch);
-    rules.accepts_sender(requester, server_index, EpochSet::single(answer_epoch), Payload::Sync)
+    // The requester accepts the answer (a sync message) if it is in that same epoch, and has the
+    // server on its member list. The check takes a set of epochs, as writes are resent in several.
+    rules.accepts_sender(requester_replica, server, EpochSet::single(answer_epoch), Payload::Sync)
 }
 
 /// Appends the event that `server` sends its state to `requester` with a delay, if that can happen.
@@ -225,9 +244,9 @@ fn add_possible_delayed_answer(
     requester: usize,
     events: &mut Vec<Event>,
 ) {
-    let request_epoch = state.replicas[requester].membership_epoch();
-    let is_answered = rules.answers_request(&state.replicas[server], requester, request_epoch);
-    if is_answered && state.may_delay_another_message() {
+    // In this event, the requester asks for the server's state, and the network delays the answer.
+    // The model only allows a limited number of delayed messages.
+    if would_server_answer(state, rules, server, requester) && state.may_delay_another_message() {
         events.push(Event::DelayAnswer { from: server, to: requester });
     }
 }
@@ -256,10 +275,15 @@ fn add_possible_tombstone_drop(
     member: usize,
     events: &mut Vec<Event>,
 ) {
-    // The model has a single key, so a replica stores at most one entry.
+    // `events` collects the steps that the model checker will try next. We model a single key, so
+    // the member stores at most one write. Without a write, it has nothing to drop.
     let replica = &state.replicas[member];
-    let Some(entry) = replica.entry else { return };
-    if rules.may_drop_tombstone(replica, member, state.key_state(member, entry)) {
+    let Some(stored_write) = replica.stored_write() else { return };
+
+    // The write makes the key live, expired or a tombstone. Only a tombstone may be dropped, and
+    // only once no peer can bring the deleted value back.
+    let key_state = state.key_state(member, stored_write);
+    if rules.may_drop_tombstone(replica, member, key_state) {
         events.push(Event::DropTombstone { member });
     }
 }
@@ -270,15 +294,16 @@ fn add_possible_deletes_of_expired_value(
     member: usize,
     events: &mut Vec<Event>,
 ) {
-    // Deliberate bug: write a delete for an expired value. Correct members write nothing on expiry.
+    // A correct member writes nothing when a value expires, so normally there is no event to add.
     if !rules.has_injected_bug(Mutant::ExpiryWritesDelete) {
         return;
     }
 
-    // An expiring put acts as a tombstone once its deadline has passed on all clocks.
-    let has_expired = |entry| state.is_expiring_put(entry) && state.is_tombstone(entry);
-    if state.replicas[member].entry.is_some_and(has_expired) {
-        // Clocks differ, so try every timestamp that the delete could get.
+    // Deliberate bug: the member writes a delete once its stored value has expired.
+    let Some(stored_write) = state.replicas[member].stored_write() else { return };
+    if state.has_expired_on_all_clocks(stored_write) {
+        // The delete's stamp is its position among all writes in timestamp order. Clocks differ, so
+        // we let the model checker try every possible position.
         for stamp in state.next_stamps(member) {
             events.push(Event::DeleteExpired { member, stamp });
         }
@@ -298,14 +323,18 @@ fn add_possible_restarts(state: &State, member: usize, events: &mut Vec<Event>) 
 
 /// Appends the event that a member takes a snapshot or restarts from it, if that can happen.
 fn add_possible_snapshot_events(state: &State, member: usize, events: &mut Vec<Event>) {
-    if state.remaining_budget.snapshot_restarts == 0 {
+    // `events` collects the steps that the model checker will try next. To keep its search finite,
+    // we limit the number of restarts from a snapshot. Once they're used up, snapshots are useless.
+    if !state.may_restart_from_snapshot_again() {
         return;
     }
 
-    // The model keeps at most one snapshot for the whole cluster.
+    // We keep only one snapshot for the whole cluster. The member can take it if none exists yet.
     if state.snapshot.is_none() && state.replicas[member].has_joined {
         events.push(Event::TakeSnapshot { member });
     }
+
+    // The member can restart from the snapshot if it is its own.
     let owns_snapshot =
         state.snapshot.is_some_and(|snapshot| usize::from(snapshot.member) == member);
     if owns_snapshot {
@@ -365,6 +394,10 @@ impl MessageHeader {
             incarnation: sender_state.incarnation(),
             epochs: EpochSet::single(sender_state.epoch),
         }
+    }
+
+    fn is_single_write_accepted_by(&self, receiver: &Replica, rules: Rules) -> bool {
+        self.is_accepted_by(receiver, rules, Payload::Push)
     }
 
     fn is_accepted_by(&self, receiver: &Replica, rules: Rules, payload: Payload) -> bool {

@@ -25,19 +25,18 @@ pub fn missing_writes_of_restarted_authors(state: &State, member: usize) -> Writ
     missing_writes
 }
 
-/// Strips writes from a message to member `to`, if a test has injected the bug `LateWritesRejected`.
-///
-/// A write is stripped if `to` lacks it, and knows that its author has since lost its data.
-pub fn remove_if_bug_injected(
+/// Applies the bug `LateWritesRejected` to the state that arrives in a message.
+pub fn strip_late_writes_if_bug_injected(
     state: &State,
     rules: Rules,
-    to: usize,
+    receiver: usize,
     sender_state: &mut SenderState,
 ) {
-    // Deliberate bug: ignore the writes of authors that have since lost their data.
+    // Deliberate bug: the receiver ignores late writes. A write is late if it first arrives when
+    // the receiver already knows that the write's author has restarted and lost its data. We model
+    // the bug by removing the late writes from the sender's state before the receiver merges it.
     if rules.has_injected_bug(Mutant::LateWritesRejected) {
-        let late_writes = missing_writes_of_restarted_authors(state, to);
-        sender_state.entry = sender_state.entry.filter(|stamp| !late_writes.contains(*stamp));
-        sender_state.coverage = sender_state.received_writes().difference(late_writes);
+        let late_writes = missing_writes_of_restarted_authors(state, receiver);
+        sender_state.remove_writes(late_writes);
     }
 }

@@ -74,15 +74,19 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 }
 
 fn invariants() -> Vec<Property<TombstoneModel>> {
+    // The model checker evaluates each of these properties in every state that it reaches. We pass
+    // each result through `check_invariant`, which lets only the first violation through, so that
+    // a later one can't replace the shortest counterexample.
     vec![
-        // Safety: these conditions hold in every state.
+        // These properties examine the state as it is.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &TombstoneModel, state| {
             model.run_mode.check_invariant(is_newest_write_stored(state))
         }),
         Property::always(NO_DELETED_VALUE_RETURNS, |model: &TombstoneModel, state| {
             model.run_mode.check_invariant(!has_deleted_value_returned(state))
         }),
-        // Liveness: from every state, simulate a recovery without further faults, and check its outcome.
+        // These properties check that the cluster can always recover. Starting from the state, we
+        // simulate a recovery without further writes or faults, and examine its outcome.
         Property::always(ALL_MEMBERS_JOIN, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
             model.run_mode.check_invariant(recovery.have_all_joined)
@@ -104,20 +108,26 @@ fn invariants() -> Vec<Property<TombstoneModel>> {
 
 /// Returns the situations that the model checker must reach, so that the invariants do not hold vacuously.
 fn reachability_checks(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
+    // A model that never drops a tombstone would pass all invariants without proving anything. So
+    // we also list conditions that the model checker must reach in at least one state, which is
+    // what `Property::sometimes` demands.
     let mut checks = Vec::new();
     let mut must_reach = |name, condition: fn(&TombstoneModel, &State) -> bool| {
         checks.push(Property::sometimes(name, condition));
     };
 
-    // Tombstones must really be dropped, in combination with each kind of event that the bounds allow.
+    // Every run of the model checker must reach these two conditions.
     must_reach(TOMBSTONE_DROPPED, |_, state| is_any_tombstone_dropped(state));
     must_reach(VALUE_AFTER_TOMBSTONE_DROP, |_, state| has_value_after_drop(state));
-    if bounds.empty_restarts + bounds.snapshot_restarts > 0 {
+
+    // The other conditions each need a certain kind of event. `bounds` limits how often each kind
+    // may happen in this run, so we only demand a condition if its events are allowed.
+    if bounds.allows_data_loss() {
         must_reach(RESTARTED_MEMBER_DROPS_TOMBSTONE, |_, state| {
             is_restarted_member_first_to_drop_tombstone(state)
         });
     }
-    if bounds.removals + bounds.additions > 0 {
+    if bounds.allows_membership_changes() {
         must_reach(DROP_AFTER_MEMBERSHIP_CHANGE, |_, state| {
             is_tombstone_dropped_after_membership_change(state)
         });

@@ -42,15 +42,16 @@
 //!
 //! | rules | functions |
 //! |---|---|
-//! | 1, 4 | [`new_incarnation`], [`may_join`] |
-//! | 2, 3, 5 | [`record_data_losses`], [`accepts_message`], [`record_joiner`] |
+//! | 1, 4 | [`restart_with_data_loss`], [`may_join`] |
+//! | 2, 3, 5 | [`merge_data_loss_counts`], [`accepts_message`], [`record_requester_data_losses`] |
 //! | 6, 8 | [`record_reported_writes`], [`may_drop_tombstone`] |
 //! | 7, 9 | [`merge_partial_state`], [`merge_state`], [`merge_entry`] |
 //! | 11, 12 | [`accepts_sender`], [`set_member_list`] |
 //!
 //! The functions use plainer words than the rules: a *report* is a digest, a member's *received writes* are its
 //! coverage, and a whole member [has exchanged with all](has_exchanged_with_all). The engine's
-//! counterpart of [`record_data_losses`] is `record_incarnations`.
+//! counterpart of [`merge_data_loss_counts`] is `record_incarnations`, and that of
+//! [`restart_with_data_loss`] is `new_incarnation`.
 //!
 //! Rule 4 needs two rounds of requests to detect a new cluster, because one peer can join and accept writes
 //! while the member asks the next peer.
@@ -71,16 +72,20 @@ use super::types::{
 use super::weakened_rules::Rules;
 
 /// Switches a member to a newer version of the member list.
-pub fn set_member_list(replica: &mut Replica, own_index: usize, list: MemberList) {
-    // Discard what the peers reported under the old list. All peers must report again.
-    replica.reported_writes = Default::default();
+pub fn set_member_list(replica: &mut Replica, own_index: usize, new_list: MemberList) {
+    replica.list = new_list;
+
+    // Our peers report which writes they have received, and whether they have joined the cluster.
+    // Reports from the old member list no longer count, so we forget both kinds.
+    replica.forget_writes_reported_by_peers();
     replica.forget_unjoined_peers();
 
-    // Remember whose state this member has copied, except for removed peers.
-    replica.exchanged_with = replica.exchanged_with.intersection(list.members);
-    replica.list = list;
+    // We also track the peers whose state we have copied. Those copies still count, so we only
+    // take out the peers that are no longer members.
+    let remaining_copied_peers = replica.copied_peers().intersection(new_list.members);
+    replica.set_copied_peers(remaining_copied_peers);
 
-    // A member without peers has no data to copy, so it joins at once.
+    // We normally join the cluster by copying a peer's state. With no peer left, we join at once.
     if is_alone(replica, own_index) {
         replica.has_joined = true;
     }
@@ -91,7 +96,7 @@ pub fn set_member_list(replica: &mut Replica, own_index: usize, list: MemberList
 /// The requester must be a member, and must use the same version of the member list as the server.
 #[must_use]
 pub fn answers_request(server: &Replica, requester: usize, request_epoch: u8) -> bool {
-    server.list.members.contains(requester) && server.membership_epoch() == request_epoch
+    server.has_on_member_list(requester) && server.membership_epoch() == request_epoch
 }
 
 /// Returns true if a message comes from a member that uses the same member list as the receiver.
@@ -99,7 +104,7 @@ pub fn answers_request(server: &Replica, requester: usize, request_epoch: u8) ->
 /// `sender_epochs` has several list versions if the message was resent after a membership change.
 #[must_use]
 pub fn accepts_sender(receiver: &Replica, sender: usize, sender_epochs: EpochSet) -> bool {
-    receiver.list.members.contains(sender) && sender_epochs.contains(receiver.membership_epoch())
+    receiver.has_on_member_list(sender) && sender_epochs.contains(receiver.membership_epoch())
 }
 
 /// Returns true if the receiver accepts a message. It rejects any from before its sender's data loss.
@@ -133,13 +138,15 @@ pub fn record_incarnation(replica: &mut Replica, peer: usize, incarnation: Incar
 }
 
 /// Learns from an incoming message which peers have lost their data.
-pub fn record_data_losses(
+pub fn merge_data_loss_counts(
     rules: Rules,
     replica: &mut Replica,
     own_index: usize,
     sender: &SenderState,
 ) {
-    // A member's incarnation number counts its data losses. The sender may know newer numbers.
+    // Each member counts how often it has lost its data, and this count is called its incarnation.
+    // The sender passes on all the counts that it knows. If a peer's count is higher than we knew,
+    // `record_incarnation` stores it, and forgets which writes that peer had before the loss.
     for peer in (0..MEMBERS_MAX).filter(|peer| *peer != own_index) {
         rules.record_incarnation(replica, peer, sender.incarnations[peer]);
     }
@@ -151,21 +158,25 @@ pub fn merge_entry(replica: &mut Replica, write: Stamp) {
     replica.mark_received(WriteSet::single(write));
 }
 
-/// Merges a peer's full state, which consists of its stored entry and its set of received writes.
+/// Merges a peer's full state, which consists of its stored write and its set of received writes.
 pub fn merge_state(
     rules: Rules,
     replica: &mut Replica,
-    peer_entry: Option<Stamp>,
+    peer_stored_write: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) {
-    let was_deleted_on_peer = replica
-        .entry
-        .is_some_and(|own_write| has_peer_deleted(own_write, peer_entry, peer_received_writes));
-    if was_deleted_on_peer {
-        replica.entry = None;
-    } else if let Some(peer_write) = peer_entry {
+    // If the peer has received our stored write, but stores neither that write nor a newer one, it
+    // must have deleted the key and dropped the tombstone. We then delete the key too.
+    if let Some(own_write) = replica.stored_write()
+        && has_peer_deleted(own_write, peer_stored_write, peer_received_writes)
+    {
+        replica.set_stored_write(None);
+    } else if let Some(peer_write) = peer_stored_write {
+        // Otherwise, merge the peer's write with ours. The newer write wins.
         rules.merge_entry(replica, peer_write);
     }
+
+    // Our state now reflects every write that the peer has received, even the overwritten ones.
     replica.mark_received(peer_received_writes);
 }
 
@@ -188,24 +199,32 @@ pub fn merge_partial_state(
     own_index: usize,
     sender: &SenderState,
 ) {
-    rules.record_data_losses(replica, own_index, sender);
-
-    // The model has a single key, whose entry has arrived. The sender's list of received writes has not.
-    if let Some(entry) = sender.entry {
-        rules.merge_entry(replica, entry);
+    // The connection failed while we were copying the sender's state. Two parts have arrived, and
+    // we merge them: how often each member has lost its data, and the sender's stored write.
+    rules.merge_data_loss_counts(replica, own_index, sender);
+    if let Some(write) = sender.stored_write() {
+        rules.merge_entry(replica, write);
     }
+
+    // After a complete copy, we would also mark all of the sender's writes as received. We must not
+    // do that here, since we can't know whether some of its data is still missing.
 }
 
 /// Records on `server` how many times a member that requests its state has lost its data.
 ///
 /// The server calls this before it answers, so that it stops trusting that member's outdated reports.
-pub fn record_joiner(rules: Rules, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
-    rules.record_incarnation(server, joiner, incarnation);
+pub fn record_requester_data_losses(
+    rules: Rules,
+    server: &mut Replica,
+    requester: usize,
+    incarnation: Incarnation,
+) {
+    rules.record_incarnation(server, requester, incarnation);
 }
 
 /// Merges a peer's full state, and lets the receiver join the cluster if it has now caught up.
 ///
-/// `answered_request` is None if the receiver has not requested the state since its last data loss.
+/// A request only counts as `answered_request` if the receiver sent it after its last data loss.
 pub fn receive_sync(
     rules: Rules,
     receiver: &mut Replica,
@@ -213,12 +232,17 @@ pub fn receive_sync(
     sender: &SenderState,
     answered_request: Option<Request>,
 ) {
+    // A sync message carries the sender's full state. It is either the answer to a request of the
+    // receiver (`answered_request`), or it arrives unrequested. A receiver that has joined the
+    // cluster accepts both.
     if receiver.has_joined {
         let was_requested = answered_request.is_some();
         receive_state_as_joined_member(rules, receiver, own_index, sender, was_requested);
         return;
     }
-    // Until the receiver has joined the cluster, it accepts only answers to its own requests.
+
+    // A receiver that is still joining only accepts answers. An unrequested state may be very old,
+    // and joining with it could bring back a deleted value.
     if let Some(request) = answered_request {
         receive_state_while_joining(rules, receiver, own_index, sender, &request);
     }
@@ -231,18 +255,23 @@ fn receive_state_as_joined_member(
     sender: &SenderState,
     was_requested: bool,
 ) {
-    rules.record_data_losses(receiver, own_index, sender);
+    // Learn from the sender how often each member has lost its data.
+    rules.merge_data_loss_counts(receiver, own_index, sender);
+
+    // We may only drop tombstones once we have copied the state of every peer. A state only counts
+    // as a copy if we requested it, since an unrequested one may be very old.
     if was_requested {
-        receiver.exchanged_with.insert(sender.index());
+        receiver.add_copied_peer(sender.index());
     }
 
-    // A sender that has not joined yet may store deleted values. Ignore its data.
+    // A sender that is still joining the cluster may have restarted from an old snapshot, with a
+    // value that has been deleted since. So we only merge data from senders that have joined.
     if !sender.has_joined {
         return;
     }
-    rules.merge_state(receiver, sender.entry, sender.received_writes());
+    rules.merge_state(receiver, sender.stored_write(), sender.received_writes());
 
-    // Remember which writes the sender has. Dropping a tombstone later depends on this report.
+    // Record which writes the sender reports having. We keep a tombstone until all peers have it.
     rules.record_reported_writes(receiver, sender);
 }
 
@@ -254,20 +283,24 @@ fn receive_state_while_joining(
     sender: &SenderState,
     request: &Request,
 ) {
-    rules.record_data_losses(receiver, own_index, sender);
+    // To join the cluster, we have requested the sender's state, and this is its answer. Copy that
+    // state: how often each member has lost its data, and the sender's writes.
+    rules.merge_data_loss_counts(receiver, own_index, sender);
+    rules.merge_state(receiver, sender.stored_write(), sender.received_writes());
+    receiver.add_copied_peer(sender.index());
 
-    // Copy the sender's data.
-    receiver.exchanged_with.insert(sender.index());
-    rules.merge_state(receiver, sender.entry, sender.received_writes());
-
-    // In a new cluster, no member has joined yet. Track the unjoined peers to recognize this case.
+    // If the sender has joined, we now have the cluster's data and may join too. But in a new
+    // cluster, no member has joined, and all would wait for each other forever. So we record each
+    // "not joined" answer, and may also join once all of our peers have confirmed that answer.
     if !sender.has_joined {
-        record_unjoined_peer(receiver, own_index, sender, request);
+        record_not_joined_answer(receiver, own_index, sender, request);
     }
     if rules.may_join(receiver, own_index, sender) {
         receiver.has_joined = true;
         receiver.forget_unjoined_peers();
     }
+
+    // Record which writes the sender reports having. We keep a tombstone until all peers have it.
     rules.record_reported_writes(receiver, sender);
 }
 
@@ -283,24 +316,27 @@ pub fn may_join(replica: &Replica, own_index: usize, sender: &SenderState) -> bo
 }
 
 /// Records a peer's answer that it has not joined the cluster yet.
-///
-/// Each peer must give this answer in two rounds, because a peer can join right after its first answer.
-fn record_unjoined_peer(
+fn record_not_joined_answer(
     replica: &mut Replica,
     own_index: usize,
-    peer: &SenderState,
+    sender: &SenderState,
     request: &Request,
 ) {
-    // The answer is outdated if other answers have overtaken it.
-    let is_answer_outdated = replica.have_unjoined_peers_changed_since(request);
-    add_unjoined_peer(replica, peer);
+    // We want to know whether the cluster is new, meaning that no peer has joined it. Asking each
+    // peer once isn't enough: A may answer "not joined", and then join while we ask B. So we ask
+    // in two rounds. The first round lists the unjoined peers, and the second confirms each one.
+    //
+    // Any answer is good enough for the first round. But if the list has changed since we sent the
+    // request, the answer may be older than the list, and then it can't confirm anything.
+    let may_be_older_than_list = replica.have_unjoined_peers_changed_since(request);
+    add_unjoined_peer(replica, sender);
 
-    // A peer can join while the member asks the next peer.
-    // So an answer counts as confirmed only once all peers have answered "not joined".
-    let have_all_peers_answered =
-        peers(replica, own_index).all(|index| replica.unjoined_peer_incarnations[index].is_some());
-    if have_all_peers_answered && !is_answer_outdated {
-        replica.confirmed_unjoined_peers.insert(peer.index());
+    // The second round begins with the answer that completes the list. From then on, each answer
+    // confirms its own sender. For example, we ask A, then B (confirmed), then A (confirmed).
+    let is_list_complete =
+        peers(replica, own_index).all(|peer| replica.has_not_joined_answer_from(peer));
+    if is_list_complete && !may_be_older_than_list {
+        replica.confirmed_unjoined_peers.insert(sender.index());
     }
 }
 
@@ -326,50 +362,55 @@ pub fn record_reported_writes(replica: &mut Replica, sender: &SenderState) {
     }
 }
 
-/// Returns true if a member may drop its tombstone, because no peer can bring the deleted value back.
+/// Returns true if a member may drop its tombstone: no peer can bring the deleted value back.
 #[must_use]
 pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeyState) -> bool {
+    // The key must be deleted, and we must have caught up by copying the state of all our peers.
     let has_caught_up = replica.has_joined && has_exchanged_with_all(replica, own_index);
     if key_state != KeyState::Tombstone || !has_caught_up {
         return false;
     }
-    // The model has a single key, so the replica's only entry is the tombstone.
-    let Some(tombstone) = replica.entry else { return false };
 
+    // A tombstone is a write like any other, and is the one that we store for a deleted key.
+    let Some(tombstone_write) = replica.stored_write() else { return false };
+
+    // Each peer reports which writes it has received. Every report must pass two checks.
     peers(replica, own_index).all(|peer| {
-        let peer_writes = replica.reported_writes[peer];
-        // A peer without the tombstone may still store the deleted value.
-        let peer_has_tombstone = peer_writes.contains(tombstone);
-        // An older put may still be on its way from the peer. We need the tombstone to reject that put.
-        let has_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
-        peer_has_tombstone && has_all_peer_writes
+        let peer_writes = replica.writes_reported_by(peer);
+        // The peer must have the tombstone. Otherwise, it may still store the deleted value.
+        let peer_has_tombstone = peer_writes.contains(tombstone_write);
+        // We must have all of the peer's writes. Otherwise, an older put may still be on its way to
+        // us, and we need the tombstone to reject that put.
+        let we_have_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
+        peer_has_tombstone && we_have_all_peer_writes
     })
 }
 
-/// Returns a member's state after a restart with data loss, with its data loss count increased.
-///
-/// `snapshot` is the surviving data, which may be empty. `before_restart` provides only the old count.
+/// Returns a member's state after a restart with data loss, which begins a new incarnation.
 #[must_use]
-pub fn new_incarnation(
+pub fn restart_with_data_loss(
     before_restart: &Replica,
     snapshot: &Replica,
     own_index: usize,
-    list: MemberList,
+    member_list: MemberList,
 ) -> Replica {
-    // The incarnation number counts the member's data losses. The number itself is never lost.
-    let last_incarnation = before_restart.incarnations[own_index];
-    let mut replica = Replica { list, ..Replica::default() };
+    // The member has lost its data, and starts out empty. All that it keeps from before the restart
+    // is the count of its earlier data losses.
+    let earlier_losses = before_restart.data_loss_count(own_index);
+    let mut replica = Replica { list: member_list, ..Replica::default() };
 
-    // Restore the snapshot, unless it was taken before an earlier data loss.
-    let is_snapshot_recent = snapshot.incarnations[own_index] == last_incarnation;
+    // The member may restore a snapshot, but only one with the same count. For example, after
+    // "snapshot, data loss, data loss", the snapshot is too old for the second restart, where it
+    // could bring back a deleted value.
+    let is_snapshot_recent = snapshot.data_loss_count(own_index) == earlier_losses;
     if is_snapshot_recent {
-        replica.entry = snapshot.entry;
-        replica.mark_received(snapshot.received_writes());
-        replica.incarnations = snapshot.incarnations;
+        replica.restore_from(snapshot);
     }
-    replica.incarnations[own_index] = last_incarnation.next();
 
-    // The member must copy a peer's state before it rejoins, unless it has no peers.
+    // Count this loss, so that the peers can recognize messages that were sent before it.
+    replica.set_data_loss_count(own_index, earlier_losses.next());
+
+    // The member must copy a peer's state before it rejoins the cluster, unless it has no peers.
     replica.has_joined = is_alone(&replica, own_index);
     replica
 }
@@ -379,23 +420,27 @@ pub fn new_incarnation(
 pub fn restart_with_latest_state(before_restart: &Replica) -> Replica {
     // What the peers have reported is kept only in memory, so it is lost.
     let mut replica = *before_restart;
-    replica.reported_writes = Default::default();
+    replica.forget_writes_reported_by_peers();
     replica.forget_unjoined_peers();
     replica
 }
 
-/// Returns the entry to store after a write arrives: the last writer wins, and duplicates are ignored.
+/// Returns the entry to store after a write arrives: the last writer wins, except for duplicates.
 #[must_use]
 pub fn merged_entry(
     stored: Option<Stamp>,
     received_writes: WriteSet,
     incoming: Stamp,
 ) -> Option<Stamp> {
-    // Ignore a duplicate, which could revive a deleted value after its tombstone was dropped.
+    // We don't model values, so a key's entry is just the stamp (the logical timestamp) of a write.
+    //
+    // Ignore a write that we have received before. For example, we receive a put, then a delete,
+    // and later drop the delete's tombstone. A duplicate of the put must not bring the value back.
     if received_writes.contains(incoming) {
         return stored;
     }
-    // The write with the newer stamp wins.
+
+    // Otherwise, the write with the newer stamp wins.
     let is_stored_newer = stored.is_some_and(|stored| stored > incoming);
     if is_stored_newer { stored } else { Some(incoming) }
 }

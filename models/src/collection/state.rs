@@ -87,31 +87,34 @@ impl State {
     /// Returns a cluster before its first write.
     #[must_use]
     pub fn new(bounds: &Bounds) -> Self {
+        // We keep every version of the member list, indexed by its version number (epoch). At the
+        // start, there is only the initial version.
         let members = MemberSet::with_first_members(bounds.members);
-        let mut members_by_epoch = [MemberSet::default(); LISTS_MAX];
-        members_by_epoch[usize::from(INITIAL_EPOCH)] = members;
+        let mut lists = [MemberSet::default(); LISTS_MAX];
+        lists[usize::from(INITIAL_EPOCH)] = members;
 
         let mut replicas = [Replica::default(); MEMBERS_MAX];
         for member in members.iter() {
             let replica = &mut replicas[member];
             replica.list = MemberList { epoch: INITIAL_EPOCH, members };
-            // In a running cluster, each member has already joined and exchanged state with all peers.
+            // In a running cluster, each member has already joined and copied its peers' state.
             if !bounds.is_new_cluster() {
                 replica.has_joined = true;
-                replica.exchanged_with = members;
+                replica.set_copied_peers(members);
             }
         }
 
         Self {
             replicas,
-            lists: members_by_epoch,
+            lists,
             epoch: INITIAL_EPOCH,
             writes: [None; WRITES_MAX],
-            members_past_deadline: MemberSet::default(),
             delayed_messages: [None; DELAYED_MAX],
             snapshot: None,
             replicated_delete_stamp: None,
-            // No write or fault has happened yet, so all that the bounds allow is still available.
+            // No member's clock has passed the deadline at which the key's value expires.
+            members_past_deadline: MemberSet::default(),
+            // The bounds limit how many writes and faults may happen. We count down from them.
             remaining_budget: *bounds,
         }
     }
@@ -124,6 +127,11 @@ impl State {
     /// Returns true if the bounds allow the network to delay one more message.
     pub(super) fn may_delay_another_message(&self) -> bool {
         self.remaining_budget.delayed_messages > 0
+    }
+
+    /// Returns true if the bounds allow one more restart from a snapshot.
+    pub(super) fn may_restart_from_snapshot_again(&self) -> bool {
+        self.remaining_budget.snapshot_restarts > 0
     }
 
     /// Returns the latest member list.
@@ -197,23 +205,30 @@ impl State {
         self.write(stamp).kind == WriteKind::ExpiringPut
     }
 
+    /// Returns true if a write is a put whose deadline has passed on every member's clock.
+    pub(super) fn has_expired_on_all_clocks(&self, write: Stamp) -> bool {
+        self.is_expiring_put(write) && self.members_past_deadline == self.all_members()
+    }
+
     /// Returns true if a write is a delete, or a put that has expired on every member's clock.
     #[must_use]
     pub fn is_tombstone(&self, stamp: Stamp) -> bool {
         match self.write(stamp).kind {
             WriteKind::Put => false,
-            WriteKind::ExpiringPut => self.members_past_deadline == self.all_members(),
+            WriteKind::ExpiringPut => self.has_expired_on_all_clocks(stamp),
             WriteKind::Delete | WriteKind::ExpiryDelete => true,
         }
     }
 
     /// Inserts a write into the timestamp order at the rank `stamp`. All newer writes move up by one rank.
     pub fn insert_write(&mut self, stamp: Stamp, write: Write) {
-        // Shift the newer writes right to make room. The last slot is always free.
+        // `writes` is sorted by timestamp, and a stamp identifies a write by its position there.
+        // Make room by moving the newer writes one slot to the right. The last slot is free, so
+        // inserting X between A and B goes [A, B, free] -> [A, free, B] -> [A, X, B].
         self.writes[stamp.index()..].rotate_right(1);
         self.writes[stamp.index()] = Some(write);
 
-        // A stamp is a position in `writes`, so all stored stamps of the newer writes must shift too.
+        // The newer writes have changed position, so shift their stamps wherever we store them.
         for replica in &mut self.replicas {
             replica.shift_stamps_from(stamp);
         }

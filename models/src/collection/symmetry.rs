@@ -25,16 +25,17 @@ impl State {
     /// Returns a copy of this state in which each member id `m` is replaced by `permutation[m]`.
     #[must_use]
     pub fn permuted(&self, permutation: &Permutation) -> Self {
+        // All members follow the same rules, so renumbering them gives an equivalent state. This
+        // lets the model checker visit only one of the numberings.
         let mut state = self.clone();
 
         // Permute the member ids inside each replica, and then the replicas themselves.
         let replicas = self.replicas.map(|replica| replica.permuted(permutation));
         state.replicas = permute_array(&replicas, permutation);
 
-        // Permute the sets of members: each version of the member list, and those past the expiry deadline.
-        state.lists = self.lists.map(|members| members.permuted(permutation));
+        // Permute the ids in every other field that refers to members.
+        state.lists = self.lists.map(|member_list| member_list.permuted(permutation));
         state.members_past_deadline = self.members_past_deadline.permuted(permutation);
-
         if let Some(snapshot) = &mut state.snapshot {
             snapshot.member = permute_id(snapshot.member, permutation);
             snapshot.replica = snapshot.replica.permuted(permutation);
@@ -55,18 +56,22 @@ impl State {
 impl Replica {
     /// Returns a copy of this replica in which each member id `m` is replaced by `permutation[m]`.
     fn permuted(&self, permutation: &Permutation) -> Self {
+        // We renumber the members so that the model checker can recognize states that differ only
+        // in their member ids. Every field that refers to members has to follow the new numbering.
         Self {
-            // These arrays have one element for each member.
+            // These arrays are indexed by member id, so we move their elements, whatever they hold.
             incarnations: permute_array(&self.incarnations, permutation),
             unjoined_peer_incarnations: permute_array(
                 &self.unjoined_peer_incarnations,
                 permutation,
             ),
             reported_writes: permute_array(&self.reported_writes, permutation),
-            // These fields hold sets of members.
+
+            // These fields hold sets of member ids, so we replace each id.
             exchanged_with: self.exchanged_with.permuted(permutation),
             confirmed_unjoined_peers: self.confirmed_unjoined_peers.permuted(permutation),
             list: MemberList { members: self.list.members.permuted(permutation), ..self.list },
+
             // The remaining fields contain no member ids.
             ..*self
         }

@@ -6,8 +6,8 @@
 
 use super::events::{Event, RestartData, add_possible_events};
 use super::properties::INVARIANTS;
-use super::state::{Message, State, WriteKind};
-use super::types::{Incarnation, Payload, Replica, Stamp, WriteSet};
+use super::state::{INITIAL_EPOCH, Message, State, WriteKind};
+use super::types::{Incarnation, MEMBERS_MAX, Payload, Replica, Stamp, WriteSet};
 use super::{TombstoneModel, effects};
 use crate::group::violation_line;
 use crate::trace_format::{
@@ -19,27 +19,35 @@ const EXPIRY_DELETE_LETTER: char = 'S';
 
 /// Formats a counterexample for printing: one line for each event, then the violated invariant.
 #[must_use]
-pub fn describe(model: &TombstoneModel, states: &[State], violated: &str) -> Vec<String> {
+pub fn describe(
+    model: &TombstoneModel,
+    counterexample: &[State],
+    violated_invariant: &str,
+) -> Vec<String> {
     let mut formatter = TraceFormatter::default();
-    let mut state = states[0].clone();
+    let mut state = counterexample[0].clone();
     let mut lines = vec![step_line(INITIAL_STEP, describe_initial_state(&state))];
 
-    // The model checker may renumber the members in each state. Replay the steps to keep the ids stable.
-    for (step, target) in states.iter().enumerate().skip(1) {
+    // The model checker treats the members as interchangeable, so member 0 of one state may be
+    // member 2 of the next. We replay each step ourselves, so that every member keeps its number.
+    for (step, target) in counterexample.iter().enumerate().skip(1) {
         let (event, next_state) = replay_step(model, &state, target);
         let event_text = formatter.describe_event(&state, event);
-        formatter.register_write_name(event);
+
+        // If the event made a write, give it a short name such as "X1" for use in later lines.
+        formatter.assign_name_to_new_write(event);
+
         let changes = formatter.describe_changes(event, &state, &next_state);
         lines.push(step_line(step, &format!("{event_text:<54} {changes}")));
         state = next_state;
     }
 
-    // Clocks differ, so the timestamp order of the writes can differ from the order of the events.
-    if formatter.write_names_by_stamp.len() > 1 {
-        lines
-            .push(format!("      stamps in order: {}", formatter.write_names_by_stamp.join(" < ")));
+    // Clocks differ, so a later write may have an older timestamp. Show the timestamp order too.
+    let write_names = &formatter.write_names_by_stamp;
+    if write_names.len() > 1 {
+        lines.push(format!("      stamps in order: {}", write_names.join(" < ")));
     }
-    lines.push(violation_line(INVARIANTS, violated));
+    lines.push(violation_line(INVARIANTS, violated_invariant));
     lines
 }
 
@@ -100,7 +108,7 @@ struct TraceFormatter {
 
 impl TraceFormatter {
     /// Stores a name for the write that an event creates. Ignores events that create no write.
-    fn register_write_name(&mut self, event: Event) {
+    fn assign_name_to_new_write(&mut self, event: Event) {
         let (kind, stamp) = match event {
             Event::Write { kind, stamp, .. } => (kind, stamp),
             Event::DeleteExpired { stamp, .. } => (WriteKind::ExpiryDelete, stamp),
@@ -116,22 +124,21 @@ impl TraceFormatter {
 
     /// Describes an event. `state` is the state before the event.
     fn describe_event(&self, state: &State, event: Event) -> String {
+        // Each event becomes a short sentence, in which "n2" stands for member 2.
         match event {
+            // Writes, garbage collection and expiry.
             Event::Write { member, kind, .. } => self.describe_write(member, kind),
             Event::DeleteExpired { member, .. } => {
                 self.describe_write(member, WriteKind::ExpiryDelete)
             }
-            Event::DropTombstone { member } => {
-                let tombstone = self.entry_name(state.replicas[member].entry);
-                // "Collects" is short for "garbage-collects".
-                format!("n{member} collects {tombstone}")
-            }
-            Event::PassDeadline { member } => {
-                format!("the deadline passes by the clock of n{member}")
-            }
+            Event::DropTombstone { member } => self.describe_tombstone_drop(state, member),
+            Event::PassDeadline { member } => describe_passed_deadline(member),
+
+            // Snapshots and restarts.
             Event::TakeSnapshot { member } => format!("a snapshot of n{member} is kept"),
             Event::Restart { member, data } => format!("n{member} {}", describe_restart(data)),
-            // Each version of the member list has a number, its epoch.
+
+            // Membership changes. Each one begins a new epoch: the next version of the member list.
             Event::RemoveMember { member } => {
                 format!("epoch {} is agreed on, without n{member}", state.epoch + 1)
             }
@@ -139,8 +146,16 @@ impl TraceFormatter {
                 format!("epoch {} is agreed on, with n{member}", state.epoch + 1)
             }
             Event::AdoptList { member, epoch } => format!("n{member} moves on to epoch {epoch}"),
+
+            // All other events send or deliver a message.
             _ => self.describe_message_event(state, event),
         }
+    }
+
+    fn describe_tombstone_drop(&self, state_before_drop: &State, member: usize) -> String {
+        // Until the member garbage-collects the tombstone, the tombstone is its stored write.
+        let tombstone = state_before_drop.replicas[member].stored_write();
+        format!("n{member} collects {}", self.entry_name(tombstone))
     }
 
     fn describe_write(&self, member: usize, kind: WriteKind) -> String {
@@ -150,64 +165,80 @@ impl TraceFormatter {
     /// Describes an event in which a member sends or receives a message.
     fn describe_message_event(&self, state: &State, event: Event) -> String {
         match event {
-            Event::Push { stamp, to } => self.describe_write_from_author(state, stamp, to),
-            Event::Relay { from, to } => self.describe_forwarded_write(state, from, to),
+            // A member receives a message. `from` and `to` are the sender and the receiver.
+            Event::Push { stamp, to } => self.describe_push(state, stamp, to),
+            Event::Relay { from, to } => self.describe_relay(state, from, to),
+            Event::Digest { from, to } => describe_digest(state, from, to),
             Event::Exchange { from, to } => describe_exchange(state, from, to),
             Event::PartialExchange { from, to } => {
                 format!("{}, and is cut off", describe_exchange(state, from, to))
             }
-            Event::Digest { from, to } => {
-                format!("n{to} gets a digest of {}", current_member_name(state, from))
-            }
-            Event::DelaySync { from } => self.describe_delayed_broadcast(state, from),
+
+            // A member sends a message, and the network delays it.
+            Event::DelaySync { from } => self.describe_delayed_sync(state, from),
             Event::DelayAnswer { from, to } => describe_delayed_answer(state, from, to),
-            Event::ReceiveDelayed { message: index, to, payload } => {
-                let message = state.delayed_messages[index].expect("the message is in transit");
+
+            // A delayed message arrives. The event refers to it by its index in `delayed_messages`.
+            Event::ReceiveDelayed { message: message_index, to, payload } => {
+                let message =
+                    state.delayed_messages[message_index].expect("the message is in transit");
                 self.describe_delayed_arrival(&message, to, payload)
             }
             _ => unreachable!("all other events involve no message"),
         }
     }
 
-    fn describe_write_from_author(&self, state: &State, stamp: Stamp, to: usize) -> String {
+    fn describe_push(&self, state: &State, stamp: Stamp, to: usize) -> String {
         let write = state.write(stamp);
         let author = member_name(write.author(), write.incarnation);
         format!("n{to} gets the push of {} from {author}", self.write_name(stamp))
     }
 
-    fn describe_forwarded_write(&self, state: &State, from: usize, to: usize) -> String {
+    fn describe_relay(&self, state: &State, from: usize, to: usize) -> String {
         let write = self.entry_name(state.replicas[from].entry);
         format!("n{to} gets a push of {write} from {}", current_member_name(state, from))
     }
 
-    fn describe_delayed_broadcast(&self, state: &State, from: usize) -> String {
+    fn describe_delayed_sync(&self, state: &State, from: usize) -> String {
         // A sync is a message with the sender's full state.
         let sender = current_member_name(state, from);
         let data = self.describe_data(&state.replicas[from]);
         format!("{sender} sends a sync that will be late: {data}")
     }
 
-    fn describe_delayed_arrival(&self, message: &Message, to: usize, payload: Payload) -> String {
+    fn describe_delayed_arrival(
+        &self,
+        message: &Message,
+        receiver: usize,
+        payload: Payload,
+    ) -> String {
+        // We build a line such as "n2 gets the late answer of n1.0". The sender's name "n1.0" means
+        // member 1 in incarnation 0, that is, before it ever lost its data.
         let sender = &message.sender_state;
-        let is_answer = message.answered_request.is_some();
+        let sender_name = member_name(sender.index(), sender.incarnation());
+
         let message_kind = match payload {
-            Payload::Push => format!("push of {}", self.entry_name(sender.entry)),
-            Payload::Sync if is_answer => "answer".to_owned(),
+            // A single write.
+            Payload::Push => format!("push of {}", self.entry_name(sender.stored_write())),
+            // The sender's full state, either in answer to a request or unrequested.
+            Payload::Sync if message.answered_request.is_some() => "answer".to_owned(),
             Payload::Sync => "sync".to_owned(),
+            // The list of writes that the sender has received.
             Payload::Digest => "digest".to_owned(),
         };
-        let sender_name = member_name(sender.index(), sender.incarnation());
-        format!("n{to} gets the late {message_kind} of {sender_name}")
+        format!("n{receiver} gets the late {message_kind} of {sender_name}")
     }
 
     /// Describes the members that an event changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
-        // Stamps are positions in a sorted list, so inserting a write shifts the stamps in every replica.
-        // That is no real change. List only the member that made the write.
+        // A new write only changes the member that made it, so we describe only that member. We
+        // can't find it by comparing replicas as below: writes are numbered in timestamp order, so
+        // a new write can renumber others, and make unchanged replicas look different.
         if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
             return self.describe_member(after, member);
         }
 
+        // For any other event, describe each member whose replica has changed.
         let mut changes = Vec::new();
         for member in after.all_members().iter() {
             if before.replicas[member] != after.replicas[member] {
@@ -217,21 +248,27 @@ impl TraceFormatter {
         changes.join("; ")
     }
 
-    /// Describes a member's own data, followed by the writes that its peers have reported as received.
+    /// Describes a member's own data, followed by what it knows about its peers.
     fn describe_member(&self, state: &State, member: usize) -> String {
+        // Begin with the member's name and its own data. Once the membership has changed, also show
+        // which version (epoch) of the member list the member uses.
         let replica = &state.replicas[member];
         let mut name = current_member_name(state, member);
-        if replica.membership_epoch() > 0 {
+        if replica.membership_epoch() != INITIAL_EPOCH {
             name = format!("{name} in epoch {}", replica.membership_epoch());
         }
-
         let mut parts = vec![format!("{name} {}", self.describe_data(replica))];
-        for (peer, reported_writes) in replica.reported_writes.iter().enumerate() {
-            if !reported_writes.is_empty() {
-                let peer_name = member_name(peer, replica.incarnations[peer]);
-                parts.push(format!("{peer_name}: {}", self.format_writes(*reported_writes)));
+
+        // Add what each peer has reported to this member. For example, "n1.0: {X1}" means that the
+        // peer n1.0 has reported receiving the write X1.
+        for peer in 0..MEMBERS_MAX {
+            let peer_writes = replica.writes_reported_by(peer);
+            if !peer_writes.is_empty() {
+                let peer_name = member_name(peer, replica.data_loss_count(peer));
+                parts.push(format!("{peer_name}: {}", self.format_writes(peer_writes)));
             }
         }
+
         if !replica.has_joined {
             parts.push("not joined".to_owned());
         }
@@ -255,6 +292,16 @@ impl TraceFormatter {
     fn write_name(&self, stamp: Stamp) -> &str {
         &self.write_names_by_stamp[stamp.index()]
     }
+}
+
+fn describe_passed_deadline(member: usize) -> String {
+    // Each member has its own clock, so a value's expiry deadline passes separately for each.
+    format!("the deadline passes by the clock of n{member}")
+}
+
+fn describe_digest(state: &State, sender: usize, receiver: usize) -> String {
+    // A digest is a message that lists the writes that its sender has received.
+    format!("n{receiver} gets a digest of {}", current_member_name(state, sender))
 }
 
 fn describe_exchange(state: &State, from: usize, to: usize) -> String {

@@ -40,7 +40,7 @@ pub struct Incarnation(pub u8);
 
 /// For each peer that has not joined the cluster yet, its data loss count when it reported that.
 ///
-/// The element is None for a peer without such a report.
+/// A peer without such a report has no count.
 pub type UnjoinedMembers = [Option<Incarnation>; MEMBERS_MAX];
 
 /// State of a cluster member: its entry for the single modelled key, and what it knows about its peers.
@@ -140,6 +140,16 @@ impl Replica {
         self.coverage
     }
 
+    /// Returns the newest write that the member stores for the key: a value or a tombstone.
+    pub(super) fn stored_write(&self) -> Option<Stamp> {
+        self.entry
+    }
+
+    /// Replaces the write that the member stores for the key.
+    pub(super) fn set_stored_write(&mut self, write: Option<Stamp>) {
+        self.entry = write;
+    }
+
     /// Returns true if the member has received the given write.
     #[must_use]
     pub fn has_received(&self, write: Stamp) -> bool {
@@ -149,6 +159,57 @@ impl Replica {
     /// Adds the given writes to the member's set of received writes.
     pub fn mark_received(&mut self, writes: WriteSet) {
         self.coverage = self.received_writes().union(writes);
+    }
+
+    /// Returns true if `member` is on the member list that this replica uses.
+    pub(super) fn has_on_member_list(&self, member: usize) -> bool {
+        self.list.members.contains(member)
+    }
+
+    /// Returns how many times `member` has lost its data, as far as this replica knows.
+    pub(super) fn data_loss_count(&self, member: usize) -> Incarnation {
+        self.incarnations[member]
+    }
+
+    pub(super) fn set_data_loss_count(&mut self, member: usize, count: Incarnation) {
+        self.incarnations[member] = count;
+    }
+
+    /// Copies the key's data from a snapshot, and the data loss counts of all members.
+    pub(super) fn restore_from(&mut self, snapshot: &Self) {
+        self.set_stored_write(snapshot.stored_write());
+        self.mark_received(snapshot.received_writes());
+        self.incarnations = snapshot.incarnations;
+    }
+
+    /// Returns the peers whose full state this member has copied since its last data loss.
+    pub(super) fn copied_peers(&self) -> MemberSet {
+        self.exchanged_with
+    }
+
+    /// Replaces the record of the peers whose full state this member has copied.
+    pub(super) fn set_copied_peers(&mut self, peers: MemberSet) {
+        self.exchanged_with = peers;
+    }
+
+    /// Records that this member has copied the full state of `peer`.
+    pub(super) fn add_copied_peer(&mut self, peer: usize) {
+        self.exchanged_with.insert(peer);
+    }
+
+    /// Returns the writes that `peer` has reported to this member as received.
+    pub(super) fn writes_reported_by(&self, peer: usize) -> WriteSet {
+        self.reported_writes[peer]
+    }
+
+    /// Forgets which writes the peers have reported as received.
+    pub(super) fn forget_writes_reported_by_peers(&mut self) {
+        self.reported_writes = Default::default();
+    }
+
+    /// Returns true if `peer` has answered a request of this member with "not joined".
+    pub(super) fn has_not_joined_answer_from(&self, peer: usize) -> bool {
+        self.unjoined_peer_incarnations[peer].is_some()
     }
 
     /// Returns true if this member's list of peers that have not joined has changed since it sent `request`.
@@ -180,6 +241,17 @@ impl SenderState {
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {
         self.coverage
+    }
+
+    /// Returns the newest write that the sender stores for the key: a value or a tombstone.
+    pub(super) fn stored_write(&self) -> Option<Stamp> {
+        self.entry
+    }
+
+    /// Makes the sender look as if it had neither stored nor received the given writes.
+    pub(super) fn remove_writes(&mut self, writes: WriteSet) {
+        self.entry = self.stored_write().filter(|write| !writes.contains(*write));
+        self.coverage = self.received_writes().difference(writes);
     }
 }
 

@@ -28,39 +28,45 @@ impl Rules {
         self.mutant == Some(mutant)
     }
 
-    /// Switches a member to a newer member list. Calls [`rule::set_member_list`] and applies any injected bug.
+    /// Calls [`rule::set_member_list`] and applies any injected bug.
     pub fn set_member_list(self, replica: &mut Replica, own_index: usize, list: MemberList) {
-        // Deliberate bug: a mutant can change the result of the correct rule.
+        // Apply the correct rule. A test may have injected a bug, which then spoils the result.
         let old_reported_writes = replica.reported_writes;
         rule::set_member_list(replica, own_index, list);
 
-        match self.mutant {
-            // Keep trusting what the peers reported under the old member list.
-            Some(Mutant::ReportsOfOldListKept) => replica.reported_writes = old_reported_writes,
-            // Join the cluster after contact with all peers, even if none of them had the cluster's data.
-            Some(Mutant::ListChangeLetsMemberJoin)
-                if has_exchanged_with_all(replica, own_index) =>
-            {
-                replica.has_joined = true;
-            }
-            _ => {}
+        // Deliberate bug: the member still trusts the writes that its peers reported under the old
+        // member list. The correct rule has just discarded these reports.
+        if self.has_injected_bug(Mutant::ReportsOfOldListKept) {
+            replica.reported_writes = old_reported_writes;
+        }
+
+        // Deliberate bug: the member joins the cluster just because it has exchanged state with all
+        // peers on the new list, even if none of them had the cluster's data.
+        if self.has_injected_bug(Mutant::ListChangeLetsMemberJoin)
+            && has_exchanged_with_all(replica, own_index)
+        {
+            replica.has_joined = true;
         }
     }
 
-    /// Returns true if the server would answer a request for its state.
-    ///
     /// Calls [`rule::answers_request`] and applies any injected bug.
     #[must_use]
     pub fn answers_request(self, server: &Replica, requester: usize, request_epoch: u8) -> bool {
-        // Deliberate bug: a mutant can skip one of the server's checks.
-        let is_member = server.list.members.contains(requester);
-        match self.mutant {
-            // Answer removed members.
-            Some(Mutant::RemovedRequestersAnswered) if !is_member => true,
-            // Skip the epoch check.
-            Some(Mutant::OtherEpochSyncs) => is_member,
-            _ => rule::answers_request(server, requester, request_epoch),
+        // A correct server only syncs its state to a requester that is on its member list, and in
+        // the same epoch (version of that list). A test may inject a bug that skips either check.
+        let is_member = server.has_on_member_list(requester);
+
+        // Deliberate bug: the server answers a requester that was removed from the cluster.
+        if self.has_injected_bug(Mutant::RemovedRequestersAnswered) && !is_member {
+            return true;
         }
+        // Deliberate bug: the server syncs with any member, even with one in another epoch.
+        if self.has_injected_bug(Mutant::OtherEpochSyncs) {
+            return is_member;
+        }
+
+        // Otherwise, apply the correct rule.
+        rule::answers_request(server, requester, request_epoch)
     }
 
     /// Returns the version of the member list that the server names in its answer to a state request.
@@ -69,39 +75,47 @@ impl Rules {
     #[must_use]
     pub fn answer_epoch(self, server: &Replica, requester: usize, request_epoch: u8) -> u8 {
         // Deliberate bug: echo the epoch of a removed requester, so that the requester accepts the answer.
-        let is_member = server.list.members.contains(requester);
+        let is_member = server.has_on_member_list(requester);
         if self.has_injected_bug(Mutant::RemovedRequestersAnswered) && !is_member {
             return request_epoch;
         }
         server.membership_epoch()
     }
 
-    /// Returns true if the receiver accepts messages from the given sender.
-    ///
     /// Calls [`rule::accepts_sender`] and applies any injected bug.
     #[must_use]
     pub fn accepts_sender(
         self,
         receiver: &Replica,
         sender: usize,
-        sender_epochs: EpochSet,
+        epochs_when_sent: EpochSet,
         payload: Payload,
     ) -> bool {
-        // Deliberate bug: a mutant can skip one of the receiver's checks.
-        let is_member = receiver.list.members.contains(sender);
-        match (self.mutant, payload) {
-            // Accept messages from removed members.
-            (Some(Mutant::RemovedSendersAccepted), _) if !is_member => true,
-            // Accept one kind of message from any membership epoch.
-            (Some(Mutant::OtherEpochPushes), Payload::Push)
-            | (Some(Mutant::OtherEpochSyncs), Payload::Sync)
-            | (Some(Mutant::OtherEpochDigests), Payload::Digest) => is_member,
-            _ => rule::accepts_sender(receiver, sender, sender_epochs),
+        // A correct receiver checks that the sender is on its member list, and that the message was
+        // sent or resent in the receiver's epoch (its version of that list). A test may inject a
+        // bug that skips either check.
+        let is_member = receiver.has_on_member_list(sender);
+
+        // Deliberate bug: the receiver accepts a sender that was removed from the cluster.
+        if self.has_injected_bug(Mutant::RemovedSendersAccepted) && !is_member {
+            return true;
         }
+
+        // Deliberate bug: the receiver accepts messages from other epochs. Each kind of payload has
+        // its own variant of this bug.
+        let skips_epoch_check = match payload {
+            Payload::Push => self.has_injected_bug(Mutant::OtherEpochPushes),
+            Payload::Sync => self.has_injected_bug(Mutant::OtherEpochSyncs),
+            Payload::Digest => self.has_injected_bug(Mutant::OtherEpochDigests),
+        };
+        if skips_epoch_check {
+            return is_member;
+        }
+
+        // Otherwise, apply the correct rule.
+        rule::accepts_sender(receiver, sender, epochs_when_sent)
     }
 
-    /// Returns true if the receiver accepts a message. It rejects any from before its sender's data loss.
-    ///
     /// Calls [`rule::accepts_message`] and applies any injected bug.
     #[must_use]
     pub fn accepts_message(
@@ -111,19 +125,26 @@ impl Rules {
         incarnation: Incarnation,
         payload: Payload,
     ) -> bool {
-        // Deliberate bug: a mutant can make the receiver accept a message that it must reject.
+        // A test can inject a bug into these rules, to prove that the model checker finds it. We
+        // simulate such a bug by showing the correct rule a falsified copy of the receiver.
         let mut receiver = *receiver;
-        match (self.mutant, payload) {
-            // Forget the sender's restarts, so that its stale messages pass.
-            (Some(Mutant::StalePushesAccepted), Payload::Push)
-            | (Some(Mutant::StaleSyncsAccepted), Payload::Sync)
-            | (Some(Mutant::StaleDigestsAccepted), Payload::Digest) => {
-                receiver.incarnations[sender] = Incarnation::default();
-            }
-            // Pretend that the receiver has already joined the cluster.
-            (Some(Mutant::MessagesBeforeJoin), _) => receiver.has_joined = true,
-            _ => {}
+
+        // Deliberate bug: the receiver forgets that the sender has lost its data, and so accepts
+        // stale messages from before the loss. Each kind of payload has its own variant of the bug.
+        let accepts_stale_messages = match payload {
+            Payload::Push => self.has_injected_bug(Mutant::StalePushesAccepted),
+            Payload::Sync => self.has_injected_bug(Mutant::StaleSyncsAccepted),
+            Payload::Digest => self.has_injected_bug(Mutant::StaleDigestsAccepted),
+        };
+        if accepts_stale_messages {
+            receiver.set_data_loss_count(sender, Incarnation(0));
         }
+
+        // Deliberate bug: the receiver accepts messages as if it had already joined the cluster.
+        if self.has_injected_bug(Mutant::MessagesBeforeJoin) {
+            receiver.has_joined = true;
+        }
+
         rule::accepts_message(&receiver, sender, incarnation, payload)
     }
 
@@ -143,15 +164,20 @@ impl Rules {
 
     /// Learns from an incoming message which peers have lost their data.
     ///
-    /// Calls [`rule::record_data_losses`] and applies any injected bug.
-    pub fn record_data_losses(self, replica: &mut Replica, own_index: usize, sender: &SenderState) {
+    /// Calls [`rule::merge_data_loss_counts`] and applies any injected bug.
+    pub fn merge_data_loss_counts(
+        self,
+        replica: &mut Replica,
+        own_index: usize,
+        sender: &SenderState,
+    ) {
         // Deliberate bug: learn only of the sender's own data losses, not of those of other members.
         if self.has_injected_bug(Mutant::IncarnationsNotShared) {
             // A member's incarnation number counts its data losses.
             self.record_incarnation(replica, sender.index(), sender.incarnation());
             return;
         }
-        rule::record_data_losses(self, replica, own_index, sender);
+        rule::merge_data_loss_counts(self, replica, own_index, sender);
     }
 
     /// Merges a write into a member's entry. Calls [`rule::merge_entry`] and applies any injected bug.
@@ -163,28 +189,23 @@ impl Rules {
         rule::merge_entry(replica, write);
     }
 
-    /// Merges a peer's full state. Calls [`rule::merge_state`] and applies any injected bug.
+    /// Calls [`rule::merge_state`] and applies any injected bug.
     pub fn merge_state(
         self,
         replica: &mut Replica,
         peer_entry: Option<Stamp>,
         peer_received_writes: WriteSet,
     ) {
-        // Deliberate bug: keep an entry although the peer has deleted it.
-        if self.has_injected_bug(Mutant::DeletedEntriesKept) {
-            let old_entry = replica.entry;
-            rule::merge_state(self, replica, peer_entry, peer_received_writes);
-            let was_entry_deleted = replica.entry.is_none();
-            if was_entry_deleted {
-                replica.entry = old_entry;
-            }
-            return;
-        }
+        // This method wraps the correct merge in the module `rule`, so that tests can inject a bug.
+        let entry_before_merge = replica.entry;
         rule::merge_state(self, replica, peer_entry, peer_received_writes);
+
+        // Deliberate bug: if the merge deleted our entry because the peer had, we put it back.
+        if self.has_injected_bug(Mutant::DeletedEntriesKept) && replica.entry.is_none() {
+            replica.entry = entry_before_merge;
+        }
     }
 
-    /// Merges the part of a peer's state that arrived before the connection failed.
-    ///
     /// Calls [`rule::merge_partial_state`] and applies any injected bug.
     pub fn merge_partial_state(
         self,
@@ -192,27 +213,38 @@ impl Rules {
         own_index: usize,
         sender: &SenderState,
     ) {
-        // Deliberate bug: mark the sender's writes as received, although their data has not arrived.
-        if self.has_injected_bug(Mutant::CoverageBeforeEntries) {
-            self.record_data_losses(replica, own_index, sender);
-            replica.mark_received(sender.received_writes());
+        // The connection failed while we were copying the sender's state, so we only have a part of
+        // it. Unless a test has injected a bug, the correct rule merges that part.
+        if !self.has_injected_bug(Mutant::CoverageBeforeEntries) {
+            rule::merge_partial_state(self, replica, own_index, sender);
             return;
         }
-        rule::merge_partial_state(self, replica, own_index, sender);
+
+        // Like the correct rule, learn from the sender how often each member has lost its data.
+        self.merge_data_loss_counts(replica, own_index, sender);
+
+        // Deliberate bug: we extend our coverage (the set of writes that we have received) before
+        // the entries with the data of those writes have arrived.
+        replica.mark_received(sender.received_writes());
     }
 
     /// Records on `server` how many times a member that requests its state has lost its data.
     ///
-    /// Calls [`rule::record_joiner`] and applies any injected bug.
-    pub fn record_joiner(self, server: &mut Replica, joiner: usize, incarnation: Incarnation) {
-        // Deliberate bug: ignore that the joining member has lost its data.
+    /// Calls [`rule::record_requester_data_losses`] and applies any injected bug.
+    pub fn record_requester_data_losses(
+        self,
+        server: &mut Replica,
+        requester: usize,
+        incarnation: Incarnation,
+    ) {
+        // Deliberate bug: ignore that the requester, which may be joining, has lost its data.
         if self.has_injected_bug(Mutant::JoinerNotRecorded) {
             return;
         }
-        rule::record_joiner(self, server, joiner, incarnation);
+        rule::record_requester_data_losses(self, server, requester, incarnation);
     }
 
-    /// Handles a message with a peer's full state. Calls [`rule::receive_sync`] and applies any injected bug.
+    /// Calls [`rule::receive_sync`] and applies any injected bug.
     pub fn receive_sync(
         self,
         receiver: &mut Replica,
@@ -220,32 +252,44 @@ impl Rules {
         sender: &SenderState,
         mut answered_request: Option<Request>,
     ) {
-        // Deliberate bug: let a joining member treat any stale message as the answer to a fresh request.
-        let may_forge_request =
-            self.has_injected_bug(Mutant::JoinByOldAnswer) && !receiver.has_joined;
-        if may_forge_request && answered_request.is_none() {
-            answered_request = Some(Request::new(receiver, own_index));
+        // A sync message carries the sender's full state. While the receiver is joining the
+        // cluster, the correct rule ignores a sync unless it answers one of the receiver's current
+        // requests, because any other sync may be old.
+        let should_be_ignored = !receiver.has_joined && answered_request.is_none();
+
+        // Deliberate bug, which a test can inject: the receiver joins with an old sync anyway. We
+        // make up a request for the sync to answer, so that the correct rule accepts it.
+        if should_be_ignored && self.has_injected_bug(Mutant::JoinByOldAnswer) {
+            let made_up_request = Request::new(receiver, own_index);
+            answered_request = Some(made_up_request);
         }
+
         rule::receive_sync(self, receiver, own_index, sender, answered_request);
     }
 
-    /// Returns true if a member may join the cluster after it has copied the sender's state.
-    ///
     /// Calls [`rule::may_join`] and applies any injected bug.
     #[must_use]
     pub fn may_join(self, replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
-        // Deliberate bug: a mutant can replace the condition for joining the cluster.
-        match self.mutant {
-            // Join only through a peer that has joined. A new cluster then never starts.
-            Some(Mutant::JoinNeedsJoinedMember) => sender.has_joined,
-            // Join through any peer, even through one that lacks the cluster's data.
-            Some(Mutant::JoinWithUnjoined) => true,
-            // Also join after asking each peer only once. A peer may have accepted writes since its answer.
-            Some(Mutant::JoinAfterOneRound) => {
-                sender.has_joined || has_exchanged_with_all(replica, own_index)
-            }
-            _ => rule::may_join(replica, own_index, sender),
+        // The member has just copied the sender's state. By the correct rule, it may now join the
+        // cluster if the sender has joined, or if two rounds of requests show that no peer has.
+        // A test may inject a bug that replaces this rule.
+
+        // Deliberate bug: the member always needs a joined sender, so a new cluster never starts.
+        if self.has_injected_bug(Mutant::JoinNeedsJoinedMember) {
+            return sender.has_joined;
         }
+        // Deliberate bug: any sender will do, even one that lacks the cluster's data.
+        if self.has_injected_bug(Mutant::JoinWithUnjoined) {
+            return true;
+        }
+        // Deliberate bug: one round of requests is enough. This misses a peer that joins and
+        // accepts writes right after its answer.
+        if self.has_injected_bug(Mutant::JoinAfterOneRound) {
+            let has_finished_one_round = has_exchanged_with_all(replica, own_index);
+            return sender.has_joined || has_finished_one_round;
+        }
+
+        rule::may_join(replica, own_index, sender)
     }
 
     /// Records which writes a peer reports as received.
@@ -260,8 +304,6 @@ impl Rules {
         rule::record_reported_writes(replica, &sender);
     }
 
-    /// Returns true if a member may drop its tombstone.
-    ///
     /// Calls [`rule::may_drop_tombstone`] and applies any injected bug.
     #[must_use]
     pub fn may_drop_tombstone(
@@ -270,97 +312,103 @@ impl Rules {
         own_index: usize,
         mut key_state: KeyState,
     ) -> bool {
-        // Deliberate bug: a mutant can forge the inputs of the rule, so that a tombstone is dropped too early.
+        // A test can inject a bug that drops tombstones too early, to prove that the model checker
+        // notices. We simulate such a bug by showing the correct rule a falsified copy of its
+        // inputs. Without an injected bug, the inputs stay as they are.
         let mut replica = *replica;
-        self.forge_peer_reports(&mut replica, own_index);
-        match self.mutant {
-            // Pretend that a value has expired everywhere once it has expired locally.
-            Some(Mutant::DroppedAtDeadline) if key_state == KeyState::Expired => {
-                key_state = KeyState::Tombstone;
-            }
-            // Pretend to have exchanged state with all peers.
-            Some(Mutant::DroppedBeforeAllExchanges) => {
-                replica.exchanged_with = replica.list.members;
-            }
-            // Ignore new peers, with which no state has been exchanged yet.
-            Some(Mutant::NewMembersIgnored) => {
-                replica.list.members = replica.list.members.intersection(replica.exchanged_with);
-            }
-            _ => {}
+        self.falsify_peer_reports_if_bug_injected(&mut replica, own_index);
+
+        // An expired value only becomes a tombstone once its deadline has passed on all clocks.
+        // Deliberate bug: the member doesn't wait for that, and goes by its own clock alone.
+        if self.has_injected_bug(Mutant::DroppedAtDeadline) && key_state == KeyState::Expired {
+            key_state = KeyState::Tombstone;
         }
+        // Deliberate bug: the member pretends to have copied the state of all its peers.
+        if self.has_injected_bug(Mutant::DroppedBeforeAllExchanges) {
+            replica.set_copied_peers(replica.list.members);
+        }
+        // Deliberate bug: the member ignores new peers, whose state it has not copied yet.
+        if self.has_injected_bug(Mutant::NewMembersIgnored) {
+            replica.list.members = replica.list.members.intersection(replica.copied_peers());
+        }
+
         rule::may_drop_tombstone(&replica, own_index, key_state)
     }
 
-    fn forge_peer_reports(self, replica: &mut Replica, own_index: usize) {
-        // Deliberate bug: a mutant can change which writes the peers have reported as received.
+    fn falsify_peer_reports_if_bug_injected(self, replica: &mut Replica, own_index: usize) {
+        // Each peer reports which writes it has received. We may only drop a tombstone once every
+        // report includes the tombstone, and no report has a write that we're missing. Each of
+        // these bugs, which a test can inject, falsifies the reports so that we drop it too early.
         let own_writes = replica.received_writes();
-        match self.mutant {
-            // Pretend that all peers have exactly our writes.
-            Some(Mutant::DroppedWithoutPeerReports) => {
-                replica.reported_writes = [own_writes; MEMBERS_MAX];
+
+        // Deliberate bug: we need no reports at all, and pretend that every peer has our writes.
+        if self.has_injected_bug(Mutant::DroppedWithoutPeerReports) {
+            replica.reported_writes = [own_writes; MEMBERS_MAX];
+        }
+        // Deliberate bug: we erase the writes that we're missing from each report.
+        if self.has_injected_bug(Mutant::DroppedDespiteMissingWrites) {
+            for report in &mut replica.reported_writes {
+                *report = report.intersection(own_writes);
             }
-            // Hide the writes that a peer has and that we lack.
-            Some(Mutant::DroppedDespiteMissingWrites) => {
-                for peer_writes in &mut replica.reported_writes {
-                    *peer_writes = peer_writes.intersection(own_writes);
-                }
-            }
-            // Pretend that all peers have a write as soon as one peer reports the write.
-            Some(Mutant::DroppedAfterOneReport) => {
-                let writes = writes_reported_by_any_peer(replica, own_index);
-                replica.reported_writes = [writes; MEMBERS_MAX];
-            }
-            _ => {}
+        }
+        // Deliberate bug: once one peer reports a write, we pretend that every peer has done so.
+        if self.has_injected_bug(Mutant::DroppedAfterOneReport) {
+            let combined_report = combine_reports_without_missing_writes(replica, own_index);
+            replica.reported_writes = [combined_report; MEMBERS_MAX];
         }
     }
 
-    /// Returns a member's state after a restart with data loss, with its data loss count increased.
-    ///
-    /// Calls [`rule::new_incarnation`] and applies any injected bug.
+    /// Calls [`rule::restart_with_data_loss`] and applies any injected bug.
     #[must_use]
-    pub fn new_incarnation(
+    pub fn restart_with_data_loss(
         self,
         before_restart: &Replica,
         snapshot: &Replica,
         own_index: usize,
-        list: MemberList,
+        member_list: MemberList,
     ) -> Replica {
-        // Deliberate bug: a mutant can break the restart after a data loss.
-        let last_incarnation = before_restart.incarnations[own_index];
+        // The correct rule increases the member's data loss count, restores the snapshot if it is
+        // recent, and makes the member rejoin the cluster. A test may inject a bug into each step.
+        let earlier_losses = before_restart.data_loss_count(own_index);
         let mut snapshot = *snapshot;
+
+        // Deliberate bug: a snapshot from before an earlier data loss is restored. We give it the
+        // current data loss count, so that it looks recent.
         if self.has_injected_bug(Mutant::OldSnapshotAccepted) {
-            // Make an outdated snapshot look recent, so that it is restored.
-            snapshot.incarnations[own_index] = last_incarnation;
+            snapshot.set_data_loss_count(own_index, earlier_losses);
         }
 
-        let mut replica = rule::new_incarnation(before_restart, &snapshot, own_index, list);
-        match self.mutant {
-            // Rejoin the cluster without copying a peer's state first.
-            Some(Mutant::JoinWithoutData) => replica.has_joined = true,
-            // Keep the old incarnation number, and continue as if no data had been lost.
-            Some(Mutant::SnapshotRestartHidesDataLoss) => {
-                replica.incarnations[own_index] = last_incarnation;
-                replica.has_joined = snapshot.has_joined;
-                replica.exchanged_with = snapshot.exchanged_with;
-            }
-            _ => {}
+        let mut replica =
+            rule::restart_with_data_loss(before_restart, &snapshot, own_index, member_list);
+
+        // Deliberate bug: the member rejoins at once, without first copying a peer's data.
+        if self.has_injected_bug(Mutant::JoinWithoutData) {
+            replica.has_joined = true;
+        }
+        // Deliberate bug: the member doesn't count the data loss. It carries on from the snapshot,
+        // as if its copies of its peers' state were still up to date.
+        if self.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
+            replica.set_data_loss_count(own_index, earlier_losses);
+            replica.has_joined = snapshot.has_joined;
+            replica.set_copied_peers(snapshot.copied_peers());
         }
         replica
     }
 }
 
-/// Returns all writes that at least one peer has reported as received.
+/// Returns the union of the peers' reports, except those with writes that this member is missing.
 ///
-/// Ignores a peer that reports writes which this member lacks, because its report would keep this member from
-/// dropping any tombstone.
-fn writes_reported_by_any_peer(replica: &Replica, own_index: usize) -> WriteSet {
-    let mut all_reported = WriteSet::default();
+/// A missing write in the result would keep the member from dropping any tombstone.
+fn combine_reports_without_missing_writes(replica: &Replica, own_index: usize) -> WriteSet {
+    // Each peer reports which writes it has received. We combine the reports into one, but skip any
+    // report that has a write which we're missing. For example, if we have received {A, B}, and our
+    // peers report {A}, {B} and {B, C}, we skip the last report and return {A, B}.
+    let mut combined_report = WriteSet::default();
     for peer in peers(replica, own_index) {
-        // Skip a report with writes that we lack. Such a report would keep us from dropping any tombstone.
-        let reported_writes = replica.reported_writes[peer];
-        if reported_writes.is_subset_of(replica.received_writes()) {
-            all_reported = all_reported.union(reported_writes);
+        let report = replica.writes_reported_by(peer);
+        if report.is_subset_of(replica.received_writes()) {
+            combined_report = combined_report.union(report);
         }
     }
-    all_reported
+    combined_report
 }
