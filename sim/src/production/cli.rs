@@ -27,7 +27,7 @@ use crate::world::Summary;
 ///
 /// Other bugs in these rules only have an effect in situations that the simulator does not create.
 /// The unit tests in `src/node/membership` find them.
-const MEMBERSHIP_MUTANTS: &[&str] = &[
+const MEMBERSHIP_BUGS: &[&str] = &[
     "failure domains are ignored",
     "ineligible node becomes a voter",
     "unreachable voter is removed",
@@ -35,20 +35,30 @@ const MEMBERSHIP_MUTANTS: &[&str] = &[
     "voters are swapped without a benefit",
 ];
 /// Deliberate bugs that this simulator cannot find, with the reason. Other tests find them.
-const UNDETECTABLE_MUTANTS: &[(&str, &str)] = &[(
+const UNDETECTABLE_BUGS: &[(&str, &str)] = &[(
     "durable replica resumes after its disk has failed",
     "the power fails together with the disk; `tests/node/replica_mutants.rs` finds it",
 )];
+/// True if this build contains the deliberate bugs, which are also called *mutants*.
+const IS_BUILT_WITH_BUGS: bool = cfg!(feature = "mutants");
+const TARGET_DIR_WITH_BUGS: &str = "target/madsim-mutants";
+/// Arguments that make cargo replace tokio with madsim, the simulated async runtime.
+const SIMULATED_RUNTIME_CARGO_ARGS: [&str; 2] = ["--config", "sim/madsim.toml"];
+/// Header of the bug table. Its columns are the bug, the seeds tried and the violated invariant.
+const BUG_TABLE_HEADER: &str = "| mutant | seeds to catch | broken promise |\n|---|---|---|";
 /// Default number of seeds.
 const DEFAULT_SEED_COUNT: u64 = 20;
 /// Default number of runs, each with another seed, in which a deliberate bug must be found.
-const SEEDS_PER_MUTANT: u64 = 100;
+const SEEDS_PER_BUG: u64 = 100;
 /// With at least this many runs, the simulator fails unless every kind of fault has occurred.
 const RUNS_TO_COVER_ALL_FAULTS: u64 = 20;
 /// With at least this many runs, the simulator fails unless a leader has demoted a voter.
 const RUNS_TO_COVER_DEMOTION: u64 = 60;
 /// Largest percentage of seeds that may test too little, for example because no fault occurred.
 const WEAK_SEEDS_PERCENT_MAX: u64 = 5;
+/// Message for runs that have not tested the CRDT replicas enough.
+const REPLICA_COVERAGE_GAP: &str = "the replicas never merged a write, lost a write or collected \
+                                    tombstones, or most calls to them have an unknown outcome";
 
 /// Command-line options of the simulator that runs complete nodes under random faults.
 #[derive(Clone, Debug, Parser)]
@@ -93,7 +103,7 @@ struct Args {
     mutant: Option<String>,
     /// Enable each deliberate bug in turn, and print how many seeds it takes to find it.
     #[arg(long = "mutants", conflicts_with_all = ["mutant", "seed"])]
-    all_mutants: bool,
+    search_all_bugs: bool,
 }
 
 /// Statistics of all runs.
@@ -104,7 +114,7 @@ struct Totals {
     failed: u64,
     /// Number of successful runs that tested little, because no fault occurred or because the
     /// outcomes of most operations are unknown.
-    weak_seeds: u64,
+    seeds_testing_too_little: u64,
     operations: u64,
     faults: BTreeMap<FaultKind, u64>,
     replicas: ReplicaCounts,
@@ -113,7 +123,7 @@ struct Totals {
     simulated: Duration,
     /// Real time of the runs, summed over all threads. Excludes the repeated runs that check
     /// determinism.
-    real_time: Duration,
+    real_time_of_all_threads: Duration,
 }
 
 /// Result of a successful search for a deliberate bug.
@@ -128,23 +138,25 @@ struct Detection {
 pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
     let args = Args::parse_from(arguments);
 
-    // Deliberate bugs need the feature `mutants`. Without it, rebuild and rerun this program.
-    let needs_mutants = args.mutant.is_some() || args.all_mutants;
-    if needs_mutants && !cfg!(feature = "mutants") {
-        let target_dir = "target/madsim-mutants";
-        return rebuild_with_bugs_and_rerun(target_dir, &["--config", "sim/madsim.toml"]);
+    // To test the simulator itself, the user can enable deliberate bugs. A normal build doesn't
+    // contain them, so we may have to rebuild this program first.
+    if args.enables_bugs() && !IS_BUILT_WITH_BUGS {
+        return rebuild_with_bugs_and_rerun(TARGET_DIR_WITH_BUGS, &SIMULATED_RUNTIME_CARGO_ARGS);
     }
 
+    // A panic appears in the failure report of its seed, so don't also print it when it happens.
     runner::quiet_panics();
-    let has_passed = if args.all_mutants {
-        print_mutant_table(&args)
+
+    let has_passed = if args.search_all_bugs {
+        let missed_bug_count = search_all_bugs(&args);
+        missed_bug_count == 0
     } else {
         let start = Instant::now();
         let totals = run_seeds(&args);
         print_summary(&totals, start.elapsed());
         totals.failed == 0 && coverage_gaps(&totals).is_empty()
     };
-    if has_passed { ExitCode::SUCCESS } else { ExitCode::from(1) }
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Simulates the selected seeds on several threads, and prints the report of each failure.
@@ -189,75 +201,88 @@ fn run_seeds(args: &Args) -> Totals {
     totals.into_inner().expect("the lock is not poisoned")
 }
 
-/// Runs each deliberate bug until a seed finds it, and prints a table. Returns true if all bugs
-/// were found.
-fn print_mutant_table(args: &Args) -> bool {
-    let seeds_max = args.seeds.unwrap_or(SEEDS_PER_MUTANT);
-    let mut are_all_found = true;
-    println!("| mutant | seeds to catch | broken promise |\n|---|---|---|");
-    for name in mutants().iter().copied().flatten() {
-        if let Some((_, reason)) = UNDETECTABLE_MUTANTS.iter().find(|(mutant, _)| mutant == name) {
-            println!("| {name} | no visible effect in a cluster: {reason} | |");
+/// Searches for each deliberate bug, and returns the number of bugs that the simulator has missed.
+fn search_all_bugs(args: &Args) -> usize {
+    let seeds_max = args.seeds.unwrap_or(SEEDS_PER_BUG);
+    let mut missed_bug_count = 0;
+
+    // Print the results as a Markdown table, with one row for each deliberate bug.
+    println!("{BUG_TABLE_HEADER}");
+    for bug in deliberate_bugs() {
+        // Some bugs are known to be undetectable in this simulator. They don't count as missed.
+        if let Some((_, reason)) = UNDETECTABLE_BUGS.iter().find(|(name, _)| *name == bug) {
+            println!("| {bug} | no visible effect in a cluster: {reason} | |");
             continue;
         }
-        match detect_mutant(args, name, seeds_max) {
+        match detect_bug(args, bug, seeds_max) {
             Some(Detection { seeds_tried, invariant }) => {
-                println!("| {name} | {seeds_tried} | {invariant} |")
+                println!("| {bug} | {seeds_tried} | {invariant} |");
             }
             None => {
-                println!("| {name} | not within {seeds_max} | |");
-                are_all_found = false;
+                println!("| {bug} | not within {seeds_max} | |");
+                missed_bug_count += 1;
             }
         }
     }
-    are_all_found
+    missed_bug_count
 }
 
 /// Simulates one seed after another with a deliberate bug, until an invariant is violated.
 ///
 /// Returns None if no seed finds the bug.
-fn detect_mutant(args: &Args, mutant: &str, seeds_max: u64) -> Option<Detection> {
-    let args = Args { mutant: Some(mutant.to_owned()), ..args.clone() };
-
-    // Membership bugs have an effect only in runs with automatic membership changes.
-    let is_membership_bug = MEMBERSHIP_MUTANTS.contains(&mutant);
-    let seeds = (args.start..).filter(|seed| !is_membership_bug || has_automatic_membership(*seed));
-    for (seed, seeds_tried) in seeds.zip(1..=seeds_max) {
-        if let Err(violation) = run_once(&args, seed, args.trace_filter()).result {
+fn detect_bug(args: &Args, bug: &str, seeds_max: u64) -> Option<Detection> {
+    // Enable the deliberate bug, and try seeds until a run violates an invariant.
+    let args = args.with_bug(bug);
+    let mut seeds = (args.start..).filter(|seed| can_trigger_bug(*seed, bug));
+    for seeds_tried in 1..=seeds_max {
+        let seed = seeds.next()?;
+        let report = run_once(&args, seed, args.trace_filter());
+        if let Err(violation) = report.result {
             return Some(Detection { seeds_tried, invariant: violation.name });
         }
     }
     None
 }
 
-/// Returns the lists of deliberate bugs that this simulator must find.
+/// Returns false if the run of this seed never executes the code that contains the bug.
+fn can_trigger_bug(seed: u64, bug: &str) -> bool {
+    // Only some seeds let the leader change the membership automatically. A bug in that code has
+    // no effect with the other seeds.
+    if MEMBERSHIP_BUGS.contains(&bug) { has_automatic_membership(seed) } else { true }
+}
+
+/// Returns the names of the deliberate bugs that this simulator searches for.
 #[cfg(feature = "mutants")]
-const fn mutants() -> &'static [&'static [&'static str]] {
-    &[plimsoll::mutant::NODE, plimsoll::mutant::REPLICAS, MEMBERSHIP_MUTANTS]
+fn deliberate_bugs() -> Vec<&'static str> {
+    [plimsoll::mutant::NODE, plimsoll::mutant::REPLICAS, MEMBERSHIP_BUGS].concat()
 }
 
 #[cfg(not(feature = "mutants"))]
-const fn mutants() -> &'static [&'static [&'static str]] {
-    &[]
+const fn deliberate_bugs() -> Vec<&'static str> {
+    Vec::new()
 }
 
 /// Simulates a seed twice, and checks that both runs have the same events.
-///
-/// The second run is skipped after a failure, and with `--once` or `--trace`.
 fn run_and_check_determinism(args: &Args, seed: u64) -> Report {
+    // We skip the second run if the first has already failed, if the user has asked for a single
+    // run (`--once`), or if the user only wants to read the events (`--trace`).
     let first = run_once(args, seed, args.trace_filter());
-    if args.once || args.trace || first.result.is_err() {
+    if first.result.is_err() || args.once || args.trace {
         return first;
     }
 
-    // A failure can be reproduced only if the seed determines every event of the run.
+    // A failure can be reproduced only if the seed determines every event. So run the seed again,
+    // with no trace filter (so it prints nothing), and compare the hashes of the two runs' events.
     let second = run_once(args, seed, None);
     if first.hash == second.hash && second.result.is_ok() {
         return first;
     }
 
-    let details = format!("hash {:016x}, and {:016x}", first.hash, second.hash);
-    Report { result: Err(REPEATABLE.broken(details)), failure: Some(Failure::default()), ..first }
+    // The runs differ. We don't know at which event, so we report only the two hashes, and leave
+    // the failure's list of events empty.
+    let both_hashes = format!("hash {:016x}, and {:016x}", first.hash, second.hash);
+    let violation = REPEATABLE.broken(both_hashes);
+    Report { result: Err(violation), failure: Some(Failure::default()), ..first }
 }
 
 /// Simulates one seed in a new thread, and prints the events that `trace_filter` selects.
@@ -266,6 +291,15 @@ fn run_once(args: &Args, seed: u64, trace_filter: Option<Filter>) -> Report {
 }
 
 impl Args {
+    const fn enables_bugs(&self) -> bool {
+        self.mutant.is_some() || self.search_all_bugs
+    }
+
+    /// Returns a copy of these options that enables one deliberate bug.
+    fn with_bug(&self, bug: &str) -> Self {
+        Self { mutant: Some(bug.to_owned()), ..self.clone() }
+    }
+
     fn thread_count(&self) -> usize {
         // The traces of several threads would interleave.
         if self.trace {
@@ -286,8 +320,7 @@ impl Totals {
     fn add(&mut self, report: &Report) {
         self.seeds += 1;
         self.failed += u64::from(report.result.is_err());
-        // A weak run passes but tests too little, for example because no fault occurred.
-        self.weak_seeds += u64::from(is_weak(report));
+        self.seeds_testing_too_little += u64::from(tests_too_little(report));
 
         self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
         for (kind, count) in &report.faults {
@@ -297,17 +330,24 @@ impl Totals {
         self.demoted_voters += report.demoted_voters;
 
         self.simulated += report.simulated;
-        self.real_time += report.real_time;
+        self.real_time_of_all_threads += report.real_time;
+    }
+
+    /// Returns the number of seconds that one thread simulates in one real second.
+    fn speedup(&self) -> f64 {
+        // Avoid a division by zero if no seed was run.
+        let real_time = self.real_time_of_all_threads.max(Duration::from_nanos(1));
+        self.simulated.as_secs_f64() / real_time.as_secs_f64()
     }
 }
 
 /// Returns true if a run succeeded, but had no faults or too few operations with a known outcome.
-fn is_weak(report: &Report) -> bool {
+fn tests_too_little(report: &Report) -> bool {
     let Ok(Summary { operations, definite: known_outcomes, .. }) = report.result else {
         return false;
     };
     let are_most_outcomes_known = operations > 0 && known_outcomes * 2 >= operations;
-    report.faults.is_empty() || !are_most_outcomes_known || report.replica_counts.is_weak()
+    report.faults.is_empty() || !are_most_outcomes_known || report.replica_counts.tests_too_little()
 }
 
 /// Prints the report of a failed seed, with the command that reproduces the failure.
@@ -321,7 +361,7 @@ fn print_failure(args: &Args, seed: u64, report: &Report) {
 }
 
 /// Prints the statistics of all runs, and the faults and situations that they have missed.
-fn print_summary(totals: &Totals, elapsed: Duration) {
+fn print_summary(totals: &Totals, wall_time: Duration) {
     let mut fault_counts = Vec::new();
     for kind in FaultKind::all() {
         let count = totals.faults.get(&kind).copied().unwrap_or(0);
@@ -335,18 +375,19 @@ fn print_summary(totals: &Totals, elapsed: Duration) {
         println!("{gap}");
     }
 
+    // End with one line of totals. It calls a seed "weak" if the run has passed but tested too
+    // little, for example because no fault occurred.
     let fault_count: u64 = totals.faults.values().sum();
-    let real_seconds = totals.real_time.max(Duration::from_nanos(1)).as_secs_f64();
-    let speedup = totals.simulated.as_secs_f64() / real_seconds;
+    let speedup = totals.speedup();
     println!(
         "seeds={} failed={} weak={} ops={} faults={fault_count} simulated={}s wall={:.1}s \
          ratio={speedup:.0}x",
         totals.seeds,
         totals.failed,
-        totals.weak_seeds,
+        totals.seeds_testing_too_little,
         totals.operations,
         totals.simulated.as_secs(),
-        elapsed.as_secs_f64(),
+        wall_time.as_secs_f64(),
     );
 }
 
@@ -357,7 +398,8 @@ fn coverage_gaps(totals: &Totals) -> Vec<String> {
         gaps.push("no seed was run".to_owned());
     }
 
-    // Rare situations are required only after enough runs.
+    // A few runs may miss a rare situation by chance, so we require each situation only after
+    // enough runs.
     if totals.seeds >= RUNS_TO_COVER_ALL_FAULTS {
         let missing_faults = FaultKind::all().filter(|kind| !totals.faults.contains_key(kind));
         let names: Vec<_> = missing_faults.map(FaultKind::as_str).collect();
@@ -365,18 +407,18 @@ fn coverage_gaps(totals: &Totals) -> Vec<String> {
             gaps.push(format!("faults that never fired: {}", names.join(", ")));
         }
         if !totals.replicas.has_full_coverage() {
-            let gap = "the replicas never merged a write, lost a write or collected tombstones, \
-                       or most calls to them have an unknown outcome";
-            gaps.push(gap.to_owned());
+            gaps.push(REPLICA_COVERAGE_GAP.to_owned());
         }
     }
     if totals.seeds >= RUNS_TO_COVER_DEMOTION && totals.demoted_voters == 0 {
         gaps.push("no leader has made a voter a learner".to_owned());
     }
 
-    // A seed is weak if its run tests too little, for example because no fault occurred.
-    if totals.weak_seeds * 100 > totals.seeds * WEAK_SEEDS_PERCENT_MAX {
-        gaps.push(format!("too many weak seeds: {} of {}", totals.weak_seeds, totals.seeds));
+    // A seed is "weak" if its run tests too little, for example because no fault occurred. We
+    // tolerate a small percentage of weak seeds.
+    let weak_seeds = totals.seeds_testing_too_little;
+    if weak_seeds * 100 > totals.seeds * WEAK_SEEDS_PERCENT_MAX {
+        gaps.push(format!("too many weak seeds: {weak_seeds} of {}", totals.seeds));
     }
     gaps
 }

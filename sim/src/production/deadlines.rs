@@ -18,8 +18,8 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
 const ANSWERED_IN_TIME: Promise = Promise {
     name: "answered in time",
-    sentence: "a request to a running process, and a call of a client, ends within one second after its \
-               deadline",
+    sentence: "a request to a running process, and a call of a client, ends within one second \
+               after its deadline",
 };
 
 const WAITS_FOR_DEADLINE: Promise =
@@ -33,6 +33,13 @@ pub(super) struct Deadlines {
     calls: BTreeMap<u64, PendingCall>,
     /// Id of the latest call. Ids count up from 1.
     last_call_id: u64,
+}
+
+/// Id of a pending request or call whose deadline is tracked.
+#[derive(Clone, Copy)]
+pub(super) enum DeadlineId {
+    Request(RequestId),
+    Call(u64),
 }
 
 /// Request that a node has received but not yet answered.
@@ -97,27 +104,35 @@ impl RunState {
         Ok(())
     }
 
-    /// Starts tracking the deadline of a remote client's call. Returns the id of the call.
-    pub fn track_call_deadline(&mut self, description: String, timeout: Duration) -> u64 {
+    /// Starts tracking the deadline of a remote client's call.
+    pub fn track_call_deadline(&mut self, description: String, timeout: Duration) -> DeadlineId {
         self.deadlines.last_call_id += 1;
         let id = self.deadlines.last_call_id;
         self.deadlines.calls.insert(id, PendingCall { description, started: now(), timeout });
-        id
+        DeadlineId::Call(id)
     }
 
     /// Stops tracking a remote client's call, and checks that it has not timed out early.
-    pub fn untrack_call_deadline(&mut self, id: u64, has_timed_out: bool) {
+    fn untrack_call_deadline(&mut self, id: u64, has_timed_out: bool) {
         let Some(call) = self.deadlines.calls.remove(&id) else { return };
         if has_timed_out {
             self.check_timeout_is_not_early(&call.description, call.started, call.timeout);
         }
     }
 
-    /// Starts tracking the deadline of a request to a node. Returns the id of the request.
-    pub fn track_request_deadline(&mut self, node: u8, timeout: Duration) -> RequestId {
+    /// Starts tracking the deadline of a request to a node.
+    pub fn track_request_deadline(&mut self, node: u8, timeout: Duration) -> DeadlineId {
         let id = self.next_request_id();
         self.deadlines.add_request(id, node, timeout);
-        id
+        DeadlineId::Request(id)
+    }
+
+    /// Stops tracking a request or call, and checks that it has not timed out early.
+    pub fn untrack_deadline(&mut self, id: DeadlineId, has_timed_out: bool) {
+        match id {
+            DeadlineId::Request(id) => self.untrack_request_deadline(id, has_timed_out),
+            DeadlineId::Call(id) => self.untrack_call_deadline(id, has_timed_out),
+        }
     }
 
     /// Stops tracking a request to a node, and checks that it has not timed out early.

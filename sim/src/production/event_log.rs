@@ -62,26 +62,37 @@ impl EventLog {
 
     /// Adds an event that happens now. `node` is the node that it concerns, or None.
     pub fn add(&mut self, node: Option<u8>, event_kind: EventKind, text: fmt::Arguments<'_>) {
+        // Each event gets the next step number, which orders events that happen at the same time.
         self.last_step += 1;
-        let time = self.step_and_time();
+        let step_and_time = self.step_and_time();
         let text = text.to_string();
+        self.add_to_hash(node, &text);
 
-        // Hash the time (at full resolution), the node and the text, to compare two runs of a seed.
-        let elapsed_ns = now().as_nanos();
-        self.hash.update(&elapsed_ns.to_le_bytes());
-        self.hash.update(&[node.unwrap_or(u8::MAX)]);
-        self.hash.update(text.as_bytes());
-
-        if self.trace_filter.is_some_and(|filter| filter.selects(time.step, node)) {
-            println!("{}", event_line(time, node, &text));
+        // Print the event right away if the user has asked to trace it.
+        if self.trace_filter.is_some_and(|filter| filter.selects(self.last_step, node)) {
+            println!("{}", event_line(step_and_time, node, &text));
         }
 
         // Keep the latest events for the failure report.
         if self.lines.len() == EVENTS_MAX {
             self.lines.pop_front();
         }
-        let event = event_metadata(time, node, event_kind);
+        let event = event_metadata(step_and_time, node, event_kind);
         self.lines.push_back(Line { event, node, text });
+    }
+
+    /// Adds an event that happens now at a client, and so concerns no particular node.
+    pub fn add_client_event(&mut self, event_kind: EventKind, text: fmt::Arguments<'_>) {
+        self.add(None, event_kind, text);
+    }
+
+    /// Adds an event that happens now to the hash by which two runs of a seed are compared.
+    fn add_to_hash(&mut self, node: Option<u8>, text: &str) {
+        const NO_NODE: u8 = u8::MAX;
+        let elapsed_ns = now().as_nanos();
+        self.hash.update(&elapsed_ns.to_le_bytes());
+        self.hash.update(&[node.unwrap_or(NO_NODE)]);
+        self.hash.update(text.as_bytes());
     }
 
     /// Returns the simulated time, together with the sequence number of the latest event.
@@ -106,35 +117,33 @@ impl EventLog {
     }
 
     /// Builds the failure report for a violation that happened at `end_us`.
-    ///
-    /// `replacements` maps node ids to readable names. `is_found_at_end_of_run` is true if the
-    /// linearizability check at the end of the run has found the violation.
     pub fn failure_report(
         &self,
         violation: &Violation,
         end_us: u64,
-        replacements: &Replacements,
+        readable_names: &Replacements,
         node_descriptions: Vec<String>,
-        is_found_at_end_of_run: bool,
+        is_final_check: bool,
     ) -> Failure {
-        let time = SimTime { step: self.last_step, at_us: end_us };
-        let events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
+        let end_time = SimTime { step: self.last_step, at_us: end_us };
+        let all_events: Vec<_> = self.lines.iter().map(|line| line.event).collect();
 
-        // Include the events that the violation refers to, such as those of "request 17".
-        let mentioned = NumbersInViolation::in_text(&violation.details);
+        // The report shows only the relevant events. To find them, it needs the numbers that the
+        // violation mentions, such as 17 in "request 17". It also needs `is_final_check`: a check
+        // after the end of the run examines the whole run, and not only the latest events.
+        let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
 
-        // Format an event only if the report shows it.
+        // In the text of an event, replace long node ids with readable names such as "n1".
         let format_event = |position: usize| {
             let Line { event, node, text } = &self.lines[position];
-            event_line(event.time, *node, &replacements.apply(text))
+            event_line(event.time, *node, &readable_names.apply(text))
         };
 
-        // Select the events that explain the violation, and add the state of each node.
         Failure::new(
-            time,
-            &events,
-            &mentioned,
-            is_found_at_end_of_run,
+            end_time,
+            &all_events,
+            &mentioned_numbers,
+            is_final_check,
             format_event,
             node_descriptions,
         )

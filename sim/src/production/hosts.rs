@@ -59,7 +59,8 @@ pub(super) struct Host {
     pub is_paused: bool,
     /// Simulated time at which the last pause ended, in microseconds.
     pub last_resumed_at_us: u64,
-    /// True if a disk fault was injected since the process started, which allows the node to stop by itself.
+    /// True if a disk fault was injected since the process started, which allows the node to stop
+    /// by itself.
     pub has_disk_fault: bool,
     /// True if the disks have no free space.
     pub is_disk_full: bool,
@@ -81,11 +82,19 @@ pub(super) struct Host {
     pub status: Option<(Duration, MemberStatus)>,
 }
 
-/// Identity of a node on a simulated machine. Each replacement of the machine's disks makes a new node.
+/// Identity of a node on a simulated machine. Each replacement of the machine's disks makes a new
+/// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Incarnation {
     pub host_index: u8,
     pub replaced_disks: u64,
+}
+
+/// Arguments with which a node is opened.
+struct NodeConfig {
+    disks: Disks<HostDisk>,
+    options: NodeOptions,
+    ids_and_seed: RandomNumbers,
 }
 
 /// Role of a host in the cluster.
@@ -183,7 +192,8 @@ impl Host {
         self.can_respond() && !self.has_disk_fault
     }
 
-    /// Returns the identity of the node on this machine, which changes each time the disks are replaced.
+    /// Returns the identity of the node on this machine, which changes each time the disks are
+    /// replaced.
     pub const fn incarnation(&self) -> Incarnation {
         Incarnation { host_index: self.index, replaced_disks: self.replaced_disks }
     }
@@ -261,41 +271,56 @@ impl Host {
     fn node_options(
         &self,
         plan: &Plan,
-        rules: Option<MembershipRules>,
+        membership_rules: Option<MembershipRules>,
         member_addresses: Vec<String>,
         observer: HostObserver,
     ) -> NodeOptions {
-        let network = NetworkOptions {
+        // Start from the options of a standalone node, and connect the node to the cluster.
+        let mut options = NodeOptions::alone(self.name(), self.clock.clone());
+        options.network = Some(self.network_options(member_addresses));
+
+        // The initial nodes found (bootstrap) the cluster together. All other nodes must join it.
+        options.bootstrap_expect = usize::try_from(plan.nodes).expect("a run has few hosts");
+        options.may_found = self.role == HostRole::Bootstrapper;
+
+        options.raft = plan.options();
+        options.crdt = replica_options(plan);
+        options.storage = plan.storage_options();
+
+        // The largest size of a CRDT replica's log is also the smallest size that triggers a
+        // snapshot, because the snapshot replaces the log.
+        options.crdt_snapshot_bytes_min = plan.record_bytes_max;
+
+        // The probe is the hook through which the simulator observes the node.
+        options.probe = Some(Arc::new(observer));
+
+        // If the run has membership rules, they decide which nodes vote. Otherwise, all nodes do.
+        if let Some(rules) = membership_rules {
+            options.is_eligible = rules.is_eligible(self.index);
+            options.failure_domain = Some(rules.failure_domain(self.index));
+            options.voters_max = rules.voters_max;
+            options.failure_timeout_ms = rules.failure_timeout_ms;
+        } else {
+            let host_count = plan.nodes + plan.spares;
+            options.voters_max = usize::try_from(host_count).expect("a run has few hosts");
+        }
+        options
+    }
+
+    fn network_options(&self, member_addresses: Vec<String>) -> NetworkOptions {
+        NetworkOptions {
             secret: secret(),
             listen: member_listen_address(self.index).to_string(),
             listen_clients: Some(client_listen_address(self.index).to_string()),
             advertise: self.address(),
             join: member_addresses,
-        };
-        let host_count = usize::try_from(plan.nodes + plan.spares).expect("a run has few hosts");
-        let mut options = NodeOptions {
-            network: Some(network),
-            bootstrap_expect: usize::try_from(plan.nodes).expect("a run has few hosts"),
-            // Only a bootstrapper may found a new cluster. The other hosts must join.
-            may_found: self.role == HostRole::Bootstrapper,
-            voters_max: host_count,
-            raft: plan.options(),
-            crdt: replica_options(plan),
-            // A replica takes a snapshot once its log records exceed this size.
-            crdt_snapshot_bytes_min: plan.record_bytes_max,
-            storage: plan.storage_options(),
-            probe: Some(Arc::new(observer)),
-            ..NodeOptions::alone(self.name(), self.clock.clone())
-        };
-
-        // Without rules for automatic membership changes, every member votes.
-        if let Some(rules) = rules {
-            options.is_eligible = rules.is_eligible(self.index);
-            options.failure_domain = Some(rules.failure_domain(self.index));
-            options.voters_max = rules.voters_max;
-            options.failure_timeout_ms = rules.failure_timeout_ms;
         }
-        options
+    }
+
+    /// Returns a random number generator that differs for each host and each start of its node.
+    fn rng_for_current_start(&self, plan: &Plan) -> Rng {
+        let host_seed = plan.fault_free_seed() ^ u64::from(self.index);
+        Rng::for_purpose(host_seed, self.start_count)
     }
 
     /// Creates the hooks that report the node's state changes to the invariant checks, and delay
@@ -325,7 +350,7 @@ fn replica_options(plan: &Plan) -> crdt::Options {
 
 /// Generates the random ids and the seed for a simulated node. A real node gets them from the
 /// operating system.
-fn draw_node_numbers(rng: &mut Rng) -> RandomNumbers {
+fn draw_ids_and_seed(rng: &mut Rng) -> RandomNumbers {
     RandomNumbers {
         // Raft ids start at 1.
         id: RaftId(rng.next().max(1)),
@@ -341,99 +366,112 @@ pub(super) fn secret() -> Secret {
 }
 
 impl SharedState {
-    /// Starts a node on a simulated machine, unless the machine is unused or its process already runs.
+    /// Starts a node on a host, unless the host is unused or its process already runs.
     pub fn start_node(&self, host_index: u8) {
-        let mut state = self.lock();
-        let base_seed = state.plan.fault_free_seed();
-        let RunState { hosts, plan, event_log, membership_rules, node_hosts, .. } = &mut *state;
-        let expected_members = hosts.iter().filter(|host| host.role.should_be_member());
-        let member_addresses = expected_members.map(Host::address).collect();
-        let host = &mut hosts[usize::from(host_index)];
+        let state = &mut *self.lock();
+        let host = &mut state.hosts[usize::from(host_index)];
         if host.process_state != ProcessState::Down || host.role == HostRole::Spare {
             return;
         }
 
-        // A crash clears the faults of the simulated disks, so fill a full disk again.
+        // A crash clears all faults of the simulated disks, but a full disk must stay full.
         if host.is_disk_full {
             host.set_disk_full(true);
         }
 
-        // Each start of a node has its own random numbers, derived from the seed of the run.
+        host.process_state = ProcessState::Up;
         host.start_count += 1;
-        let mut rng = Rng::for_purpose(base_seed ^ u64::from(host_index), host.start_count);
-        let random_numbers = draw_node_numbers(&mut rng);
-        let observer = host.observer(self.clone(), plan, rng.next());
-        let options = host.node_options(plan, *membership_rules, member_addresses, observer);
+        let text = format_args!("starts (start {})", host.start_count);
+        state.event_log.add(Some(host_index), EventKind::Major, text);
 
+        // The simulator can later use this channel to ask the node to close.
         let (close_sender, close_receiver) = oneshot::channel();
         host.close_sender = Some(close_sender);
-        host.process_state = ProcessState::Up;
-        let text = format_args!("starts (start {})", host.start_count);
-        event_log.add(Some(host_index), EventKind::Major, text);
 
-        // Remember the host of the Raft id, so that a failure report can show the host's name.
-        let raft_id = random_numbers.id;
-        node_hosts.entry(raft_id).or_insert(host.incarnation());
-
-        // Restarting the killed process revives it without tasks, so spawn the node afterwards.
-        let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
-        Handle::current().restart(host.process);
-        let task =
-            self.clone().run_node(host_index, disks, options, random_numbers, close_receiver);
-        spawn_in(host.process, task);
+        // Restart the host's simulated process, and run the node in it.
+        let process = host.process;
+        let config = state.configure_node(host_index, self.clone());
+        Handle::current().restart(process);
+        spawn_in(process, self.clone().run_node(host_index, config, close_receiver));
     }
 
-    /// Runs a node in its process until the node stops, or until `close_receiver` asks it to close.
-    ///
-    /// A node that fails to start or stops by itself violates an invariant, unless a disk fault was
-    /// injected.
+    /// Runs a node until it stops by itself, or until `close_receiver` asks it to close.
     async fn run_node(
         self,
         host_index: u8,
-        disks: Disks<HostDisk>,
-        options: NodeOptions,
-        random_numbers: RandomNumbers,
+        config: NodeConfig,
         close_receiver: oneshot::Receiver<()>,
     ) {
-        let mut node = match ClusterNode::open_on(disks, options, random_numbers).await {
+        let NodeConfig { disks, options, ids_and_seed } = config;
+        let mut node = match ClusterNode::open_on(disks, options, ids_and_seed).await {
             Ok(node) => node,
             Err(error) => {
-                let mut state = self.lock();
-                if !state.host(host_index).has_disk_fault {
-                    let details = format!("{} does not start: {error}", NodeName(host_index));
-                    state.record_violation(start_violation(&details));
-                }
-                return state.record_stopped_node(host_index, &error.to_string());
+                self.lock().handle_failed_start(host_index, &error.to_string());
+                return;
             }
         };
+
+        // Publish the node's handle, so that clients can send requests to the node.
         self.lock().host_mut(host_index).handle = Some(node.handle().clone());
 
-        // Run until the node stops by itself, or until the simulator asks it to close.
-        let stop_result = tokio::select! {
+        tokio::select! {
             biased;
-            result = node.ended() => Some(result),
-            _ = close_receiver => None,
-        };
-        let Some(stop_result) = stop_result else {
-            node.close().await;
-            return self.lock().record_closed_node(host_index);
-        };
-
-        // Only a disk fault justifies that a node stops by itself.
-        let reason = match stop_result {
-            Ok(()) => "no reason given".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        let mut state = self.lock();
-        if !state.host(host_index).has_disk_fault {
-            let details = format!("{} stopped: {reason}", NodeName(host_index));
-            state.record_violation(NO_UNEXPECTED_STOP.broken(details));
+            // The node has stopped by itself, for example after a disk error.
+            result = node.ended() => {
+                let reason = match result {
+                    Ok(()) => "no reason given".to_owned(),
+                    Err(error) => error.to_string(),
+                };
+                self.lock().handle_unrequested_stop(host_index, &reason);
+            }
+            // The simulator asks the node to close.
+            _ = close_receiver => {
+                node.close().await;
+                self.lock().record_closed_node(host_index);
+            }
         }
-        state.record_stopped_node(host_index, &reason);
     }
 }
 
 impl RunState {
+    /// Returns the configuration of the node that is starting on a host.
+    fn configure_node(&mut self, host_index: u8, shared: SharedState) -> NodeConfig {
+        let host = &self.hosts[usize::from(host_index)];
+        let mut rng = host.rng_for_current_start(&self.plan);
+        let ids_and_seed = draw_ids_and_seed(&mut rng);
+
+        // Remember where the node runs, so that a failure report can show the host's name instead
+        // of the node's long id.
+        self.node_hosts.entry(ids_and_seed.id).or_insert(host.incarnation());
+
+        // The node looks for its cluster at the addresses of all expected members.
+        let expected_members = self.hosts.iter().filter(|host| host.role.should_be_member());
+        let addresses = expected_members.map(Host::address).collect();
+        let observer = host.observer(shared, &self.plan, rng.next());
+        let options = host.node_options(&self.plan, self.membership_rules, addresses, observer);
+
+        let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
+        NodeConfig { disks, options, ids_and_seed }
+    }
+
+    fn handle_failed_start(&mut self, host_index: u8, reason: &str) {
+        // A node may fail to start only if the simulator has injected a disk fault.
+        if !self.host(host_index).has_disk_fault {
+            let details = format!("{} does not start: {reason}", NodeName(host_index));
+            self.record_violation(start_violation(&details));
+        }
+        self.record_stopped_node(host_index, reason);
+    }
+
+    fn handle_unrequested_stop(&mut self, host_index: u8, reason: &str) {
+        // A node may stop by itself only if the simulator has injected a disk fault.
+        if !self.host(host_index).has_disk_fault {
+            let details = format!("{} stopped: {reason}", NodeName(host_index));
+            self.record_violation(NO_UNEXPECTED_STOP.broken(details));
+        }
+        self.record_stopped_node(host_index, reason);
+    }
+
     /// Records that a node has closed as requested.
     fn record_closed_node(&mut self, host_index: u8) {
         self.host_mut(host_index).process_state = ProcessState::NodeClosed;

@@ -15,7 +15,8 @@ use plimsoll::value::Encoded;
 use super::state::SharedState;
 use crate::rng::Rng;
 
-/// Hooks that report a simulated node's state changes to the invariant checks, and delay its disk writes.
+/// Hooks that report a simulated node's state changes to the invariant checks, and delay its disk
+/// writes.
 pub(super) struct HostObserver {
     pub shared: SharedState,
     /// Index of the host on which the node runs.

@@ -15,6 +15,7 @@
 //! The simulated network adds latencies, and can block all traffic of a host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -74,7 +75,7 @@ pub(super) struct Proxy(Arc<SharedProxy>);
 struct SharedProxy {
     state: Mutex<ProxyState>,
     /// Wakes all forwarding tasks whenever a link is blocked, unblocked or cut.
-    changed: Notify,
+    faults_changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -84,7 +85,7 @@ struct ProxyState {
     /// Number of times that a fault has closed connections.
     cut_count: u64,
     /// Links whose connections were closed by the most recent fault.
-    last_cut: BTreeSet<Link>,
+    last_cut_links: BTreeSet<Link>,
     /// Pending fault that will close a connection in the middle of its stream.
     truncation: Option<Truncation>,
     /// Former addresses of hosts that have moved.
@@ -102,21 +103,12 @@ struct Truncation {
     remaining_bytes: usize,
 }
 
-/// Action that the proxy takes on the bytes that it has just received.
-enum Forwarding {
-    /// Forward all bytes.
-    All,
-    /// Forward only the first bytes, as many as given here, and close the connection.
-    PartThenClose(usize),
-    /// Keep the bytes until the link is unblocked.
-    Wait,
-}
-
 impl Proxy {
-    /// Replaces the set of blocked network links. The proxy holds back a link's bytes while it is blocked.
+    /// Replaces the set of blocked network links. The proxy holds back a link's bytes while it is
+    /// blocked.
     pub fn set_blocked_links(&self, links: BTreeSet<Link>) {
         self.lock().blocked_links = links;
-        self.0.changed.notify_waiters();
+        self.0.faults_changed.notify_waiters();
     }
 
     /// Closes all connections on the given links.
@@ -124,9 +116,9 @@ impl Proxy {
         {
             let mut state = self.lock();
             state.cut_count += 1;
-            state.last_cut = links;
+            state.last_cut_links = links;
         }
-        self.0.changed.notify_waiters();
+        self.0.faults_changed.notify_waiters();
     }
 
     /// Lets `bytes` more bytes pass over a link, and then closes the connection that sends more.
@@ -151,29 +143,41 @@ impl Proxy {
         self.lock().last_connections.get(&from).copied()
     }
 
-    /// Accepts connections at `proxy_address`, and forwards them to the host at `host_address`.
+    /// Accepts connections at `listen_address`, and forwards them to a host at `target_address`.
     pub async fn accept_connections(
         self,
-        host: Endpoint,
-        proxy_address: SocketAddr,
-        host_address: SocketAddr,
+        target: Endpoint,
+        listen_address: SocketAddr,
+        target_address: SocketAddr,
     ) {
-        let listener = TcpListener::bind(proxy_address).await.expect("the proxy's ports are free");
+        let listener = TcpListener::bind(listen_address).await.expect("the proxy's ports are free");
         loop {
             let (stream, peer) = listener.accept().await.expect("the proxy's listener never fails");
-            let link = Link { from: endpoint_from_ip(peer.ip()), to: host };
-            {
-                // Drop connections to the former address of a host that has moved.
-                let mut state = self.lock();
-                if state.closed_addresses.contains(&proxy_address) {
-                    continue;
-                }
-                state.connection_count += 1;
-                let connection_id = state.connection_count;
-                state.last_connections.insert(link.from, connection_id);
+
+            // If the target has moved to a new address, the old one must stop working.
+            if self.is_address_closed(listen_address) {
+                drop(stream);
+                continue;
             }
-            tokio::spawn(self.clone().forward_connection(stream, link, host_address));
+
+            // Record who has connected, and forward the connection in a task of its own.
+            let source = endpoint_from_ip(peer.ip());
+            self.record_new_connection(source);
+            let link = Link { from: source, to: target };
+            tokio::spawn(self.clone().forward_connection(stream, link, target_address));
         }
+    }
+
+    fn is_address_closed(&self, address: SocketAddr) -> bool {
+        self.lock().closed_addresses.contains(&address)
+    }
+
+    /// Gives a new connection the next id, and remembers it for [`Self::last_connection`].
+    fn record_new_connection(&self, source: Endpoint) {
+        let mut state = self.lock();
+        state.connection_count += 1;
+        let connection_id = state.connection_count;
+        state.last_connections.insert(source, connection_id);
     }
 
     /// Forwards a connection in both directions until either side or a fault closes it.
@@ -187,24 +191,27 @@ impl Proxy {
         // As soon as one branch ends, both streams are dropped and so closed.
         tokio::select! {
             biased;
-            () = self.wait_for_cut(link) => {}
+            () = self.wait_until_cut(link) => {}
             () = self.forward_bytes(incoming_reader, outgoing_writer, link) => {}
             () = self.forward_bytes(outgoing_reader, incoming_writer, link.reversed()) => {}
         }
     }
 
-    /// Waits until [`Self::cut`] closes all connections of a link.
-    async fn wait_for_cut(&self, link: Link) {
-        let mut known_cuts = self.lock().cut_count;
+    /// Waits until [`Self::cut`] is called for a link.
+    async fn wait_until_cut(&self, link: Link) {
+        // A cut is an injected fault that closes the open connections of some links. Earlier cuts
+        // don't affect a new connection, so we watch for the number of cuts to grow.
+        let mut previous_cut_count = self.lock().cut_count;
         loop {
-            self.0.changed.notified().await;
+            self.wait_for_fault_change().await;
 
-            // Blocking a link wakes this task too, so check that there was a new cut.
+            // We also wake up for other kinds of faults, and for cuts of other links.
             let state = self.lock();
-            if state.cut_count != known_cuts && state.last_cut.contains(&link) {
+            let is_new_cut = state.cut_count > previous_cut_count;
+            if is_new_cut && state.last_cut_links.contains(&link) {
                 return;
             }
-            known_cuts = state.cut_count;
+            previous_cut_count = state.cut_count;
         }
     }
 
@@ -215,49 +222,67 @@ impl Proxy {
         mut writer: impl AsyncWrite + Unpin,
         link: Link,
     ) {
-        // A read of 0 bytes means that the sender has closed the connection.
         let mut buffer = vec![0; CHUNK_BYTES];
-        while let Ok(received_bytes @ 1..) = reader.read(&mut buffer).await {
-            // A fault may delay the bytes, or let only some of them pass.
-            let (allowed_bytes, must_close) = loop {
-                match self.next_forwarding(link, received_bytes) {
-                    Forwarding::All => break (received_bytes, false),
-                    Forwarding::PartThenClose(bytes) => break (bytes, true),
-                    Forwarding::Wait => self.0.changed.notified().await,
-                }
-            };
-
-            let write_result = writer.write_all(&buffer[..allowed_bytes]).await;
-            if must_close || write_result.is_err() || writer.flush().await.is_err() {
-                // Deliver the bytes written so far before closing.
-                let _ = writer.flush().await;
+        loop {
+            let Ok(received_len) = reader.read(&mut buffer).await else { return };
+            let has_sender_closed = received_len == 0;
+            if has_sender_closed {
                 return;
             }
+            let chunk = &buffer[..received_len];
+
+            // Injected faults can block the link for a while, or end the stream within this chunk.
+            self.wait_while_blocked(link).await;
+            if let Some(truncated_len) = self.apply_truncation(link, chunk.len()) {
+                let _ = writer.write_all(&chunk[..truncated_len]).await;
+                break;
+            }
+            if write_and_flush(&mut writer, chunk).await.is_err() {
+                break;
+            }
+        }
+
+        // We are ending the stream early. Try to deliver the bytes that are still buffered.
+        let _ = writer.flush().await;
+    }
+
+    /// Waits until bytes may pass over a link.
+    async fn wait_while_blocked(&self, link: Link) {
+        while self.lock().blocked_links.contains(&link) {
+            self.wait_for_fault_change().await;
         }
     }
 
-    /// Decides whether to forward, delay or truncate the bytes that have just arrived on a link.
-    fn next_forwarding(&self, link: Link, received_bytes: usize) -> Forwarding {
+    /// Waits until any link is blocked, unblocked or cut.
+    async fn wait_for_fault_change(&self) {
+        self.0.faults_changed.notified().await;
+    }
+
+    /// Returns the length to which a chunk must be truncated, or None if the whole chunk may pass.
+    fn apply_truncation(&self, link: Link, chunk_len: usize) -> Option<usize> {
+        // A truncation is an injected fault that lets only a number of further bytes pass over one
+        // link. Count the chunk against that number.
         let mut state = self.lock();
-        if state.blocked_links.contains(&link) {
-            return Forwarding::Wait;
+        let truncation = state.truncation.as_mut().filter(|truncation| truncation.link == link)?;
+        if chunk_len <= truncation.remaining_bytes {
+            truncation.remaining_bytes -= chunk_len;
+            return None;
         }
 
-        // If this link is to be truncated, count down to the byte at which the connection closes.
-        let truncation = state.truncation.as_mut().filter(|truncation| truncation.link == link);
-        let Some(truncation) = truncation else { return Forwarding::All };
-        if received_bytes <= truncation.remaining_bytes {
-            truncation.remaining_bytes -= received_bytes;
-            return Forwarding::All;
-        }
-        let last_bytes = truncation.remaining_bytes;
+        // The limit lies within this chunk. A truncation strikes only once, so remove it.
+        let truncated_len = truncation.remaining_bytes;
         state.truncation = None;
-        Forwarding::PartThenClose(last_bytes)
+        Some(truncated_len)
     }
 
     fn lock(&self) -> MutexGuard<'_, ProxyState> {
         self.0.state.lock().expect("the lock is not poisoned")
     }
+}
+
+async fn write_and_flush(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    writer.write_all(bytes).await?;
+    writer.flush().await
 }
 
 /// Returns the IP address of a host or client.
@@ -275,18 +300,26 @@ fn endpoint_from_ip(ip: IpAddr) -> Endpoint {
 
 /// Returns the name of a host or client in traces and reports.
 pub(super) fn endpoint_name(endpoint: Endpoint) -> String {
+    // Endpoints are numbered in consecutive ranges: first the nodes, then the clients of the Raft
+    // store, then the clients of the CRDT replicas, and finally the operator.
     match endpoint {
         0..FIRST_RAFT_CLIENT => NodeName(endpoint).to_string(),
         FIRST_RAFT_CLIENT..FIRST_REPLICA_CLIENT => {
             format!("client {}", endpoint - FIRST_RAFT_CLIENT)
         }
         FIRST_REPLICA_CLIENT..OPERATOR => {
-            // The lowest client numbers belong to the local clients, which have no endpoint.
-            let client_index = LOCAL_REPLICA_CLIENTS + (endpoint - FIRST_REPLICA_CLIENT);
-            format!("replica client {client_index}")
+            format!("replica client {}", replica_client_index(endpoint))
         }
         OPERATOR.. => "the operator".to_owned(),
     }
+}
+
+/// Returns the index of the remote replica client with this endpoint.
+pub(super) const fn replica_client_index(endpoint: Endpoint) -> u8 {
+    // The local clients take the first indexes, and have no endpoints. For example, with 3 local
+    // clients, the first endpoint belongs to client 3.
+    let position_among_remote_clients = endpoint - FIRST_REPLICA_CLIENT;
+    LOCAL_REPLICA_CLIENTS + position_among_remote_clients
 }
 
 /// Returns the address at which a host listens for other members, behind the proxy.

@@ -5,7 +5,7 @@
 //! works in *bursts*: several operations start at once, and then the client pauses.
 //!
 //! If a connection breaks during a write, the outcome can be unknown. The error then contains an
-//! *operation id*, with which the client *resolves* the write: it asks for the outcome until the
+//! *write id*, with which the client *resolves* the write: it asks for the outcome until the
 //! outcome is known.
 //!
 //! `remote_watches` contains the watches, which run beside the operations.
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use plimsoll::check::history::{CallResult, LogPosition, Request, ReturnValue};
-use plimsoll::client::{Client, ClientOptions, OperationPosition, PositionRecorder};
+use plimsoll::client::{Client, ClientOptions, PositionRecorder};
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::error::{Error, ErrorKind, Outcome};
 use plimsoll::history::recorder::answers;
@@ -26,8 +26,9 @@ use super::hosts::secret;
 use super::proxy::{Endpoint, FIRST_RAFT_CLIENT, client_proxy_address};
 use super::state::{RunState, SharedState, create_process, spawn_in};
 use crate::client::outside::RemoteOperation;
-use crate::invariants::Promise;
+use crate::invariants::{Promise, Violation};
 use crate::rng::Rng;
+use crate::scenario::Plan;
 use crate::world::Workload;
 
 /// Salt for the random seeds of the remote clients.
@@ -50,14 +51,14 @@ pub(super) const TIMEOUT_MIN_MS: u64 = 500;
 
 pub(super) const VALID_RESPONSE: Promise = Promise {
     name: "valid response",
-    sentence: "a response matches its request, or gives a valid reason for the failure: no node, no \
-               leader, no time or no room",
+    sentence: "a response matches its request, or gives a valid reason for the failure: no node, \
+               no leader, no time or no room",
 };
 
-const STAYS_UNKNOWN: Promise = Promise {
+const FAILED_RETRY_LEAVES_OUTCOME_UNKNOWN: Promise = Promise {
     name: "stays unknown",
-    sentence: "a failed attempt to resolve a write leaves its outcome unknown, and the write keeps its \
-               name",
+    sentence: "a failed attempt to resolve a write leaves its outcome unknown, and the write \
+               keeps its name",
 };
 
 /// Simulated client that runs in its own process and connects to the nodes over the network.
@@ -68,8 +69,7 @@ pub(super) struct RemoteClient {
     session: ClusterSession,
     /// Records the Raft log position at which the cluster executed this client's latest operation.
     ///
-    /// Concurrent operations share the recorder, so each operation must read it right after its
-    /// response, before the next `await`.
+    /// Concurrent operations share the recorder; see [`Self::await_response`].
     position_recorder: Arc<PositionRecorder>,
     /// Largest number of operations that start at once.
     burst_max: u64,
@@ -85,7 +85,7 @@ pub(super) struct RemoteClient {
 struct Execution {
     log_position: LogPosition,
     /// Session and sequence number that identify a write; None for a read.
-    write_id: Option<SessionStamp>,
+    session_stamp: Option<SessionStamp>,
 }
 
 /// Returns the options of a simulated client that reaches all hosts through the proxy.
@@ -102,14 +102,18 @@ impl SharedState {
     pub fn start_remote_clients(&self, client_indexes: &[u8]) {
         let mut state = self.lock();
 
-        // Take over the clients from the in-process workload, which hands over their watches too.
+        // By default, the simulator hands a client's requests directly to a node. Mark these
+        // clients as remote, which means that they use the network instead. The call returns the
+        // clients' watches (subscriptions to key changes), because we now have to run them.
         let watches = state.clients.make_remote(client_indexes);
+
         for &index in client_indexes {
             // Give the client its own network endpoint, so that a fault can hit it alone.
             let endpoint = FIRST_RAFT_CLIENT + index;
             let process = create_process(&format!("c{index}"), endpoint);
             state.remote_clients.push((endpoint, process));
 
+            // Run each of the client's watches, and the client itself, as tasks in its process.
             let client = Arc::new(RemoteClient::new(self.clone(), &state, index, endpoint));
             for watch in watches.iter().filter(|watch| watch.client == index) {
                 spawn_in(process, Arc::clone(&client).run_watch(watch.clone()));
@@ -120,9 +124,13 @@ impl SharedState {
 }
 
 impl RemoteClient {
-    fn new(shared: SharedState, state: &RunState, index: u8, endpoint: Endpoint) -> Self {
+    fn new(shared: SharedState, locked_state: &RunState, index: u8, endpoint: Endpoint) -> Self {
+        // The caller holds the lock of `shared`, so we read the settings from `locked_state`.
+        let plan = &locked_state.plan;
+        let options = client_options(endpoint, locked_state.host_count());
+
+        // The client reports the Raft log position of each operation to this recorder.
         let position_recorder = Arc::<PositionRecorder>::default();
-        let options = client_options(endpoint, state.host_count());
         let client = Client::with_observer(options, position_recorder.clone());
         Self {
             shared,
@@ -130,10 +138,10 @@ impl RemoteClient {
             session: ClusterSession::new(ClusterAccess::Client(client.clone())),
             client,
             position_recorder,
-            burst_max: state.plan.burst_max,
-            burst_period_ms: state.plan.burst_period_ms,
-            timeout_max_ms: state.client_timeout_ms(),
-            seed: state.plan.fault_free_seed() ^ SEED_SALT ^ u64::from(index),
+            burst_max: plan.burst_max,
+            burst_period_ms: plan.burst_period_ms,
+            timeout_max_ms: locked_state.client_timeout_ms(),
+            seed: client_seed(plan, index),
         }
     }
 
@@ -164,18 +172,18 @@ impl RemoteClient {
     /// Generates a random operation, and records its start in the history and the trace.
     fn start_operation(&self) -> RemoteOperation {
         let state = &mut *self.shared.lock();
-        let id = state.next_request_id();
+        let request_id = state.next_request_id();
+        let RunState { clients, plan, choices: random_choices, event_log, .. } = state;
 
-        // The history and the trace must agree on the start time, so use that of the next event.
-        let start_time = state.event_log.next_time();
-        state.clients.set_time(start_time);
-        let randomness = &mut state.choices;
+        // Generate a random operation. `clients` records its start for the linearizability check,
+        // with the same time as the event that we log below.
+        clients.set_time(event_log.next_time());
         let operation =
-            state.clients.start_remote_operation(self.index, &state.plan, randomness, id);
+            clients.start_remote_operation(self.index, plan, random_choices, request_id);
 
-        let description = state.clients.describe(id).unwrap_or_default();
-        let text = format_args!("sends request {}: {description}", id.0);
-        state.event_log.add(None, EventKind::Request(id.0), text);
+        let description = clients.describe(request_id).unwrap_or_default();
+        let text = format_args!("sends request {}: {description}", request_id.0);
+        event_log.add_client_event(EventKind::Request(request_id.0), text);
         operation
     }
 
@@ -183,22 +191,34 @@ impl RemoteClient {
     async fn read(&self, operation: &RemoteOperation) {
         let timeout = self.timeout_for(operation);
         let read = self.send_read(operation, timeout);
-        let result = self.await_with_deadline_check(&describe(operation), timeout, read).await;
-
-        // The history needs to know how much of the Raft log this read has seen.
-        let log_position = self.take_last_execution().map(|execution| execution.log_position);
+        let (result, execution) = self.await_response(&describe(operation), timeout, read).await;
         match result {
-            Ok(result) => self.finish(operation, result, log_position),
+            Ok(result) => {
+                // The linearizability check needs to know at which position of the Raft log the
+                // cluster has executed the read.
+                let read_position = execution.map(|execution| execution.log_position);
+                self.finish_with_read_position(operation, result, read_position);
+            }
             Err(error) => self.handle_failure(operation, &error),
         }
     }
 
-    /// Returns the Raft log position of the operation whose response has just arrived, and its id
-    /// if it is a write.
-    fn take_last_execution(&self) -> Option<Execution> {
-        // Responses lack the log position. `Client` passes it to the recorder instead.
-        let OperationPosition { label, stamp } = self.position_recorder.take()?;
-        Some(Execution { log_position: label, write_id: stamp })
+    /// Awaits a call. Returns its result and, if known, where in the Raft log it was executed.
+    async fn await_response<T>(
+        &self,
+        description: &str,
+        timeout: Duration,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> (Result<T, Error>, Option<Execution>) {
+        let result = self.await_and_check_timing(description, timeout, call).await;
+
+        // The result lacks the log position, which the client library passes to our recorder
+        // instead. Take the position at once, before a concurrent call overwrites it.
+        let execution = self.position_recorder.take().map(|position| Execution {
+            log_position: position.label,
+            session_stamp: position.stamp,
+        });
+        (result, execution)
     }
 
     /// Sends a read to the cluster, and converts the response to a [`CallResult`].
@@ -229,32 +249,34 @@ impl RemoteClient {
         }
     }
 
-    /// Performs a write and records its result. If the outcome is unknown, first asks the cluster for it.
-    async fn write(&self, mut operation: RemoteOperation, action: Action) {
+    /// Performs a write and records its result. `command` is the write as the cluster executes it.
+    async fn write(&self, mut operation: RemoteOperation, command: Action) {
+        // Send the command. Along with the result, we learn where in the Raft log it was executed.
         let timeout = self.timeout_for(&operation);
-        let write = self.session.write(action, timeout);
-        let result = self.await_with_deadline_check(&describe(&operation), timeout, write).await;
-        let execution = self.take_last_execution();
+        let write = self.session.write(command, timeout);
+        let (result, execution) = self.await_response(&describe(&operation), timeout, write).await;
         let error = match result {
             Ok(response) => {
-                return self.handle_write_response(&mut operation, &response, execution);
+                self.handle_write_response(&mut operation, &response, execution);
+                return;
             }
             Err(error) => error,
         };
 
-        // If the write may have been executed, ask the cluster for the outcome.
+        // The write may have been executed despite the error, for example if only the response
+        // was lost. The error then contains an id with which we can ask for the outcome.
         if error.outcome() == Some(Outcome::Unknown)
-            && let Some(operation_id) = operation_id(&error)
+            && let Some(write_id) = write_id_in(&error)
         {
-            self.record_unknown_outcome(&mut operation, operation_id);
-            self.resolve(operation, operation_id).await;
+            self.record_unknown_outcome(&mut operation, write_id);
+            self.resolve_unknown_outcome(operation, write_id).await;
         } else {
             self.handle_failure(&operation, &error);
         }
     }
 
-    /// Asks the cluster whether it has executed a write, and retries after temporary errors.
-    async fn resolve(&self, mut operation: RemoteOperation, operation_id: &str) {
+    /// Retries a write with an unknown outcome until its result is known.
+    async fn resolve_unknown_outcome(&self, mut operation: RemoteOperation, write_id: &str) {
         // Give each operation its own sequence of random backoffs.
         let salt = u64::from(operation.call_index());
         let mut rng = Rng::for_purpose(self.seed, salt);
@@ -263,20 +285,21 @@ impl RemoteClient {
         loop {
             sleep(self.draw_resolve_backoff(&mut rng)).await;
 
-            // Ask for the outcome, under the id that the error of the write has reported.
-            let attempt = self.session.resolve(operation_id, timeout);
-            let result = self.await_with_deadline_check(&description, timeout, attempt).await;
-            let execution = self.take_last_execution();
+            // Send the write again under the same id, so that the cluster executes it at most
+            // once. Along with the result, we learn where in the Raft log it was executed.
+            let retry = self.session.resolve(write_id, timeout);
+            let (result, execution) = self.await_response(&description, timeout, retry).await;
             match result {
-                Ok((_, response)) => {
+                Ok((_command, response)) => {
                     return self.handle_write_response(&mut operation, &response, execution);
                 }
                 // The session no longer knows the write, so the outcome stays unknown for ever.
                 Err(error) if has_reason(&error, "forgotten") => {
-                    return self.finish(&operation, CallResult::Unknown, None);
+                    return self.finish(&operation, CallResult::Unknown);
                 }
+                // After a temporary error, such as a timeout, we try again.
                 Err(error) if is_temporary(&error) => {
-                    self.check_resolve_error(&operation, operation_id, &error);
+                    self.check_failed_retry(&operation, write_id, &error);
                 }
                 Err(error) => return self.handle_failure(&operation, &error),
             }
@@ -293,21 +316,26 @@ impl RemoteClient {
         Duration::from_millis(rng.between(RESOLVE_BACKOFF_MIN_MS, max_ms))
     }
 
-    /// Checks the error of a failed attempt to learn a write's outcome: it must report the outcome
-    /// as unknown.
-    fn check_resolve_error(&self, operation: &RemoteOperation, expected_id: &str, error: &Error) {
+    /// Checks the error of a failed retry of a write.
+    fn check_failed_retry(&self, operation: &RemoteOperation, write_id: &str, error: &Error) {
+        // We retried a write because its outcome was unknown, and the retry has failed too. The
+        // first attempt may still have been executed, so the error must again report the outcome
+        // as unknown. Otherwise, an application would conclude that the write never happened.
         let is_still_unknown = error.outcome() == Some(Outcome::Unknown);
 
-        // The error must repeat the operation id for the next attempt, unless the session expired.
-        let repeats_id = operation_id(error) == Some(expected_id);
-        if is_still_unknown && (repeats_id || has_reason(error, "session_expired")) {
+        // The error must also contain the write's id, which an application needs to retry again.
+        // The exception is an expired session, because then no further retry can succeed.
+        let has_same_id = write_id_in(error) == Some(write_id);
+        let has_session_expired = has_reason(error, "session_expired");
+        if is_still_unknown && (has_same_id || has_session_expired) {
             return;
         }
+
         let details = format!(
             "client {} asked for the unknown outcome of request {} ({}) and received: {error}",
             self.index, operation.request_id.0, operation.request
         );
-        self.shared.lock().record_violation(STAYS_UNKNOWN.broken(details));
+        self.shared.lock().record_violation(FAILED_RETRY_LEAVES_OUTCOME_UNKNOWN.broken(details));
     }
 
     /// Checks and records the response to a write that the cluster has executed.
@@ -317,44 +345,46 @@ impl RemoteClient {
         response: &CommandResult,
         execution: Option<Execution>,
     ) {
-        // The response must fit the request, and the write must have a log position and an id.
+        // The response must be of the kind that the request calls for.
         let Some(result) = answers::from_reply(&operation.request, response) else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
-        let Some(Execution { log_position, write_id: Some(write_id) }) = execution else {
+
+        // An executed write must have a position in the Raft log, and a session stamp: the
+        // client's session and a sequence number, which together identify the write.
+        let Some(Execution { log_position, session_stamp: Some(session_stamp) }) = execution else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
-        // Check that the nodes really applied this write at the reported log position.
+        // Check that the nodes really applied the write with this stamp at this log position.
         {
             let mut state = self.shared.lock();
-            state.clients.record_remote_stamp(operation, write_id);
+            state.clients.record_remote_stamp(operation, session_stamp);
             if let Err(violation) = state.clients.check_log_position(operation, log_position) {
                 state.record_violation(violation);
             }
         }
-        self.finish(operation, result, None);
+        self.finish(operation, result);
     }
 
     /// Records that the client does not know yet whether the cluster has executed a write.
-    fn record_unknown_outcome(&self, operation: &mut RemoteOperation, operation_id: &str) {
+    fn record_unknown_outcome(&self, operation: &mut RemoteOperation, write_id: &str) {
         let mut state = self.shared.lock();
-        let number = operation.request_id.0;
+        let request = operation.request_id.0;
         let text =
-            format_args!("the outcome of request {number} is unknown to client {}", self.index);
-        state.event_log.add(None, EventKind::Request(number), text);
+            format_args!("the outcome of request {request} is unknown to client {}", self.index);
+        state.event_log.add_client_event(EventKind::Request(request), text);
 
-        // The checks recognize a write by its session stamp: its session and sequence number.
-        let Some(session_stamp) = parse_operation_id(operation_id) else {
-            let details = format!(
-                "request {number} failed with the malformed operation name {operation_id:?}"
-            );
-            return state.record_violation(VALID_RESPONSE.broken(details));
+        // The write id is the text form of a stamp: the client's session and a sequence number.
+        // We need the stamp to recognize the write if the nodes apply it after all.
+        let Some(stamp) = parse_write_id(write_id) else {
+            state.record_violation(malformed_write_id(request, write_id));
+            return;
         };
 
-        // Add the unknown outcome to the history for the linearizability check.
-        state.update_history_time();
-        state.clients.record_remote_stamp(operation, session_stamp);
+        // Update the history of operations, which the linearizability check examines.
+        state.set_history_time_to_now();
+        state.clients.record_remote_stamp(operation, stamp);
         state.clients.record_unknown_outcome(operation);
     }
 
@@ -366,7 +396,7 @@ impl RemoteClient {
         if may_have_effect || !is_temporary(error) {
             self.record_invalid_response(operation, &format!("{error:?}"));
         }
-        self.finish(operation, answers::failed(error.kind()), None);
+        self.finish(operation, answers::failed(error.kind()));
     }
 
     /// Records an invariant violation, because a response does not fit its request.
@@ -380,25 +410,31 @@ impl RemoteClient {
         self.shared.lock().record_violation(VALID_RESPONSE.broken(details));
     }
 
-    /// Records the final result of an operation in the trace and the history.
-    ///
-    /// `read_position` is the log position that a successful read has seen, and None otherwise.
-    fn finish(
+    /// Records the final result of a write or of a failed read.
+    fn finish(&self, operation: &RemoteOperation, result: CallResult) {
+        self.finish_with_read_position(operation, result, None);
+    }
+
+    /// Records the final result of an operation in the event log and the history.
+    fn finish_with_read_position(
         &self,
         operation: &RemoteOperation,
         result: CallResult,
         read_position: Option<LogPosition>,
     ) {
         let mut state = self.shared.lock();
-        let number = operation.request_id.0;
+        let request = operation.request_id.0;
         let description = state.clients.describe_result(operation, &result);
         let text = format_args!(
-            "client {} receives the result of request {number}: {description}",
+            "client {} receives the result of request {request}: {description}",
             self.index
         );
-        state.event_log.add(None, EventKind::Request(number), text);
+        state.event_log.add_client_event(EventKind::Request(request), text);
 
-        state.update_history_time();
+        // The linearizability check examines a history of all operations. Record there that this
+        // operation ends now. A successful read also records its read position, which is the last
+        // entry of the Raft log that it has seen.
+        state.set_history_time_to_now();
         state.clients.finish_remote_operation(operation, result, read_position);
     }
 
@@ -413,21 +449,28 @@ impl RemoteClient {
 
     /// Awaits a call to the cluster, and fails the simulation if the call overruns its timeout or
     /// times out early.
-    pub async fn await_with_deadline_check<T>(
+    pub async fn await_and_check_timing<T>(
         &self,
         description: &str,
         timeout: Duration,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
+        // The call enforces its own timeout, and we only check that it does so correctly. While
+        // we track the deadline, the simulation fails if the call is still pending well after it.
         let description = format!("{description} of client {}", self.index);
-
-        // Register the deadline. The run fails if the call is overdue, or times out too early.
-        let call_id = self.shared.lock().track_call_deadline(description, timeout);
+        let deadline_id = self.shared.lock().track_call_deadline(description, timeout);
         let result = call.await;
+
+        // The simulation also fails if the call has reported a timeout before its deadline.
         let has_timed_out = result.as_ref().is_err_and(is_client_timeout);
-        self.shared.lock().untrack_call_deadline(call_id, has_timed_out);
+        self.shared.lock().untrack_deadline(deadline_id, has_timed_out);
         result
     }
+}
+
+/// Derives a separate random seed for each remote client from the seed of the run.
+fn client_seed(plan: &Plan, client_index: u8) -> u64 {
+    plan.fault_free_seed() ^ SEED_SALT ^ u64::from(client_index)
 }
 
 /// Returns a random pause between two bursts of operations: 50 % to 150 % of `average_ms`.
@@ -440,18 +483,24 @@ fn describe(operation: &RemoteOperation) -> String {
 }
 
 /// Returns the id with which a client can ask for the outcome of a failed write.
-fn operation_id(error: &Error) -> Option<&str> {
+fn write_id_in(error: &Error) -> Option<&str> {
     error.detail("operation")?.as_str()
 }
 
-/// Parses an operation id of the form `<session epoch>-<session index>-<sequence number>`.
+/// Parses a write id of the form `<session epoch>-<session index>-<sequence number>`.
 /// Returns None if the id is malformed.
-fn parse_operation_id(id: &str) -> Option<SessionStamp> {
+fn parse_write_id(id: &str) -> Option<SessionStamp> {
     let mut parts = id.split('-');
     let epoch = u64::from_str_radix(parts.next()?, 16).ok()?;
     let index = parts.next()?.parse().ok()?;
     let seq = parts.next()?.parse().ok()?;
     Some(SessionStamp { session: SessionId { epoch, index }, seq, low: 0 })
+}
+
+fn malformed_write_id(request: u64, write_id: &str) -> Violation {
+    let details =
+        format!("request {request} failed with the malformed operation name {write_id:?}");
+    VALID_RESPONSE.broken(details)
 }
 
 /// Returns true if a call failed because the client gave up waiting.

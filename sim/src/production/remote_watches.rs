@@ -4,7 +4,7 @@
 //! the stream of changes, and opens a new one from the last version that it has received.
 //!
 //! A watch that cannot resume starts over with a new id in the history. The trace and the
-//! final checks keep using its first id, the *stable id*.
+//! final checks keep using its first id, the *watch number*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,115 +27,130 @@ const WATCH_SEED_SALT: u64 = 1 << 40;
 const WATCH_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Delay between the start of one client's watches and the next client's, in milliseconds.
 const WATCH_STAGGER_MS: u64 = 53;
-/// Timeout of each wait for the next change of a watch.
-const RECEIVE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Time without a change that counts as one idle period of a watch.
+const IDLE_PERIOD: Duration = Duration::from_millis(300);
 /// Pause between the end of a watch and its restart.
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
-/// Largest number of times that a client's wait for a change times out before the client reopens its watch.
-const RECEIVE_TIMEOUTS_MAX: u64 = 60;
+/// Largest number of idle periods after which a client reopens its watch.
+const IDLE_PERIODS_MAX: u64 = 60;
 
 impl RemoteClient {
     /// Receives the changes of a watch until the run ends, and reopens the watch after errors.
     pub async fn run_watch(self: Arc<Self>, mut watch: RemoteWatch) {
-        // `watch.id` changes whenever the watch must start over, so keep the first id as its name.
-        let stable_id = watch.id;
+        // The watch gets a new id if we have to reset it below. The event log should show one
+        // number for the watch throughout the run, so we use its first id.
+        let watch_number = watch.id;
         let mut rng = Rng::for_purpose(self.seed, WATCH_SEED_SALT);
-        self.shared.lock().watch_versions.insert(stable_id, None);
+        self.clear_watch_progress(watch_number);
         let start_ms = CLIENT_START_MS + u64::from(self.index) * WATCH_STAGGER_MS;
         sleep(Duration::from_millis(start_ms)).await;
 
+        // Open the watch again and again, to test that it resumes without missing a change.
         let mut resume_after = None;
         loop {
-            match self.watch_for_a_while(&mut watch, stable_id, resume_after, &mut rng).await {
-                Ok(last_version) => resume_after = Some(last_version),
-                // The cluster has discarded the missed changes, so the watch cannot resume.
+            match self.watch_for_a_while(&mut watch, watch_number, resume_after, &mut rng).await {
+                // The cluster has discarded the changes that we missed, so we must start over.
                 Err(error) if has_reason(&error, "compacted") => {
                     resume_after = None;
-                    self.reset_watch(&mut watch, stable_id, &error);
+                    self.reset_watch(&mut watch, watch_number, &error);
                 }
-                Err(error) if is_temporary(&error) => {
-                    resume_after = self.shared.lock().watch_versions[&stable_id];
-                }
-                Err(error) => {
+                // The injected faults can cause only temporary errors. Any other error is a bug.
+                Err(error) if !is_temporary(&error) => {
                     let details = format!(
-                        "watch {stable_id} of client {} resumed after version {resume_after:?} \
+                        "watch {watch_number} of client {} resumed after version {resume_after:?} \
                          and received: {error}",
                         self.index
                     );
                     self.shared.lock().record_violation(VALID_RESPONSE.broken(details));
                 }
+                // After a normal end or a temporary error, continue where the watch left off.
+                Ok(()) | Err(_) => resume_after = self.watch_progress(watch_number),
             }
             sleep(RESTART_PAUSE).await;
         }
     }
 
     /// Forgets the progress of a watch that cannot resume.
-    fn reset_watch(&self, watch: &mut RemoteWatch, stable_id: u64, cause: &Error) {
-        {
-            let mut state = self.shared.lock();
-            state.clients.restart_remote_watch(watch);
-            state.watch_versions.insert(stable_id, None);
-        }
-        self.log_watch_event(stable_id, format_args!("starts again: {cause}"));
+    fn reset_watch(&self, watch: &mut RemoteWatch, watch_number: u64, cause: &Error) {
+        self.shared.lock().clients.restart_remote_watch(watch);
+        self.clear_watch_progress(watch_number);
+        self.log_watch_event(watch_number, format_args!("starts again: {cause}"));
     }
 
     /// Opens a stream of the changes newer than `resume_after`, and reads it for a random time.
-    ///
-    /// Returns the version of the last change received.
     async fn watch_for_a_while(
         &self,
         watch: &mut RemoteWatch,
-        stable_id: u64,
+        watch_number: u64,
         resume_after: Option<Version>,
         rng: &mut Rng,
-    ) -> Result<Version, Error> {
-        let description = format!("watch {stable_id}");
+    ) -> Result<(), Error> {
+        // Open a stream of the changes to the watched keys.
+        let description = format!("watch {watch_number}");
         let prefix = watch.prefix.clone();
         let open = self.client.watch(&watch.keyspace, prefix, resume_after, WATCH_TIMEOUT);
-        let stream = self.await_with_deadline_check(&description, WATCH_TIMEOUT, open).await?;
+        let stream = self.await_and_check_timing(&description, WATCH_TIMEOUT, open).await?;
 
-        // Remember where a new watch begins, so that the checks notice a missing first change.
-        let last_received_version = &mut watch.last;
-        last_received_version.get_or_insert(stream.resume_version());
+        // We detect gaps by comparing each change with the last version received. A new watch has
+        // no such version yet, so it uses the version at which its stream starts.
+        if watch.last.is_none() {
+            watch.last = Some(stream.resume_version());
+        }
 
-        let timeouts_max = rng.between(1, RECEIVE_TIMEOUTS_MAX);
-        self.receive_changes(stream, watch, stable_id, timeouts_max).await
+        // Receive changes until the stream has been idle for a random number of periods.
+        let idle_periods_max = rng.between(1, IDLE_PERIODS_MAX);
+        self.receive_changes(stream, watch, watch_number, idle_periods_max).await
     }
 
-    /// Receives and records the changes of a watch, until `timeouts_max` waits for a change have timed out.
-    ///
-    /// Returns the version of the last change received.
+    /// Records the changes of a watch, until `idle_periods_max` periods have passed without one.
     async fn receive_changes(
         &self,
         mut stream: ClientWatch,
         watch: &mut RemoteWatch,
-        stable_id: u64,
-        timeouts_max: u64,
-    ) -> Result<Version, Error> {
-        let mut timeouts = 0;
-        while timeouts < timeouts_max {
+        watch_number: u64,
+        idle_periods_max: u64,
+    ) -> Result<(), Error> {
+        let mut idle_periods = 0;
+        while idle_periods < idle_periods_max {
             tokio::select! {
                 biased;
                 received = stream.next() => {
+                    // Each change comes with the epoch, a random number that tells the revisions
+                    // of this cluster from those of other clusters.
                     let (epoch, change) = received?;
                     let text = format_args!("receives revision {}", change.revision);
-                    self.log_watch_event(stable_id, text);
+                    self.log_watch_event(watch_number, text);
 
-                    // Add the change to the history, which the final checks examine.
+                    // Add the change to the history, which we check for gaps and duplicates at
+                    // the end of the run.
                     let mut state = self.shared.lock();
-                    state.update_history_time();
+                    state.set_history_time_to_now();
                     state.clients.record_remote_change(watch, epoch, &change);
                 }
-                () = sleep(RECEIVE_TIMEOUT) => timeouts += 1,
+                () = sleep(IDLE_PERIOD) => idle_periods += 1,
             }
-            let last_version = stream.resume_version();
-            self.shared.lock().watch_versions.insert(stable_id, Some(last_version));
+
+            // Remember how far we have got, so that the next stream can resume from here.
+            self.record_watch_progress(watch_number, stream.resume_version());
         }
-        Ok(stream.resume_version())
+        Ok(())
     }
 
-    fn log_watch_event(&self, stable_id: u64, text: std::fmt::Arguments<'_>) {
-        let text = format_args!("watch {stable_id} of client {} {text}", self.index);
-        self.shared.lock().event_log.add(None, EventKind::Normal, text);
+    /// Returns the version up to which a watch has received all changes, or None for a new watch.
+    fn watch_progress(&self, watch_number: u64) -> Option<Version> {
+        self.shared.lock().watch_versions[&watch_number]
+    }
+
+    fn record_watch_progress(&self, watch_number: u64, version: Version) {
+        self.shared.lock().watch_versions.insert(watch_number, Some(version));
+    }
+
+    fn clear_watch_progress(&self, watch_number: u64) {
+        self.shared.lock().watch_versions.insert(watch_number, None);
+    }
+
+    fn log_watch_event(&self, watch_number: u64, text: std::fmt::Arguments<'_>) {
+        let text = format_args!("watch {watch_number} of client {} {text}", self.index);
+        self.shared.lock().event_log.add_client_event(EventKind::Normal, text);
     }
 }

@@ -17,6 +17,7 @@ use plimsoll::protocol::ReplicaWriteResult;
 use plimsoll::value::Encoded;
 use tokio::sync::oneshot;
 
+use super::deadlines::DeadlineId;
 use super::event_log::EventKind;
 use super::proxy::{Endpoint, Proxy};
 use super::remote_clients::{VALID_RESPONSE, is_temporary};
@@ -58,7 +59,8 @@ pub(super) enum CallStatus {
 }
 
 impl ReplicaCall {
-    /// Sends this call to a CRDT replica, checks the response, and counts the call in the statistics.
+    /// Sends this call to a CRDT replica, checks the response, and counts the call in the
+    /// statistics.
     pub async fn perform(self) -> CallStatus {
         let shared = self.shared.clone();
         let status = match self.route.clone() {
@@ -70,7 +72,7 @@ impl ReplicaCall {
         status
     }
 
-    /// Executes the call in the process of a node, so that a crash of the node aborts the call.
+    /// Executes the call directly on the node of a host, without the network.
     async fn execute_on_host(self, host_index: u8) -> CallStatus {
         let process = self.shared.lock().host(host_index).process;
         let node = self.shared.lock().host(host_index).handle.clone();
@@ -80,13 +82,15 @@ impl ReplicaCall {
             return CallStatus::Failed;
         };
 
+        // Run the call as a task in the host's simulated process, so that a crash of the host
+        // aborts the call. The task sends the status back to us, if we are still waiting.
         let (status_sender, status_receiver) = oneshot::channel();
         spawn_in(process, async move {
-            // The receiver waits without a timeout, so sending cannot fail.
-            let _ = status_sender.send(self.execute(ClusterAccess::Node(node)).await);
+            let status = self.execute(ClusterAccess::Node(node)).await;
+            let _ = status_sender.send(status);
         });
 
-        // A crash drops the sender. A write may have taken effect by then.
+        // If the host crashes, we receive no status, and can't know whether the call took effect.
         status_receiver.await.unwrap_or(CallStatus::Unknown)
     }
 
@@ -111,11 +115,13 @@ impl ReplicaCall {
         value: &Encoded,
         ttl: Option<Ttl>,
     ) -> CallStatus {
-        // The checker verifies the expiry time later. Values are unique, so they identify writes.
+        // Once a replica accepts the put, the simulator checks that the expiry time matches the TTL
+        // that we asked for. No two puts have the same value, so we store the TTL under the value.
         self.shared.lock().record_requested_ttl(value, ttl);
+
         let request = replicas.put(key.clone(), value.clone(), ttl, self.timeout);
-        match self.await_with_deadline_check(request).await {
-            Ok(response) => self.handle_write_response(key, Some(value), response),
+        match self.await_and_check_timing(request).await {
+            Ok(response) => self.handle_successful_write(key, Some(value), response),
             Err(error) => self.handle_write_error(key, Some(value), &error),
         }
     }
@@ -123,19 +129,23 @@ impl ReplicaCall {
     async fn delete(&self, replicas: &Replicas, key: &QualifiedKey) -> CallStatus {
         let no_value = None;
         let request = replicas.delete(key.clone(), self.timeout);
-        match self.await_with_deadline_check(request).await {
-            Ok(response) => self.handle_write_response(key, no_value, response),
+        match self.await_and_check_timing(request).await {
+            Ok(response) => self.handle_successful_write(key, no_value, response),
             Err(error) => self.handle_write_error(key, no_value, &error),
         }
     }
 
     async fn get(&self, replicas: &Replicas, key: &QualifiedKey) -> CallStatus {
+        // Read the key, and check that the request keeps to its timeout.
         let request = replicas.get(key.clone(), self.timeout);
-        let value = match self.await_with_deadline_check(request).await {
+        let value = match self.await_and_check_timing(request).await {
             Ok(value) => value,
             Err(error) => return self.handle_error(&error),
         };
-        if let Some(session) = self.session_with_responding_replica() {
+
+        // Within a session with one replica, a client must never read an older value than before.
+        // If the simulator can't tell which replica has responded, there is no session to check.
+        if let Some(session) = self.current_session() {
             self.shared.lock().check_read_response(session, key, value.as_ref());
         }
         CallStatus::Succeeded
@@ -143,21 +153,25 @@ impl ReplicaCall {
 
     /// Lists all keys, page by page, and checks each page.
     async fn list(&self, replicas: &Replicas) -> CallStatus {
+        // As a test client, we list all keys page by page, only to check each page.
         let no_filter = None::<fn(&str) -> bool>;
         let mut start_after = String::new();
         loop {
             let query = ListQuery::new().after(start_after.as_str()).limit(self.page_size);
             let request = replicas.page(&query, no_filter, self.timeout);
-            let page = match self.await_with_deadline_check(request).await {
+            let page = match self.await_and_check_timing(request).await {
                 Ok(page) => page,
                 Err(error) => return self.handle_error(&error),
             };
 
-            // A page from an unknown replica cannot be checked. That is no failure, so just stop.
-            let Some(session) = self.session_with_responding_replica() else {
+            // We check a page against what the client has seen in its session with this replica.
+            // If the simulator can't tell which replica has responded, we stop without an error.
+            let Some(session) = self.current_session() else {
                 return CallStatus::Succeeded;
             };
             self.check_page(session, &start_after, &page);
+
+            // The next page, if there is one, starts after the last key of this page.
             match page.items.last() {
                 Some((last_key, _)) if page.has_more => start_after = last_key.key().to_owned(),
                 _ => return CallStatus::Succeeded,
@@ -167,41 +181,46 @@ impl ReplicaCall {
 
     /// Checks that a page is sorted, and is correct for every key in the range that it covers.
     fn check_page(&self, session: ReplicaSession, start_after: &str, page: &KeyPage<VisibleValue>) {
+        // The keys of a page must be in strictly ascending order.
         let mut state = self.shared.lock();
-        if !page.items.is_sorted_by(|(key, _), (next_key, _)| key < next_key) {
+        let is_sorted = page.items.is_sorted_by(|(key, _), (next_key, _)| key < next_key);
+        if !is_sorted {
             let details = format!("replica client {} received a page without order", self.client);
             state.record_violation(VALID_RESPONSE.broken(details));
         }
 
-        // If more pages follow, this page covers only the keys up to its last item.
-        let last_key = page.items.last().map(|(key, _)| key.key());
+        // A page is like a read of every key in its range. It has either listed the key's value,
+        // or has reported the key as absent by leaving it out. Check each of these reads.
         for key in &self.keys {
-            let is_before_page = key.key() <= start_after;
-            let is_after_page = page.has_more && last_key.is_none_or(|last| key.key() > last);
-            if is_before_page || is_after_page {
-                continue;
+            if is_in_page_range(key.key(), start_after, page) {
+                let item = page.items.iter().find(|(listed_key, _)| listed_key == key);
+                let listed_value = item.map(|(_, value)| value);
+                state.check_read_response(session, key, listed_value);
             }
-
-            // Check the key like a single read. A key that is not listed counts as absent.
-            let item = page.items.iter().find(|(listed_key, _)| listed_key == key);
-            state.check_read_response(session, key, item.map(|(_, value)| value));
         }
     }
 
     /// Checks the response to a successful put of `value`, or to a delete if there is no value.
-    fn handle_write_response(
+    fn handle_successful_write(
         &self,
         key: &QualifiedKey,
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) -> CallStatus {
-        if let Some(session) = self.session_with_responding_replica() {
+        // Check that the response matches the write that the replica has stored, and require the
+        // client to see this write for the rest of its session with that replica. If the simulator
+        // can't tell which replica has responded, there is no session, and we skip the check.
+        if let Some(session) = self.current_session() {
             self.shared.lock().check_write_response(session, key, value, response);
         }
+
+        // For the client, the write has succeeded. A failed check is reported separately, and
+        // fails the whole simulation.
         CallStatus::Succeeded
     }
 
-    /// Handles a failed put or delete, and checks that its error states whether the write may take effect.
+    /// Handles a failed put or delete, and checks that its error states whether the write may take
+    /// effect.
     fn handle_write_error(
         &self,
         key: &QualifiedKey,
@@ -216,9 +235,11 @@ impl ReplicaCall {
             return self.handle_error(error);
         };
 
-        // The value of a rejected put must never appear. A delete has no value to look for.
-        let had_no_effect = outcome == Outcome::None;
-        if had_no_effect && let Some(value) = value {
+        // If a put certainly had no effect, remember its value, so that we can check later that no
+        // replica has stored it. A delete has no value to look for.
+        if had_no_effect(outcome)
+            && let Some(value) = value
+        {
             self.shared.lock().record_rejected_write(self.client, self.replica_kind, key, value);
         }
         self.handle_error(error)
@@ -228,13 +249,16 @@ impl ReplicaCall {
     fn handle_error(&self, error: &Error) -> CallStatus {
         let mut state = self.shared.lock();
         let text = format_args!("replica client {} receives: {error}", self.client);
-        state.event_log.add(None, EventKind::Normal, text);
+        state.event_log.add_client_event(EventKind::Normal, text);
 
-        // Faults justify only temporary errors, such as a timeout.
+        // The faults that we inject can cause temporary errors, such as a timeout. Any other error
+        // is a bug, so we report it as a violation of the invariant that responses are valid.
         if !is_temporary(error) {
             let details = format!("{} received an unexpected error: {error:?}", self.describe());
             state.record_violation(VALID_RESPONSE.broken(details));
         }
+
+        // A write may have taken effect despite the error, in which case its outcome is unknown.
         match error.outcome() {
             Some(Outcome::Unknown) => CallStatus::Unknown,
             _ => CallStatus::Failed,
@@ -249,14 +273,18 @@ impl ReplicaCall {
     /// Returns the client's session with the replica that sent the latest response.
     ///
     /// Returns None if the simulator does not know which replica that was.
-    fn session_with_responding_replica(&self) -> Option<ReplicaSession> {
+    fn current_session(&self) -> Option<ReplicaSession> {
+        // A session lasts for as long as a client keeps using the same replica. So we have to
+        // identify the replica that the client uses now, and return None if we can't.
         let source = match &self.route {
-            // A replica that loses its data gets a new id, which starts a new session.
+            // A local client uses the replica of its host. If that replica loses its data, it gets
+            // a new id, and so counts as another replica.
             Route::Local { host_index } => {
                 let replica_id = self.shared.lock().replica_id(*host_index, self.replica_kind)?;
                 ReadSource::Replica(replica_id)
             }
-            // A remote client stays with one replica for as long as its connection lasts.
+            // A remote client chooses a replica by itself, but one connection always leads to the
+            // same replica. So the client's latest connection stands in for the replica.
             Route::Remote { endpoint, proxy, .. } => {
                 ReadSource::Connection(proxy.last_connection(*endpoint)?)
             }
@@ -264,31 +292,48 @@ impl ReplicaCall {
         Some(ReplicaSession { client: self.client, replica_kind: self.replica_kind, source })
     }
 
-    /// Awaits a request to a replica, and fails the simulation if it overruns its timeout or times out early.
-    async fn await_with_deadline_check<T>(
+    /// Awaits a request, and fails the simulation if it overruns its timeout or times out early.
+    async fn await_and_check_timing<T>(
         &self,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        // Only `Timeout` means that the deadline has passed. A broken connection may fail earlier.
-        let is_timeout = |error: &Error| error.kind() == ErrorKind::Timeout;
+        // The request enforces its own timeout, and we only check that it does so correctly. While
+        // we track the deadline, the simulation fails if the request runs well past it.
+        let deadline_id = self.track_deadline();
+        let result = request.await;
 
-        // Register the deadline. The run fails if the response is overdue, or times out too early.
+        // The simulation also fails if the request has reported a timeout before its deadline.
+        // Other errors, such as a broken connection, may come at any time.
+        let has_timed_out = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);
+        self.shared.lock().untrack_deadline(deadline_id, has_timed_out);
+        result
+    }
+
+    /// Starts tracking the deadline of a request that is sent now.
+    fn track_deadline(&self) -> DeadlineId {
+        let mut state = self.shared.lock();
         match self.route {
-            // A local request pauses and ends with its host, so its deadline depends on the host.
-            Route::Local { host_index } => {
-                let id = self.shared.lock().track_request_deadline(host_index, self.timeout);
-                let result = request.await;
-                let has_timed_out = result.as_ref().is_err_and(is_timeout);
-                self.shared.lock().untrack_request_deadline(id, has_timed_out);
-                result
-            }
-            Route::Remote { .. } => {
-                let id = self.shared.lock().track_call_deadline(self.describe(), self.timeout);
-                let result = request.await;
-                let has_timed_out = result.as_ref().is_err_and(is_timeout);
-                self.shared.lock().untrack_call_deadline(id, has_timed_out);
-                result
-            }
+            // A local request runs in the host's process. If a fault pauses that process, the
+            // request can't time out, so its deadline has to take the host into account.
+            Route::Local { host_index } => state.track_request_deadline(host_index, self.timeout),
+            // A remote client has its own process, and must keep its deadline whatever hosts do.
+            Route::Remote { .. } => state.track_call_deadline(self.describe(), self.timeout),
         }
     }
+}
+
+/// Returns true if a page that starts after `start_after` must list `key`, provided that it exists.
+fn is_in_page_range(key: &str, start_after: &str, page: &KeyPage<VisibleValue>) -> bool {
+    if key <= start_after {
+        return false;
+    }
+
+    // The final page covers all remaining keys. Any other page ends at its last item.
+    let is_final_page = !page.has_more;
+    is_final_page || page.items.last().is_some_and(|(last_key, _)| key <= last_key.key())
+}
+
+/// Returns true if a failed write with this outcome was certainly not executed.
+const fn had_no_effect(outcome: Outcome) -> bool {
+    matches!(outcome, Outcome::None)
 }

@@ -46,9 +46,9 @@ pub(super) struct ReplicaChecker {
     /// Index of the simulated machine of each current or former member.
     member_hosts: BTreeMap<MemberId, u8>,
     /// Version number (epoch) of the newest member list.
-    list_epoch: u64,
+    member_list_epoch: u64,
     /// Hosts of the current cluster members, according to the newest member list.
-    current_hosts: BTreeSet<u8>,
+    current_member_hosts: BTreeSet<u8>,
     /// Newest write timestamps that each client has seen, by client and kind of replica. A later
     /// read in the same session must not return an older write.
     seen_stamps: BTreeMap<(u8, ReplicaKind), SeenStamps<ReadSource>>,
@@ -123,7 +123,7 @@ impl ReplicaCounts {
     /// Returns true if the simulation has tested too little.
     ///
     /// That is the case if most calls have an unknown outcome, or if no write was merged or lost.
-    pub const fn is_weak(&self) -> bool {
+    pub const fn tests_too_little(&self) -> bool {
         let are_most_outcomes_known =
             self.operations > 0 && self.known_outcomes * 2 >= self.operations;
         // A replica without peers cannot merge writes, only lose them.
@@ -134,7 +134,7 @@ impl ReplicaCounts {
     /// Returns true if the simulations have tested enough: merged writes, lost writes and tombstone
     /// collection.
     pub const fn has_full_coverage(&self) -> bool {
-        !self.is_weak()
+        !self.tests_too_little()
             && self.merged_writes > 0
             && self.lost_writes > 0
             && self.tombstone_collections > 0
@@ -161,8 +161,8 @@ impl ReplicaChecker {
             // Volatile and durable replicas hold different data, so each kind has its own log.
             write_logs: REPLICA_KINDS.map(|_| WriteLog::new(host_count, clock_bound_ms)),
             member_hosts: BTreeMap::new(),
-            list_epoch: 0,
-            current_hosts: BTreeSet::new(),
+            member_list_epoch: 0,
+            current_member_hosts: BTreeSet::new(),
             seen_stamps: BTreeMap::new(),
             requested_ttls: BTreeMap::new(),
             rejected_writes: Vec::new(),
@@ -175,7 +175,8 @@ impl ReplicaChecker {
         self.write_logs.iter().map(WriteLog::latest_instant).max().unwrap_or(UnixMillis(0))
     }
 
-    /// Checks at the end of a simulation that all CRDT replicas of one kind have the expected contents.
+    /// Checks at the end of a simulation that all CRDT replicas of one kind have the expected
+    /// contents.
     pub fn check_end(
         &self,
         replica_kind: ReplicaKind,
@@ -186,18 +187,24 @@ impl ReplicaChecker {
 
     /// Checks at the end of a run that no rejected write has taken effect.
     pub fn check_rejected_writes(&self) -> Result<(), Violation> {
-        for RejectedWrite { client, time, replica_kind, key, value } in &self.rejected_writes {
-            // Search the accepted writes. Values are unique, so a match is the rejected write.
-            let write_log = &self.write_logs[replica_kind_index(*replica_kind)];
-            let accepted_write = write_log.describe_write(key, value);
-            if let Some(write) = accepted_write {
+        // If a node has reported a write as not executed, no replica may have accepted the write.
+        for rejected in &self.rejected_writes {
+            if let Some(write) = self.find_among_accepted_writes(rejected) {
+                let RejectedWrite { client, time, .. } = rejected;
                 return Err(REJECTED_HAS_NO_EFFECT.broken(format!(
-                    "replica client {client} learned at {time} that this write had failed, but it happened: \
-                     {write}"
+                    "replica client {client} learned at {time} that this write had failed, but it \
+                     happened: {write}"
                 )));
             }
         }
         Ok(())
+    }
+
+    /// Returns a description of a rejected write if a replica has accepted it, and None otherwise.
+    fn find_among_accepted_writes(&self, rejected: &RejectedWrite) -> Option<String> {
+        // No two writes have the same value, so the key and the value identify the write.
+        let write_log = &self.write_logs[replica_kind_index(rejected.replica_kind)];
+        write_log.describe_write(&rejected.key, &rejected.value)
     }
 
     /// Counts, at the end of a run, the writes that replicas have received from each other.
@@ -223,26 +230,33 @@ impl ReplicaChecker {
         &mut self.write_logs[replica_kind_index(replica_kind)]
     }
 
-    /// Updates the set of current members from a member list that a node reports, if that list is newer.
+    /// Updates the current members from the member list that a node reports.
     fn update_current_members(&mut self, reporter: MemberId, list: &MemberList) {
-        // Ignore outdated lists, and lists from a node that is no longer a member.
-        let is_newer = list.epoch > self.list_epoch;
-        if !is_newer || !list.members.contains(&reporter) {
+        // The epoch is the version number of a member list. Ignore all but newer lists.
+        if list.epoch <= self.member_list_epoch {
             return;
         }
-        self.list_epoch = list.epoch;
-        let hosts = list.members.iter().filter_map(|member| self.member_hosts.get(member));
-        self.current_hosts = hosts.copied().collect();
 
-        // Stop expecting the writes that existed only on removed members.
+        // A removed node can receive the list that removes it. We count a list as current only
+        // once one of the members on that list uses it.
+        if !list.members.contains(&reporter) {
+            return;
+        }
+
+        self.member_list_epoch = list.epoch;
+        let hosts = list.members.iter().filter_map(|member| self.member_hosts.get(member));
+        self.current_member_hosts = hosts.copied().collect();
+
+        // The write logs track which writes the replicas must have. If only a removed member had
+        // a write, that write is now lost, and the logs must forget it.
         for write_log in &mut self.write_logs {
-            write_log.forget_lost_writes(&self.current_hosts);
+            write_log.forget_lost_writes(&self.current_member_hosts);
         }
     }
 }
 
 impl RunState {
-    /// Records and checks a write that a CRDT replica has accepted. `value` is None for a delete.
+    /// Records and checks a write that a CRDT replica has accepted. A delete has no `value`.
     pub fn record_replica_write(
         &mut self,
         host_index: u8,
@@ -273,20 +287,24 @@ impl RunState {
         value: &Encoded,
         write: &WriteResult,
     ) {
+        // No two puts have the same value, so the value tells us which TTL the client asked for.
         let Some(&ttl) = self.replica_checker.requested_ttls.get(&value_hash(value)) else {
             return;
         };
 
-        // After a clock jump, it is unknown from which time the node has calculated the expiry.
+        // If a fault has changed the host's clock, we can't tell at what time the write was made.
         let host = self.host(host_index);
         if host.has_changed_clock {
             return;
         }
 
-        // The node may have read its clock one millisecond earlier.
+        // The write's deadline (its expiry time) must be the time of the write plus the TTL. The
+        // node read its clock an instant before we do, and the clock may have ticked over to the
+        // next millisecond in between. So we accept the previous millisecond too.
         let now = host.wall_time();
-        let check_at = |time| check_deadline(key, write.deadline, ttl, time);
-        let result = check_at(now).or_else(|_| check_at(UnixMillis(now.0 - 1)));
+        let previous_ms = UnixMillis(now.0 - 1);
+        let check_written_at = |time| check_deadline(key, write.deadline, ttl, time);
+        let result = check_written_at(now).or_else(|_| check_written_at(previous_ms));
         self.record_any_violation(result);
     }
 
@@ -305,58 +323,54 @@ impl RunState {
         member_list: Option<&MemberList>,
         replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
-        // Update the member list first. Otherwise the checks would still expect writes that have
-        // left the cluster together with a former member.
+        // Update the members before we check anything. If a removed member had the only copy of a
+        // write, that write is lost, and the checks below must not expect it.
         self.replica_checker.member_hosts.insert(member, host_index);
         if let Some(member_list) = member_list {
             self.replica_checker.update_current_members(member, member_list);
         }
 
-        let highest_on_any_node = self.highest_clock_reading();
+        // Check each of the node's replicas. Faults can set clocks back, so the checks need the
+        // highest time that any clock has ever shown.
+        let highest_clock_reading = self.highest_clock_reading();
         for (replica_kind, replica) in replicas {
-            self.check_replica(host_index, *replica_kind, replica, highest_on_any_node);
+            self.check_replica(host_index, *replica_kind, replica, highest_clock_reading);
         }
     }
 
-    /// Checks one replica of a node against all recorded writes.
-    ///
-    /// `highest_on_any_node` is the highest time that any wall clock has shown.
+    /// Checks one replica of a node, and logs any change of its contents.
     fn check_replica(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
         replica: &Replica,
-        highest_on_any_node: UnixMillis,
+        highest_clock_reading: UnixMillis,
     ) {
-        // Faults can set clocks back, so the checks also need the highest clock readings so far.
-        let wall_time = self.host(host_index).wall_time();
-        let highest_on_node = self.host(host_index).highest_clock_reading();
-        let ReplicaChecker { write_logs, current_hosts, list_epoch, counts, .. } =
-            &mut self.replica_checker;
-        let conditions = MembersAndClocks {
-            listed_nodes: current_hosts,
-            epoch: *list_epoch,
-            wall: wall_time,
-            highest_on_node,
-            highest_on_any_node,
-            // The arrival times of writes are unknown here, so use this safe upper bound.
-            highest_since_write_arrival: highest_on_node,
-        };
+        let host = &self.hosts[usize::from(host_index)];
+        let checker = &mut self.replica_checker;
+        let members = &checker.current_member_hosts;
+        let write_log = &mut checker.write_logs[replica_kind_index(replica_kind)];
 
-        // Check the contents, and then the writes that the replica believes every member to have.
-        let write_log = &mut write_logs[replica_kind_index(replica_kind)];
-        let changes = match write_log.check_replica(host_index, replica, &conditions) {
+        // Compare the replica's contents with the log of all writes. What the replica may contain
+        // depends on the current members and on the clocks, since values expire.
+        let members_and_clocks =
+            members_and_clocks(members, checker.member_list_epoch, host, highest_clock_reading);
+        let changes = match write_log.check_replica(host_index, replica, &members_and_clocks) {
             Ok(changes) => changes,
             Err(violation) => return self.record_violation(violation),
         };
-        if let Err(violation) = write_log.check_known_to_all(host_index, replica, current_hosts) {
+
+        // A replica drops a tombstone once it believes that the delete is known to all members.
+        // Check that the members really have every write that the replica believes them to have.
+        if let Err(violation) = write_log.check_known_to_all(host_index, replica, members) {
             return self.record_violation(violation);
         }
 
+        // If the replica has changed, log its new hash, and look for errors that it found itself.
         if changes.has_changed {
-            counts.tombstone_collections += u64::from(changes.has_dropped_tombstone);
+            checker.counts.tombstone_collections += u64::from(changes.has_dropped_tombstone);
             self.log_replica_hash(host_index, replica_kind, replica);
-            self.check_no_inconsistency(host_index, replica_kind, replica);
+            self.check_self_reported_errors(host_index, replica_kind, replica);
         }
     }
 
@@ -370,7 +384,7 @@ impl RunState {
     }
 
     /// Records a violation if a replica's own consistency checks have failed.
-    fn check_no_inconsistency(
+    fn check_self_reported_errors(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
@@ -388,10 +402,11 @@ impl RunState {
 
     /// Records that a host has lost the data of a replica.
     pub fn lose_replica(&mut self, host_index: u8, replica_kind: ReplicaKind) {
-        let ReplicaChecker { write_logs, current_hosts, counts, .. } = &mut self.replica_checker;
+        let ReplicaChecker { write_logs, current_member_hosts, counts, .. } =
+            &mut self.replica_checker;
         let write_log = &mut write_logs[replica_kind_index(replica_kind)];
         counts.lost_writes += write_log.count_unreplicated(host_index) as u64;
-        write_log.record_lost_state(host_index, current_hosts);
+        write_log.record_lost_state(host_index, current_member_hosts);
     }
 
     /// Counts a new client call and returns its number.
@@ -409,7 +424,8 @@ impl RunState {
         counts.known_outcomes += u64::from(is_outcome_known);
     }
 
-    /// Returns the id with which a node's CRDT replica marks its writes, or None if it is not known yet.
+    /// Returns the id with which a node's CRDT replica marks its writes, or None if it is not known
+    /// yet.
     ///
     /// A replica that loses its data gets a new id.
     pub fn replica_id(&self, host_index: u8, replica_kind: ReplicaKind) -> Option<Author> {
@@ -424,14 +440,16 @@ impl RunState {
         value: Option<&Encoded>,
         response: ReplicaWriteResult,
     ) {
-        // The response must repeat the timestamp and expiry time that the replica gave the write.
-        let ReplicaWriteResult { stamp, deadline, .. } = response;
+        // The response acknowledges the write. The acknowledgement must have the same timestamp
+        // and expiry time as the write that the replica has stored.
+        let ReplicaWriteResult { stamp: timestamp, deadline: expiry_time, .. } = response;
         let write_log = self.replica_checker.write_log(session.replica_kind);
-        let result = write_log.check_acknowledgement(key, value, (stamp, deadline));
+        let result = write_log.check_acknowledgement(key, value, (timestamp, expiry_time));
         self.record_any_violation(result);
 
-        // From now on, the client must read this write or a newer one.
-        record_seen_stamp(self.seen_stamps(session), key, stamp);
+        // Record that the client has seen this timestamp. For the rest of the session, a read of
+        // the key must return this write or a newer one.
+        record_seen_stamp(self.seen_stamps(session), key, timestamp);
     }
 
     /// Remembers a write that a node has reported as not executed, to check that it never appears.
@@ -459,22 +477,26 @@ impl RunState {
         key: &QualifiedKey,
         value: Option<&VisibleValue>,
     ) {
-        // Track the newest write of this key that the client has seen in its session.
+        // Each write has a stamp (a timestamp), and a newer write has a greater stamp. Look up the
+        // newest stamp that this session has seen for the key, and then record the one just read.
         let seen_stamps = self.seen_stamps(session);
         let previous_stamp = seen_stamps.get(key).copied();
         if let Some(value) = value {
             record_seen_stamp(seen_stamps, key, value.stamp);
         }
 
-        // The value must come from a recorded write that is no older than the one seen before.
-        // A key may be absent if its value has expired by the highest reading of any clock.
+        // The value must come from a recorded write that is no older than the previous stamp.
+        //
+        // If there is no value, it may have expired. Clocks differ and can jump back, so we allow
+        // that if any clock has ever reached the value's expiry time.
         let highest_clock_reading = self.highest_clock_reading();
         let write_log = self.replica_checker.write_log(session.replica_kind);
         let result = write_log.check_read(key, value, previous_stamp, highest_clock_reading);
         self.record_any_violation(result);
     }
 
-    /// Returns, for each key, the timestamp of the newest write that the client has seen in this session.
+    /// Returns, for each key, the timestamp of the newest write that the client has seen in this
+    /// session.
     fn seen_stamps(&mut self, session: ReplicaSession) -> &mut BTreeMap<QualifiedKey, Stamp> {
         let ReplicaSession { client, replica_kind, source } = session;
         self.replica_checker
@@ -494,6 +516,28 @@ impl RunState {
         if let Err(violation) = result {
             self.record_violation(violation);
         }
+    }
+}
+
+/// Collects the members and the clock readings against which a replica on `host` is checked.
+fn members_and_clocks<'a>(
+    member_hosts: &'a BTreeSet<u8>,
+    member_list_epoch: u64,
+    host: &Host,
+    highest_on_any_node: UnixMillis,
+) -> MembersAndClocks<'a> {
+    // Faults can set a clock back, so besides the current time we need the highest time that the
+    // clock has shown. Reading the clock updates that record, so read the clock first.
+    let wall_time = host.wall_time();
+    let highest_on_node = host.highest_clock_reading();
+    MembersAndClocks {
+        listed_nodes: member_hosts,
+        epoch: member_list_epoch,
+        wall: wall_time,
+        highest_on_node,
+        highest_on_any_node,
+        // We don't know when a write arrived, so use the highest time ever as an upper bound.
+        highest_since_write_arrival: highest_on_node,
     }
 }
 

@@ -6,6 +6,7 @@
 //! with a node as long as their connection lasts. The operations are generated as in `cargo sim`;
 //! `replica_calls` performs and checks them.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use madsim::task::NodeId as ProcessId;
@@ -17,7 +18,9 @@ use plimsoll::kv::QualifiedKey;
 
 use super::event_log::EventKind;
 use super::hosts::HostRole;
-use super::proxy::{FIRST_REPLICA_CLIENT, LOCAL_REPLICA_CLIENTS, Proxy};
+use super::proxy::{
+    Endpoint, FIRST_REPLICA_CLIENT, LOCAL_REPLICA_CLIENTS, Proxy, replica_client_index,
+};
 use super::remote_clients::{CLIENT_START_MS, TIMEOUT_MIN_MS, client_options, draw_burst_pause};
 use super::replica_calls::{CallStatus, ReplicaCall, Route};
 use super::state::{SharedState, create_process, spawn_in};
@@ -27,10 +30,12 @@ use crate::rng::Rng;
 
 /// Number of replica clients that connect over the network.
 const REMOTE_REPLICA_CLIENTS: u8 = 2;
+const REMOTE_CLIENT_ENDPOINTS: Range<Endpoint> =
+    FIRST_REPLICA_CLIENT..FIRST_REPLICA_CLIENT + REMOTE_REPLICA_CLIENTS;
 /// Index of the extra client that checks, at the end of a run, that every replica accepts writes.
-const FINAL_CHECK_CLIENT: u8 = LOCAL_REPLICA_CLIENTS + REMOTE_REPLICA_CLIENTS;
+const TEST_WRITE_CLIENT: u8 = LOCAL_REPLICA_CLIENTS + REMOTE_REPLICA_CLIENTS;
 /// Timeout of each write that checks whether a replica accepts writes again.
-const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Salt for the random seeds of the replica clients.
 const SEED_SALT: u64 = 0x7772_6974_6572;
 /// Delay between the start of one client and the next, in milliseconds.
@@ -39,8 +44,8 @@ const START_STAGGER_MS: u64 = 41;
 const SWITCH_CHANCE_AFTER_SUCCESS: u32 = 20_000;
 /// Probability, per million, that a client switches to another host after a failed call.
 const SWITCH_CHANCE_AFTER_FAILURE: u32 = 300_000;
-/// Bytes of padding in each value that the simulator writes at the end to test that replicas accept writes.
-const FINAL_CHECK_PADDING_BYTES: usize = 0;
+/// Bytes of padding in the value of each write that checks whether a replica accepts writes again.
+const TEST_WRITE_PADDING_BYTES: usize = 0;
 
 /// Simulated client of the CRDT replicas.
 struct ReplicaClient {
@@ -69,10 +74,9 @@ impl SharedState {
             start_client(index, client_process, Route::Local { host_index: index % host_count });
         }
 
-        // Each remote client gets its own process and IP address, which network faults can hit.
-        for offset in 0..REMOTE_REPLICA_CLIENTS {
-            let index = LOCAL_REPLICA_CLIENTS + offset;
-            let endpoint = FIRST_REPLICA_CLIENT + offset;
+        // Each remote client gets its own process and network endpoint, which faults can hit.
+        for endpoint in REMOTE_CLIENT_ENDPOINTS {
+            let index = replica_client_index(endpoint);
             let process = create_process(&format!("replica client {index}"), endpoint);
             self.lock().remote_clients.push((endpoint, process));
             let access = ClusterAccess::Client(Client::new(client_options(endpoint, host_count)));
@@ -83,19 +87,25 @@ impl SharedState {
     /// Writes a value to the volatile or durable replica of a host. Returns true if the replica
     /// accepts the write.
     pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
+        // At the end of a run, we make a test write to see whether a replica accepts writes again.
+        // Any key will do, but the value must be unique, so we build it from the call's number.
         let call_number = self.lock().begin_replica_call();
         let all_keys = keys_by_replica_kind(&self.lock().plan);
         let keys = all_keys[replica_kind_index(replica_kind)].clone();
-        let value = unique_value(call_number, FINAL_CHECK_PADDING_BYTES);
+        let value = unique_value(call_number, TEST_WRITE_PADDING_BYTES);
+        let request = ReplicaRequest::Put { key: keys[0].clone(), value, ttl: None };
+
+        // Perform the put directly on the host. The call reports to the simulator's shared state,
+        // like the call of any other client.
         let call = ReplicaCall {
             shared: self.clone(),
-            client: FINAL_CHECK_CLIENT,
+            client: TEST_WRITE_CLIENT,
             route: Route::Local { host_index },
             replica_kind,
-            request: ReplicaRequest::Put { key: keys[0].clone(), value, ttl: None },
+            request,
             keys,
-            page_size: 1,
-            timeout: FINAL_CHECK_TIMEOUT,
+            page_size: 1, // Only a list request uses the page size.
+            timeout: TEST_WRITE_TIMEOUT,
         };
         call.perform().await == CallStatus::Succeeded
     }
@@ -106,9 +116,13 @@ impl ReplicaClient {
     async fn run(mut self) {
         let burst_max = self.shared.lock().plan.burst_max;
         let burst_period_ms = self.shared.lock().plan.burst_period_ms;
+
+        // Stagger the clients, so that they don't all start at the same moment.
         let start_ms = CLIENT_START_MS + u64::from(self.index) * START_STAGGER_MS;
         sleep(Duration::from_millis(start_ms)).await;
 
+        // Make bursts of calls, with pauses in between. Near the end of the run, the simulator
+        // repairs all faults. We must stop then, so that the replicas can converge.
         while !self.shared.lock().are_faults_repaired {
             let call_count = self.rng.between(1, burst_max);
             for _ in 0..call_count {
@@ -137,22 +151,26 @@ impl ReplicaClient {
 
     /// Generates a random put, delete, get or list, and adds it to the trace.
     fn generate_call(&mut self) -> ReplicaCall {
-        // Choose the volatile or the durable replica, a key and an operation.
+        // Choose the volatile or the durable replica, and one of the keys used with that replica.
         let replica_kind = self.rng.pick(&REPLICA_KINDS);
         let keys = self.keys[replica_kind_index(replica_kind)].clone();
         let key_count = keys.len() as u64;
         let key_index = usize::try_from(self.rng.below(key_count)).expect("a run has few keys");
         let key = keys[key_index].clone();
+
+        // Choose a put, delete, get or list request, and log a description of it.
         let mut state = self.shared.lock();
         let call_number = state.begin_replica_call();
         let request = ReplicaRequest::random(&state.plan, key, call_number, &mut self.rng);
-
         let description = request.text(replica_kind);
         let text = format_args!("replica client {} calls {description}", self.index);
-        state.event_log.add(None, EventKind::Normal, text);
+        state.event_log.add_client_event(EventKind::Normal, text);
 
         // Use 25 % to 100 % of the full timeout, so that some calls time out during a fault.
         let timeout_ms = state.client_timeout_ms() * self.rng.between(1, 4) / 4;
+
+        // A list request fetches the keys in pages of a random size, and then checks the pages
+        // against `keys`. The other requests ignore the page size.
         let page_size = self.rng.between(1, key_count);
         ReplicaCall {
             shared: self.shared.clone(),

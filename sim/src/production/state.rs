@@ -70,8 +70,8 @@ pub(super) struct RunState {
     pub event_log: EventLog,
     pub choices: Choices,
     coverage: Coverage,
-    /// Id of the latest request. Ids count up from 1.
-    last_request_id: u64,
+    /// Number of requests so far, which is also the id of the latest one.
+    request_count: u64,
     pub deadlines: Deadlines,
     /// Last version that each watch of a remote client has received, by the id of the watch.
     pub watch_versions: BTreeMap<u64, Option<Version>>,
@@ -89,7 +89,8 @@ pub(super) struct RunState {
     /// Process in which the timers of the clients run.
     pub client_process: ProcessId,
     pub replica_checker: ReplicaChecker,
-    /// Rules by which the leader replaces unreachable voters, or None if this simulation disables that.
+    /// Rules by which the leader replaces unreachable voters, or None if this simulation disables
+    /// that.
     pub membership_rules: Option<MembershipRules>,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
@@ -109,21 +110,17 @@ impl SharedState {
         client_process: ProcessId,
         trace_filter: Option<Filter>,
     ) -> Self {
-        // `choices` generates the clients' random operations. The run draws its faults elsewhere.
-        let seed = plan.fault_free_seed();
-        let unused_fault_seed = seed;
-        let choices = Choices::random(seed, unused_fault_seed);
         let replica_checker = ReplicaChecker::new(hosts.len(), CRDT_CLOCK_BOUND_MS_DEFAULT);
         Self(Arc::new(Mutex::new(RunState {
             clients: Clients::new(&plan),
-            choices,
+            choices: random_client_choices(&plan),
             plan,
             hosts,
             leader: None,
             fault_counts: BTreeMap::new(),
             event_log: EventLog::new(trace_filter),
             coverage: Coverage::default(),
-            last_request_id: 0,
+            request_count: 0,
             deadlines: Deadlines::default(),
             watch_versions: BTreeMap::new(),
             removed_hosts: Vec::new(),
@@ -151,16 +148,17 @@ impl SharedState {
     }
 
     /// Delivers an event to the simulated clients, then sends their requests and sets their timers.
-    pub fn notify_clients(&self, deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>)) {
-        // Release the lock before the loop, because each action locks the state again.
-        let actions = self.lock().collect_client_actions(deliver_event);
+    pub fn notify_clients(&self, notify: impl FnOnce(&mut Clients, &mut Context<'_>)) {
+        // The simulated clients do no IO. `notify` passes an event to them, and they react with
+        // actions for us to perform. We release the lock first, because each action takes it again.
+        let actions = self.lock().collect_client_actions(notify);
         for action in actions {
             match action {
+                // A client sets a timer.
                 ClientAction::Wake { at_us, token } => self.schedule_wake_up(at_us, token),
-                ClientAction::Ask { node, id, request, patience_ms } => {
-                    // The client waits this long for the response.
-                    let timeout = Duration::from_millis(patience_ms);
-                    self.send_request(node, id, request, timeout);
+                // A client sends a request to a node.
+                ClientAction::Ask { node, id, request, patience_ms: timeout_ms } => {
+                    self.send_request(node, id, request, Duration::from_millis(timeout_ms));
                 }
             }
         }
@@ -178,29 +176,28 @@ impl SharedState {
 
     /// Sends the request of a client to a node. The client receives the response later.
     fn send_request(&self, node: u8, id: RequestId, request: Request, timeout: Duration) {
-        let shared = self.clone();
         let mut state = self.lock();
-
-        // The clients describe only reads and writes. Any other request changes the cluster.
-        let description =
-            state.clients.describe(id).unwrap_or_else(|| "change the cluster".to_owned());
-        let text = format_args!("receives request {}: {description}", id.0);
+        let text = format_args!("receives request {}: {}", id.0, state.describe_request(id));
         state.event_log.add(Some(node), EventKind::Request(id.0), text);
 
-        // If no node runs on the host, refuse the connection after a short delay.
+        // If the node is down, refuse the connection after a short delay.
         let host = state.host(node);
         let Some(handle) = host.handle.clone() else {
-            spawn_in(state.client_process, async move {
-                sleep(REFUSAL_DELAY).await;
-                shared.notify_clients(|clients, context| clients.refuse(node, id, context));
-            });
+            spawn_in(state.client_process, self.clone().refuse_request(node, id));
             return;
         };
 
-        // Run the request in the node's process, so that a crash of the node aborts it.
+        // Run the request in the node's process, so that a crash of the node aborts it. Track its
+        // deadline too, so that we notice if the node never responds.
         let process = host.process;
         state.deadlines.add_request(id, node, timeout);
-        spawn_in(process, shared.perform_request(handle, node, id, request, timeout));
+        spawn_in(process, self.clone().perform_request(handle, node, id, request, timeout));
+    }
+
+    /// Notifies the clients, after a short delay, that a node has refused a request.
+    async fn refuse_request(self, node: u8, id: RequestId) {
+        sleep(REFUSAL_DELAY).await;
+        self.notify_clients(|clients, context| clients.refuse(node, id, context));
     }
 
     /// Performs a request in the process of its node, and passes the response to the clients.
@@ -214,47 +211,45 @@ impl SharedState {
     ) {
         let mut result = handle.request(request, timeout).await;
 
-        // The client will read from the node's latest state, which can be ahead of the read index.
-        // So replace the read index with the index of that state.
+        // The result of a read contains no data, only the log index at which it is safe to read.
+        // The simulated client then looks up its keys in the node's state machine, so we give the
+        // client a copy of the latest one.
         let latest_state = handle.published().borrow().clone();
+        self.lock().host_mut(node).machine = latest_state.machine;
+
+        // The copy can be newer than the read requires. For example, the read may be safe at index
+        // 10 while the node has applied 12. The client really sees index 12, so we report that.
         if let Ok(Success::Read { index }) = &mut result {
             *index = latest_state.applied;
         }
 
-        let has_timed_out = result.as_ref().is_err_and(|failure| {
-            matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader)
-        });
-        {
-            let mut state = self.lock();
-            state.untrack_request_deadline(id, has_timed_out);
-            let text = format_args!("responds to request {}: {}", id.0, describe_result(&result));
-            state.event_log.add(Some(node), EventKind::Request(id.0), text);
-
-            // Store the copy of the state machine from which the client reads.
-            state.host_mut(node).machine = latest_state.machine;
-        }
+        self.lock().record_response(node, id, &result);
         let response = Response { request: id, result };
         self.notify_clients(|clients, context| clients.respond(node, response, context));
     }
 
     /// Records that a node has applied a command or installed a snapshot, and notifies the clients.
     pub fn handle_state_change(&self, node: u8, change: &StateChange) {
-        let mut is_first_node_to_apply = false;
-        match change {
+        // A node's state machine changes when it applies a command or installs a snapshot. Every
+        // node applies each command, so we note whether this node is the first to do so.
+        let is_first_to_apply = match change {
             StateChange::Applied(command) => {
                 let mut state = self.lock();
-                is_first_node_to_apply = !state.applied.contains_key(&command.index);
+                let is_first = !state.applied.contains_key(&command.index);
                 state.record_applied_command(node, command);
+                is_first
             }
-            StateChange::Installed { index } => {
-                let text = format_args!("installs a snapshot up to index {index}");
+            StateChange::Installed { index: snapshot_index } => {
+                let text = format_args!("installs a snapshot up to index {snapshot_index}");
                 self.lock().event_log.add(Some(node), EventKind::Major, text);
+                false
             }
-        }
+        };
 
-        // Report the node's progress to the clients, which record where their writes took effect.
+        // Report the node's progress to the clients. They record where in the log each write took
+        // effect, but only once: when the first node applies it.
         self.notify_clients(|clients, context| {
-            clients.progress(node, change, is_first_node_to_apply, context);
+            clients.progress(node, change, is_first_to_apply, context);
         });
     }
 }
@@ -272,13 +267,18 @@ impl RunState {
         u8::try_from(self.hosts.len()).expect("a run has few hosts")
     }
 
+    fn is_host(&self, endpoint: Endpoint) -> bool {
+        // The endpoint of a host is its index. Clients have higher numbers.
+        endpoint < self.host_count()
+    }
+
     /// Returns the longest timeout of a client's request, in milliseconds.
     pub const fn client_timeout_ms(&self) -> u64 {
         self.plan.patience_ms
     }
 
-    /// Updates the clock of the operation history, so that the next client results get the current time.
-    pub fn update_history_time(&mut self) {
+    /// Makes the history of operations record its next entries with the current time.
+    pub fn set_history_time_to_now(&mut self) {
         self.clients.set_time(self.event_log.step_and_time());
     }
 
@@ -286,12 +286,13 @@ impl RunState {
     /// send, and the timers that they want to set.
     fn collect_client_actions(
         &mut self,
-        deliver_event: impl FnOnce(&mut Clients, &mut Context<'_>),
+        notify: impl FnOnce(&mut Clients, &mut Context<'_>),
     ) -> Vec<ClientAction> {
         let mut actions = Vec::new();
         let nodes = ClusterView { hosts: &self.hosts, leader: self.leader };
 
-        // The clients do no IO: they append their requests and timers to the context.
+        // The clients do no IO. They see the simulation through this context, and order us to send
+        // a request or set a timer by appending an action to `orders`.
         let mut context = Context {
             now_us: now_us(),
             step: self.event_log.step_and_time().step,
@@ -300,14 +301,32 @@ impl RunState {
             choices: &mut self.choices,
             coverage: &mut self.coverage,
             orders: &mut actions,
-            // The clients count their requests here, and use the count as the request id.
-            requests: &mut self.last_request_id,
+            requests: &mut self.request_count,
         };
-        deliver_event(&mut self.clients, &mut context);
+        notify(&mut self.clients, &mut context);
         actions
     }
 
-    /// Records a command that a node has applied, and checks that other nodes applied the same at that index.
+    /// Describes a client's request for the event log.
+    fn describe_request(&self, id: RequestId) -> String {
+        // Each read and write has a description. All other requests change the cluster itself.
+        self.clients.describe(id).unwrap_or_else(|| "change the cluster".to_owned())
+    }
+
+    /// Logs a node's response to a request, and checks that it has not timed out early.
+    fn record_response(&mut self, node: u8, id: RequestId, result: &Result<Success, Failure>) {
+        // A node reports a timeout as `NoLeader` if it knew no leader when the deadline passed.
+        let has_timed_out = result.as_ref().is_err_and(|failure| {
+            matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader)
+        });
+        self.untrack_request_deadline(id, has_timed_out);
+
+        let text = format_args!("responds to request {}: {}", id.0, describe_result(result));
+        self.event_log.add(Some(node), EventKind::Request(id.0), text);
+    }
+
+    /// Records a command that a node has applied, and checks that other nodes applied the same at
+    /// that index.
     fn record_applied_command(&mut self, node: u8, applied: &AppliedCommand) {
         let AppliedCommand { index, term, .. } = *applied;
         let text = format_args!("applies index {index} of term {term}");
@@ -321,8 +340,8 @@ impl RunState {
         // All nodes must apply the same command at a log index, with the same outcome.
         if first != applied {
             let details = format!(
-                "at index {index}, the first node applied {:?} of term {} with the outcome {:?}, and \
-                 {} applied {:?} of term {term} with the outcome {:?}",
+                "at index {index}, the first node applied {:?} of term {} with the outcome {:?}, \
+                 and {} applied {:?} of term {term} with the outcome {:?}",
                 first.command.action,
                 first.term,
                 first.outcome.reply,
@@ -350,8 +369,8 @@ impl RunState {
 
     /// Returns the id for a new request. The trace and the failure report use it.
     pub const fn next_request_id(&mut self) -> RequestId {
-        self.last_request_id += 1;
-        RequestId(self.last_request_id)
+        self.request_count += 1;
+        RequestId(self.request_count)
     }
 
     /// Counts an injected fault, and adds it to the trace.
@@ -365,12 +384,13 @@ impl RunState {
     ) {
         *self.fault_counts.entry(kind).or_default() += 1;
 
-        // Connections break all the time, so these faults rarely explain a failure.
+        // We log the fault as an event. A failure report shows `Major` events even long after they
+        // happened. Connections break so often that they would flood it, so they are only `Normal`.
         let is_frequent = matches!(kind, FaultKind::TruncateConnection | FaultKind::CutConnections);
         let event_kind = if is_frequent { EventKind::Normal } else { EventKind::Major };
 
-        // Attribute the event to a node only if the endpoint is a host, not a client.
-        let node = endpoint.filter(|endpoint| usize::from(*endpoint) < self.hosts.len());
+        // The affected endpoint can be a host or a client. Only a host has a node to log it under.
+        let node = endpoint.filter(|endpoint| self.is_host(*endpoint));
         let details = details.to_string();
         let separator = if details.is_empty() { "" } else { " " };
         let text = format_args!("fault: {}{separator}{details}", kind.as_str());
@@ -402,6 +422,14 @@ impl Nodes for ClusterView<'_> {
     fn leads(&self, node: u8) -> bool {
         self.leader == Some(node)
     }
+}
+
+/// Returns the source of randomness from which the clients generate their operations.
+const fn random_client_choices(plan: &Plan) -> Choices {
+    // `Choices` takes a second seed for faults. This simulator draws its faults elsewhere, so any
+    // value will do.
+    let seed = plan.fault_free_seed();
+    Choices::random(seed, seed)
 }
 
 /// Describes the result of a request to a node.
