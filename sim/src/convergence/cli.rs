@@ -41,7 +41,9 @@ struct Args {
 #[must_use]
 pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
     let args = Args::parse_from(args);
-    let measurements = measure_propagation(&args);
+
+    // First, print how fast writes spread through a cluster. On request, also plot the results.
+    let measurements = measure_and_print_spread(&args);
     if let Some(path) = &args.svg {
         let write_result = std::fs::write(path, plot::svg(&measurements));
         if let Err(error) = write_result {
@@ -50,60 +52,77 @@ pub fn main(args: impl Iterator<Item = String>) -> ExitCode {
         }
     }
 
-    if args.keys > 0 {
-        measure_repairs(args.keys);
+    // Second, print how much traffic it takes to repair an outdated replica with the given number
+    // of keys. The user can skip this measurement with `--keys 0`.
+    let key_count = args.keys;
+    if key_count > 0 {
+        measure_and_print_repairs(key_count);
     }
     ExitCode::SUCCESS
 }
 
 /// Measures and prints how soon writes reach all nodes, for each cluster size and loss rate.
-fn measure_propagation(args: &Args) -> Vec<Spread> {
-    // The columns show the time until a write is on half or on all of the nodes. Then follow the bytes
-    // per write, and the bytes per second of idle replicas and of the failure detector (SWIM).
-    println!("a write on half of the nodes, and on all of them; bytes that each node sent");
-    println!(" nodes  lost      half   all p50   all p99  B/write   idle B/s  SWIM B/s");
+fn measure_and_print_spread(args: &Args) -> Vec<Spread> {
+    // We measure how fast writes spread through a cluster, and print the results as a table with
+    // one row for each combination of cluster size and message loss rate.
+    print_spread_header();
     let mut measurements = Vec::new();
-    for node_count in &args.nodes {
-        for loss_percent in &args.loss {
+    for &node_count in &args.nodes {
+        for &loss_percent in &args.loss {
             let start = Instant::now();
-            let measurement = spread::measure(*node_count, *loss_percent, args.writes, args.seed);
-            print_propagation(&measurement);
-            eprintln!("{:.1} s", start.elapsed().as_secs_f64());
+            let measurement = spread::measure(node_count, loss_percent, args.writes, args.seed);
+            print_spread_row(&measurement);
             measurements.push(measurement);
+
+            // The real time that the measurement took varies, so it goes to stderr, not the table.
+            eprintln!("{:.1} s", start.elapsed().as_secs_f64());
         }
     }
     measurements
 }
 
-fn print_propagation(measurement: &Spread) {
-    let Spread { nodes, loss_percent, bytes_per_write, .. } = measurement;
+fn print_spread_header() {
+    // The table has these columns:
+    // - nodes, lost: the cluster size and the percentage of lost messages.
+    // - half: the typical time until a write has reached half of the nodes.
+    // - all p50, all p99: percentiles of the time until a write has reached all nodes.
+    // - B/write: the bytes that a node sends for each write.
+    // - idle B/s, SWIM B/s: the bytes per second that an idle node sends for replication, and for
+    //   failure detection (the SWIM protocol).
+    println!("a write on half of the nodes, and on all of them; bytes that each node sent");
+    println!(" nodes  lost      half   all p50   all p99  B/write   idle B/s  SWIM B/s");
+}
 
-    // Times until a write has reached half of the nodes, and until it has reached all nodes.
-    let half_of_nodes_ms = measurement.half_ms();
+fn print_spread_row(measurement: &Spread) {
+    // A row shows how fast writes spread through one cluster: the median time until a write arrives
+    // at a node, and the 50th and 99th percentile of the time until it has arrived at all nodes.
+    let median_ms = measurement.median_arrival_ms();
     let all_p50_ms = measurement.percentile_ms(50);
     let all_p99_ms = measurement.percentile_ms(99);
-    let (idle_replica_bytes, idle_failure_detector_bytes) = measurement.idle_bytes;
+
+    // The row also shows the bytes that a node sends: per write, and per second while it is idle.
+    let Spread { nodes, loss_percent, bytes_per_write, idle_bytes, .. } = measurement;
+    let (idle_replica_bytes, idle_failure_detector_bytes) = idle_bytes;
     println!(
-        "{nodes:>6} {loss_percent:>4}% {half_of_nodes_ms:>6} ms {all_p50_ms:>6} ms {all_p99_ms:>6} ms \
+        "{nodes:>6} {loss_percent:>4}% {median_ms:>6} ms {all_p50_ms:>6} ms {all_p99_ms:>6} ms \
          {bytes_per_write:>8.0} {idle_replica_bytes:>10.0} {idle_failure_detector_bytes:>9.0}"
     );
 }
 
 /// Measures and prints the traffic that makes two replicas equal again.
-fn measure_repairs(key_count: usize) {
-    // The overhead consists of all bytes except the payload, which is the missing keys and values.
+fn measure_and_print_repairs(key_count: usize) {
     println!("traffic that makes two differing replicas of {key_count} keys equal again");
     println!("   how        differing       bytes     payload    overhead  messages");
     let mut pair = ReplicaPair::new(key_count);
 
-    // The usual case: one replica has missed some writes. Its coverage (the set of ids of the writes
-    // that it has) shows which.
+    // In the usual case, one replica has missed some writes. Each replica tracks the ids of the
+    // writes that it has (its "coverage"), so it can simply request all other writes.
     for missed_count in [10, 1_000, key_count / 10] {
         print_repair("by coverage", pair.measure_repair_of_missed_writes(missed_count));
     }
 
-    // The rare case: a restored replica has keys that were deleted. It finds these keys by comparing
-    // tries of key hashes.
+    // In a rare case, one replica is restored from an old snapshot, which brings back keys that
+    // were deleted long ago. The replicas find these keys by comparing hash tries (Merkle trees).
     for deleted_count in [10, 1_000] {
         print_repair("by trie", pair.measure_repair_after_restore(deleted_count));
     }
@@ -111,6 +130,8 @@ fn measure_repairs(key_count: usize) {
 
 fn print_repair(method: &str, repair: Repair) {
     let Repair { differing, bytes, payload, messages, .. } = repair;
+
+    // The payload is the size of the missing keys and values. All other bytes are overhead.
     let overhead = bytes - payload;
     println!(
         "   {method:<12} {differing:>7} {bytes:>11} {payload:>11} {overhead:>11} {messages:>9}"

@@ -8,6 +8,7 @@
 //!   delete.
 
 use bytes::Bytes;
+use plimsoll::clock::Now;
 use plimsoll::crdt::{Replica, SavedState};
 use plimsoll::kv::QualifiedKey;
 
@@ -25,14 +26,14 @@ const VALUE_BYTES: usize = 64;
 const ANY_FILL_BYTE: u8 = 9;
 /// Number of distinct values that are written.
 const DISTINCT_VALUES: usize = 251;
-/// Number of offline writes between two discards of the messages that the replica has queued.
-const DISCARD_INTERVAL: usize = 1_000;
+/// Number of unreplicated writes after which the replica's send queue is cleared.
+const WRITES_PER_QUEUE_CLEARING: usize = 1_000;
 /// Simulated time within which both nodes must join the cluster, in milliseconds.
 const JOIN_TIME_MAX_MS: u64 = 60_000;
 /// Simulated time within which both replicas must be equal again, in milliseconds.
 const REPAIR_TIME_MAX_MS: u64 = 600_000;
 /// Distance between the clock and the highest timestamp that the writer may use, in milliseconds.
-const TIMESTAMP_LIMIT_LEAD_MS: u64 = 60_000;
+const TIMESTAMP_HEADROOM_MS: u64 = 60_000;
 
 /// Cost of bringing an outdated replica up to date: the traffic and the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,9 +75,9 @@ impl ReplicaPair {
         let mut swarm = Swarm::new(node_count, seed);
         assert!(swarm.run_until(JOIN_TIME_MAX_MS, Swarm::has_converged), "both nodes join");
 
-        // Write all keys on one node, and then let the other node catch up.
+        // Write all keys on one node only, and then run both nodes until the other has caught up.
         let mut pair = Self { swarm, key_count };
-        pair.write_while_offline(0..key_count);
+        pair.write_without_replicating(0..key_count);
         pair.run_until_equal();
         pair
     }
@@ -87,7 +88,7 @@ impl ReplicaPair {
     /// Panics if the two replicas do not become equal.
     pub fn measure_repair_of_missed_writes(&mut self, missed_count: usize) -> Repair {
         let new_key_numbers = self.key_count..self.key_count + missed_count;
-        self.write_while_offline(new_key_numbers);
+        self.write_without_replicating(new_key_numbers);
         self.key_count += missed_count;
 
         let payload_bytes = (missed_count * (KEY_BYTES + VALUE_BYTES)) as u64;
@@ -101,80 +102,81 @@ impl ReplicaPair {
     /// # Panics
     /// Panics if the two replicas do not become equal, or do not drop the tombstones.
     pub fn measure_repair_after_restore(&mut self, deleted_count: usize) -> Repair {
+        // Take a snapshot of the lagging node, delete some keys on both nodes, and then restore the
+        // snapshot. The lagging node now has the deleted keys again.
         let (_, old_snapshot) = self.swarm.replica(LAGGING_NODE).snapshot();
         let deleted_keys = self.delete_and_drop_tombstones(deleted_count);
-        self.restart_from_snapshot(&old_snapshot);
+        self.restore_lagging_node(&old_snapshot);
 
-        // No tombstones remain, so the replicas must compare hashes to find the deleted keys.
-        // The repair only removes keys, and transfers no values.
+        // Measure the traffic and the time that the nodes need to repair the difference. The repair
+        // only has to remove keys, so it transfers no values as payload.
         let payload_bytes = 0;
-        let repair = self.measure_repair(deleted_count, payload_bytes);
-        let repaired = self.swarm.replica(LAGGING_NODE).map();
-        assert!(
-            deleted_keys.iter().all(|key| repaired.entry(key).is_none()),
-            "deleted keys are gone"
-        );
+        let repair_cost = self.measure_repair(deleted_count, payload_bytes);
+        let repaired_map = self.swarm.replica(LAGGING_NODE).map();
+        let is_gone = |key| repaired_map.entry(key).is_none();
+        assert!(deleted_keys.iter().all(is_gone), "deleted keys are gone");
 
-        // Write the deleted keys again for the next measurement.
+        // Write the deleted keys again, so that the next measurement starts with all keys.
         for key in &deleted_keys {
             self.swarm.put(WRITER_NODE, key, &value(VALUE_BYTES, ANY_FILL_BYTE));
         }
         self.run_until_equal();
-        repair
+        repair_cost
     }
 
     /// Deletes evenly spaced keys, and waits until both replicas have dropped the tombstones.
     fn delete_and_drop_tombstones(&mut self, count: usize) -> Vec<QualifiedKey> {
-        let spacing = self.key_count / count;
-        let keys: Vec<_> = (0..count).map(|index| numbered_key(index * spacing)).collect();
+        // Pick the keys evenly from the whole key range. For example, to delete 10 of 1,000 keys,
+        // we pick the keys 0, 100, 200 and so on.
+        let stride = self.key_count / count;
+        let keys: Vec<_> = (0..count).map(|index| numbered_key(index * stride)).collect();
         for key in &keys {
             self.swarm.delete(WRITER_NODE, key);
         }
+
+        // Each delete leaves a tombstone. We want both replicas to forget the deletes completely,
+        // so we wait until they have garbage-collected all tombstones.
         let has_no_tombstones =
             |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).map().tombstones_len() == 0);
-        assert!(
-            self.swarm.run_until(REPAIR_TIME_MAX_MS, has_no_tombstones),
-            "deletes are forgotten"
-        );
+        let are_forgotten_in_time = self.swarm.run_until(REPAIR_TIME_MAX_MS, has_no_tombstones);
+        assert!(are_forgotten_in_time, "deletes are forgotten");
         keys
     }
 
-    fn restart_from_snapshot(&mut self, snapshot: &Bytes) {
-        // A replica that has lost data needs a new incarnation number, to keep its write ids unique.
+    fn restore_lagging_node(&mut self, snapshot: &Bytes) {
+        // A node that goes back to a snapshot forgets which write ids it has used since. To keep
+        // them unique, write ids contain an incarnation number, which we must now increase.
         let old_incarnation = self.swarm.replica(LAGGING_NODE).author().incarnation;
         let new_incarnation_number = old_incarnation.0 + 1;
         self.swarm.stop(LAGGING_NODE);
 
-        let start = self.swarm.start_parameters(LAGGING_NODE, new_incarnation_number);
-        let old_state = SavedState::decode(snapshot, start.options.clock_bound_ms)
+        // Create a replica from the snapshot. We also pass the incarnation in which we took the
+        // snapshot, because the replica would discard a snapshot of any other incarnation.
+        let parameters = self.swarm.start_parameters(LAGGING_NODE, new_incarnation_number);
+        let snapshot_state = SavedState::decode(snapshot, parameters.options.clock_bound_ms)
             .expect("the snapshot is valid");
-        // The new replica accepts the state only if the state belongs to the old incarnation.
-        let replica = Replica::begin(start, Some(old_state), old_incarnation);
-        self.swarm.start(LAGGING_NODE, new_incarnation_number, Some(replica));
+        let restored_replica = Replica::begin(parameters, Some(snapshot_state), old_incarnation);
+
+        self.swarm.start(LAGGING_NODE, new_incarnation_number, Some(restored_replica));
     }
 
     /// Writes a range of keys on one node, without sending the writes to the other node.
-    fn write_while_offline(&mut self, key_numbers: std::ops::Range<usize>) {
-        // A running node would send each write at once, so write to the replica of the stopped node.
+    fn write_without_replicating(&mut self, key_numbers: std::ops::Range<usize>) {
+        // A running node would send each write at once, so we stop it and use its replica directly.
         let mut replica = self.swarm.stop(WRITER_NODE).expect("the node runs");
 
+        // The replica still queues each write for sending. We clear that queue regularly to keep it
+        // short, and once more at the end so that the node has nothing to send when it restarts.
         let now = self.swarm.now();
-        for number in key_numbers {
-            // A replica stamps writes only with times that were reserved for it in advance.
-            replica.reserve(now.wall.after(TIMESTAMP_LIMIT_LEAD_MS));
-
-            let fill_byte = u8::try_from(number % DISTINCT_VALUES).expect("fits in u8");
-            let value = value(VALUE_BYTES, fill_byte);
-            replica
-                .put(&numbered_key(number), value, None, now)
-                .expect("the replica accepts writes");
-            if number % DISCARD_INTERVAL == 0 {
-                discard_unsent_writes(&mut replica);
+        for key_number in key_numbers {
+            write_numbered_key(&mut replica, key_number, now);
+            if key_number % WRITES_PER_QUEUE_CLEARING == 0 {
+                clear_send_queue(&mut replica);
             }
         }
-        discard_unsent_writes(&mut replica);
+        clear_send_queue(&mut replica);
 
-        // The replica has lost no data, so the node restarts with the same incarnation number.
+        // Restart the node. Its incarnation number stays the same, since only data loss changes it.
         let incarnation_number = replica.author().incarnation.0;
         self.swarm.start(WRITER_NODE, incarnation_number, Some(replica));
     }
@@ -203,7 +205,19 @@ impl ReplicaPair {
     }
 }
 
-fn discard_unsent_writes(replica: &mut Replica) {
+fn write_numbered_key(replica: &mut Replica, key_number: usize, now: Now) {
+    // Each write gets a timestamp, and a replica only uses timestamps that were reserved for it. A
+    // running node would take care of that, but here we must reserve the timestamps ourselves.
+    let reserved_until = now.wall.after(TIMESTAMP_HEADROOM_MS);
+    replica.reserve(reserved_until);
+
+    let fill_byte = u8::try_from(key_number % DISTINCT_VALUES).expect("fits in u8");
+    let value = value(VALUE_BYTES, fill_byte);
+    let ttl = None;
+    replica.put(&numbered_key(key_number), value, ttl, now).expect("the replica accepts writes");
+}
+
+fn clear_send_queue(replica: &mut Replica) {
     while replica.poll_push().is_some() {}
 }
 

@@ -51,6 +51,11 @@ impl Spread {
     /// Returns the time in milliseconds within which a write typically reaches half of the nodes.
     #[must_use]
     pub fn half_ms(&self) -> u64 {
+        self.median_arrival_ms()
+    }
+
+    /// Returns the median time in milliseconds until a write arrives at a node.
+    pub(super) fn median_arrival_ms(&self) -> u64 {
         percentile(&self.arrivals_ms, 50)
     }
 
@@ -69,54 +74,77 @@ impl Spread {
 /// Panics if a write does not reach all nodes within a minute.
 #[must_use]
 pub fn measure(nodes: u64, loss_percent: u32, writes: usize, seed: u64) -> Spread {
+    // Nodes gossip even without writes, so we first measure that traffic as a baseline.
     let mut swarm = start_cluster(nodes, seed);
     swarm.lost_per_million = loss_percent * PPM_PER_PERCENT;
     let idle = measure_idle_traffic(&mut swarm, nodes);
 
-    // Each cluster size gets its own sequence of random writers.
-    let salt = nodes;
-    let mut rng = Rng::for_purpose(seed, salt);
-
-    // For each write, measure the time until it arrives at each node, and until all nodes have it.
-    let mut until_all_ms = Vec::new();
-    let mut arrivals_ms = Vec::new();
+    // Perform the writes, and measure how long they take to spread to the other nodes.
     let start_ms = swarm.now_ms();
     let bytes_before = swarm.sent.replica_bytes;
-    for number in 0..writes {
-        let name = format!("session/{number:014}");
-        let writer = rng.between(1, nodes);
-        let write_arrivals_ms = measure_write(&mut swarm, writer, &name);
-        until_all_ms.extend(write_arrivals_ms.last());
-        arrivals_ms.extend(write_arrivals_ms);
-        // Let the network calm down before the next write.
-        swarm.run(PAUSE_AFTER_WRITE_MS);
-    }
-    until_all_ms.sort_unstable();
-    arrivals_ms.sort_unstable();
+    let WriteDelays { until_all_ms, arrivals_ms } = measure_writes(&mut swarm, nodes, writes, seed);
 
-    // Subtract the traffic that the idle cluster would have caused in the same time.
+    // To get the traffic of the writes alone, subtract the baseline for the time that they took.
     let seconds = (swarm.now_ms() - start_ms) as f64 / 1_000.0;
     let bytes_per_node = (swarm.sent.replica_bytes - bytes_before) as f64 / nodes as f64;
     let bytes_per_write = (bytes_per_node - idle.replica_bytes_per_s * seconds) / writes as f64;
+
+    // The result also reports the baseline, separately for replication and failure detection.
     let idle_bytes = (idle.replica_bytes_per_s, idle.failure_detector_bytes_per_s);
     Spread { nodes, loss_percent, until_all_ms, arrivals_ms, bytes_per_write, idle_bytes }
 }
 
+/// Delays of a series of writes, as in the fields of [`Spread`].
+#[derive(Default)]
+struct WriteDelays {
+    until_all_ms: Vec<u64>,
+    arrivals_ms: Vec<u64>,
+}
+
+fn measure_writes(swarm: &mut Swarm, node_count: u64, writes: usize, seed: u64) -> WriteDelays {
+    // Mix the cluster size into the seed, so that each size gets its own sequence of writers.
+    let mut rng = Rng::for_purpose(seed, node_count);
+
+    let mut delays = WriteDelays::default();
+    for write_number in 0..writes {
+        // Write a new key on a random node, and record when it arrives at each of the other nodes.
+        let key_name = format!("session/{write_number:014}");
+        let writer = rng.between(1, node_count);
+        let arrivals_ms = write_and_measure_arrivals_ms(swarm, writer, &key_name);
+
+        // The slowest arrival is the time until all nodes have the write.
+        if let Some(&slowest_ms) = arrivals_ms.iter().max() {
+            delays.until_all_ms.push(slowest_ms);
+        }
+        delays.arrivals_ms.extend(arrivals_ms);
+
+        // Let the network calm down before the next write.
+        swarm.run(PAUSE_AFTER_WRITE_MS);
+    }
+
+    // Sort the delays, so that the caller can read percentiles from them.
+    delays.until_all_ms.sort_unstable();
+    delays.arrivals_ms.sort_unstable();
+    delays
+}
+
 /// Starts a cluster and waits until every node has exchanged data with all others.
 fn start_cluster(nodes: u64, seed: u64) -> Swarm {
-    // A large cluster would take too long to bootstrap, so its nodes start alone and are then merged.
+    // A large cluster would take too long to bootstrap, so we start its nodes alone and merge them.
     let mut swarm = if nodes <= BOOTSTRAP_NODES_MAX {
         Swarm::new(nodes, seed)
     } else {
         Swarm::from_single_nodes(nodes, seed)
     };
 
-    // A new replica asks each member for its data once. Wait until no replica has a member left to ask.
+    // A new replica asks each member of the cluster for its data once. That startup traffic would
+    // distort our measurements, so we wait until no replica has a member left to ask.
     let have_asked_all =
         |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).members_to_ask().next().is_none());
     assert!(swarm.run_until(START_TIME_MAX_MS, have_asked_all), "all nodes exchange data");
 
-    // Gossip messages grow with each node that has ever written, so let every node write once now.
+    // Gossip messages have an entry for each node that has ever written. We let every node write
+    // once now, so that messages already have their full size when we begin to measure traffic.
     let fill_byte = 1;
     for id in 1..=nodes {
         swarm.put(id, &key(&format!("first/{id}")), &value(VALUE_BYTES, fill_byte));
@@ -161,18 +189,17 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
         |swarm: &Swarm| swarm.ids().all(|id| swarm.replica(id).has_joined());
     assert!(swarm.run_until(ARRIVAL_TIME_MAX_MS, have_running_nodes_joined), "all nodes join");
 
-    // Restart the reader without its data, at a time when it cannot reach one of the members.
+    // Stop one member for good, and restart the reader without its data. The reader now wants to
+    // fetch data from all other members, including the member that is down.
     swarm.stop(DOWN_MEMBER);
-    swarm.stop(READER);
-    let start_number = 2;
-    let saved_replica = None;
-    swarm.start(READER, start_number, saved_replica);
+    swarm.restart_without_data(READER);
     assert!(
         swarm.run_until(ARRIVAL_TIME_MAX_MS, have_running_nodes_joined),
         "the restarted node joins"
     );
 
-    // The reader must request each large value, and must not wait for the member that is down.
+    // A writer does not send large values on its own, so the reader has to fetch them too. We
+    // measure how long that takes. It takes long if the reader waits for the member that is down.
     let fill_byte = 1;
     let mut longest_ms = 0;
     for number in 0..writes {
@@ -189,28 +216,29 @@ pub fn longest_delay_while_member_is_down(writes: usize, seed: u64) -> u64 {
     longest_ms
 }
 
-/// Writes a key on one node. Returns the time in milliseconds until each of the other nodes has received it,
-/// in ascending order.
-fn measure_write(swarm: &mut Swarm, writer: u64, name: &str) -> Vec<u64> {
-    let key = key(name);
+/// Writes a key on one node, and returns the delay until each of the other nodes has received it.
+fn write_and_measure_arrivals_ms(swarm: &mut Swarm, writer: u64, key_name: &str) -> Vec<u64> {
+    // Write the key. The returned stamp identifies this write on every node.
+    let key = key(key_name);
     let start_ms = swarm.now_ms();
     let fill_byte = 7;
     let stamp = swarm.put(writer, &key, &value(VALUE_BYTES, fill_byte));
-    let mut waiting: Vec<_> = swarm.ids().filter(|id| *id != writer).collect();
+    let has_write = |swarm: &Swarm, id: u64| {
+        swarm.replica(id).map().entry(&key).is_some_and(|entry| entry.stamp() == stamp)
+    };
+
+    // Run the cluster for one millisecond at a time, until all other nodes have the write.
+    let mut waiting_nodes: Vec<_> = swarm.ids().filter(|id| *id != writer).collect();
     let mut arrivals_ms = Vec::new();
-    while !waiting.is_empty() {
-        // Process the events of the next millisecond, and look which nodes have received the write.
-        let next_ms = swarm.now_ms() + 1;
-        while swarm.step(next_ms) {}
-        let passed_ms = swarm.now_ms() - start_ms;
-        let waiting_before = waiting.len();
-        waiting.retain(|id| {
-            let entry = swarm.replica(*id).map().entry(&key);
-            entry.map(|entry| entry.stamp()) != Some(stamp)
-        });
-        let arrived = waiting_before - waiting.len();
-        arrivals_ms.extend(std::iter::repeat_n(passed_ms, arrived));
-        assert!(passed_ms < ARRIVAL_TIME_MAX_MS, "{waiting:?} never got {name}");
+    while !waiting_nodes.is_empty() {
+        swarm.run(1);
+        let elapsed_ms = swarm.now_ms() - start_ms;
+
+        // Record the elapsed time once for each node at which the write has just arrived.
+        for _arrived_node in waiting_nodes.extract_if(.., |id| has_write(swarm, *id)) {
+            arrivals_ms.push(elapsed_ms);
+        }
+        assert!(elapsed_ms < ARRIVAL_TIME_MAX_MS, "{waiting_nodes:?} never got {key_name}");
     }
     arrivals_ms
 }

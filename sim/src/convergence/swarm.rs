@@ -26,7 +26,7 @@ const DELAY_MS_MAX: u64 = 3;
 /// Wall clock time at the start of a simulation, in November 2023.
 const WALL_START_MS: u64 = 1_700_000_000_000;
 /// First byte of a message of the failure detector (SWIM).
-const FAILURE_DETECTOR_MESSAGE_TYPE: u8 = 0;
+const SWIM_MESSAGE_TYPE: u8 = 0;
 /// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
 
@@ -35,8 +35,8 @@ pub struct Swarm {
     nodes: BTreeMap<u64, Node>,
     /// Newest list of members.
     member_list: MemberList,
-    /// Future events, ordered by time in milliseconds and then by creation.
-    events: BTreeMap<(u64, u64), Event>,
+    /// Future events, earliest first.
+    events: BTreeMap<EventKey, Event>,
     /// Time of each node's next tick in milliseconds, by node id.
     ///
     /// A replaced tick stays in `events`, but is ignored because its time no longer matches this map.
@@ -62,6 +62,13 @@ pub struct Sent {
     pub replica_messages: u64,
     /// Bytes of SWIM messages, which detect failed nodes.
     pub swim_bytes: u64,
+}
+
+/// Position of an event in the queue. Events with the same time keep the order of their creation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct EventKey {
+    at_ms: u64,
+    sequence_number: u64,
 }
 
 /// Event in the simulated network.
@@ -127,49 +134,63 @@ impl Swarm {
     }
 
     fn start_for_first_time(&mut self, id: u64) {
-        let start_number = 1;
-        let saved_replica = None;
-        self.start(id, start_number, saved_replica);
+        let incarnation_number = 1;
+        let existing_replica = None;
+        self.start(id, incarnation_number, existing_replica);
     }
 
-    /// Starts a node with the given saved replica, or else with an empty replica.
+    /// Stops a running node, and starts it again with an empty replica.
+    pub(super) fn restart_without_data(&mut self, id: u64) {
+        // The node forgets which write ids it has used. To keep them unique, write ids contain an
+        // incarnation number, which we must now increase.
+        let old_replica = self.stop(id).expect("the node runs");
+        let incarnation_number = old_replica.author().incarnation.0 + 1;
+        let existing_replica = None;
+        self.start(id, incarnation_number, existing_replica);
+    }
+
+    /// Starts a node with the given replica, or else with an empty replica.
     ///
-    /// `start_number` must grow each time that the node starts without all of its data.
-    pub fn start(&mut self, id: u64, start_number: u64, saved_replica: Option<Replica>) {
+    /// `incarnation_number` must grow each time that the node starts without all of its data.
+    pub fn start(&mut self, id: u64, incarnation_number: u64, existing_replica: Option<Replica>) {
+        // Create the gossip node. The incarnation number tells its peers whether it has lost data
+        // since they last saw it. Every node discovers its peers through node 1.
         let now = self.now();
         let no_metadata = Bytes::new();
-        let peer = Peer::new(MemberId(id), start_number, &address(id), no_metadata);
-        let mut node = Node::new(peer, self.rng.next());
-        // Every node finds the others through the first one.
+        let identity = Peer::new(MemberId(id), incarnation_number, &address(id), no_metadata);
+        let mut node = Node::new(identity, self.rng.next());
         node.set_seeds([address(1).as_str().into()]);
 
-        let replica = saved_replica.unwrap_or_else(|| self.empty_replica(id, start_number));
+        // Give the node its replica and the current member list. We simulate no disks, so the
+        // replica is always volatile (in memory), even if the caller has kept it from an earlier
+        // start.
+        let replica =
+            existing_replica.unwrap_or_else(|| self.empty_replica(id, incarnation_number));
         node.start(ReplicaKind::Volatile, replica, now);
-        // Give the node the current list of members.
         node.set_list(&self.member_list, now);
         self.nodes.insert(id, node);
 
-        // Nodes begin at different times within a second, so that their rounds of gossip do not coincide.
-        let at_ms = self.now_ms + self.rng.below(1_000);
-        self.schedule_tick(id, at_ms);
+        // Delay the first tick by up to a second, so that the nodes do not all gossip at once.
+        let first_tick_ms = self.now_ms + self.rng.below(1_000);
+        self.schedule_tick(id, first_tick_ms);
     }
 
-    fn empty_replica(&self, id: u64, start_number: u64) -> Replica {
+    fn empty_replica(&self, id: u64, incarnation_number: u64) -> Replica {
         let no_saved_state = None;
         let no_earlier_incarnation = Incarnation(0);
         Replica::begin(
-            self.start_parameters(id, start_number),
+            self.start_parameters(id, incarnation_number),
             no_saved_state,
             no_earlier_incarnation,
         )
     }
 
-    /// Returns the options for starting a node's in-memory replica. `start_number` counts the starts.
+    /// Returns the options for starting a node's in-memory replica.
     #[must_use]
-    pub fn start_parameters(&self, id: u64, start_number: u64) -> StartOptions {
+    pub fn start_parameters(&self, id: u64, incarnation_number: u64) -> StartOptions {
         StartOptions {
             member: MemberId(id),
-            number: start_number,
+            number: incarnation_number,
             members: self.member_list.clone(),
             reserved: UnixMillis(0),
             is_durable: false,
@@ -189,10 +210,10 @@ impl Swarm {
     pub fn put(&mut self, id: u64, key: &QualifiedKey, value: &Encoded) -> Stamp {
         let now = self.now();
         let node = self.nodes.get_mut(&id).expect("the node runs");
-        raise_timestamp_limit(node, now);
+        reserve_timestamps_if_needed(node, now);
         let written = node.put(ReplicaKind::Volatile, key, value.clone(), None, now);
         let stamp = written.expect("the replica accepts writes").stamp;
-        self.process_outputs(id);
+        self.send_messages_and_update_tick(id);
         stamp
     }
 
@@ -203,24 +224,27 @@ impl Swarm {
     pub fn delete(&mut self, id: u64, key: &QualifiedKey) -> Stamp {
         let now = self.now();
         let node = self.nodes.get_mut(&id).expect("the node runs");
-        raise_timestamp_limit(node, now);
+        reserve_timestamps_if_needed(node, now);
         let written = node.delete(ReplicaKind::Volatile, key, now);
         let stamp = written.expect("the replica accepts deletes").stamp;
-        self.process_outputs(id);
+        self.send_messages_and_update_tick(id);
         stamp
     }
 
     /// Processes the next event. If no event is due by `until_ms`, advances the time to `until_ms` and
     /// returns false.
     pub fn step(&mut self, until_ms: u64) -> bool {
-        let due_event = self.events.first_entry().filter(|event| event.key().0 <= until_ms);
-        let Some(next) = due_event else {
+        // A step handles the earliest event that is due by `until_ms`, and returns whether there
+        // was such an event. Without one, we only advance the simulated time.
+        let due_entry = self.events.first_entry().filter(|entry| entry.key().at_ms <= until_ms);
+        let Some(entry) = due_entry else {
             self.now_ms = self.now_ms.max(until_ms);
             return false;
         };
-        let (at_ms, _) = *next.key();
-        let event = next.remove();
-        self.now_ms = at_ms;
+
+        // Jump to the time of the event, and handle it.
+        self.now_ms = entry.key().at_ms;
+        let event = entry.remove();
         self.handle_event(event);
         true
     }
@@ -228,15 +252,20 @@ impl Swarm {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Deliver { to, bytes } => {
+                // If the receiver has stopped in the meantime, the message is lost.
                 let now = self.now();
-                if let Some(node) = self.nodes.get_mut(&to) {
-                    node.handle(bytes, now).expect("nodes send only valid messages");
-                    self.process_outputs(to);
+                let Some(node) = self.nodes.get_mut(&to) else { return };
+                node.handle(bytes, now).expect("nodes send only valid messages");
+                self.send_messages_and_update_tick(to);
+            }
+            Event::Tick(id) => {
+                // When we reschedule a node's tick, the old event stays in the queue. We recognize
+                // such an outdated event by its time, and ignore it.
+                let is_outdated = self.next_tick_ms.get(&id) != Some(&self.now_ms);
+                if !is_outdated {
+                    self.tick(id);
                 }
             }
-            Event::Tick(id) if self.next_tick_ms.get(&id) == Some(&self.now_ms) => self.tick(id),
-            // The node has scheduled another tick since.
-            Event::Tick(_) => {}
         }
     }
 
@@ -320,14 +349,20 @@ impl Swarm {
         let now = self.now();
         let Some(node) = self.nodes.get_mut(&id) else { return };
 
-        // A node may stamp its writes only up to a time limit, which must stay ahead of the clock.
-        raise_timestamp_limit(node, now);
-        if node.due_ms() <= now.monotonic_ms {
+        // A node reserves the timestamps for its writes in advance, so that it never reuses one
+        // after a restart. As time passes, it must reserve more.
+        reserve_timestamps_if_needed(node, now);
+
+        // Run the node's timers if the earliest one has expired.
+        let earliest_timer_ms = node.due_ms();
+        if earliest_timer_ms <= now.monotonic_ms {
             node.tick(now);
         }
-        let due_ms = node.due_ms().max(now.monotonic_ms + 1);
-        self.schedule_tick(id, due_ms);
-        self.process_outputs(id);
+
+        // Tick again when the next timer expires, but at least 1 ms from now, so time advances.
+        let next_timer_ms = node.due_ms();
+        self.schedule_tick(id, next_timer_ms.max(now.monotonic_ms + 1));
+        self.send_messages_and_update_tick(id);
     }
 
     fn schedule_tick(&mut self, id: u64, at_ms: u64) {
@@ -335,47 +370,58 @@ impl Swarm {
         self.schedule(at_ms, Event::Tick(id));
     }
 
-    /// Moves a node's outgoing messages to the network, and updates the time of its next tick.
-    fn process_outputs(&mut self, from: u64) {
-        let node = self.nodes.get_mut(&from).expect("the node runs");
-        let mut messages = Vec::new();
-        while let Some(transmit) = node.poll_transmit() {
-            if let Some(to) = receiver_id(&transmit) {
-                messages.push((to, transmit.bytes));
-            }
+    /// Acts on the messages and timers that a call to a node has produced.
+    fn send_messages_and_update_tick(&mut self, node_id: u64) {
+        // The node may have set a timer that expires before its next tick. If so, tick earlier.
+        let next_timer_ms = self.nodes[&node_id].due_ms();
+        if next_timer_ms > self.now_ms && next_timer_ms < self.next_tick_ms[&node_id] {
+            self.schedule_tick(node_id, next_timer_ms);
         }
 
-        // Schedule an earlier tick if the node has set a timer that is due before its next tick.
-        let due_ms = node.due_ms();
-        if due_ms > self.now_ms && due_ms < self.next_tick_ms[&from] {
-            self.schedule_tick(from, due_ms);
+        // Move the node's outgoing messages to the network, except those with an invalid address.
+        while let Some(message) = self.take_outgoing_message(node_id) {
+            if let Some(receiver) = receiver_id(&message) {
+                self.transmit(node_id, receiver, message.bytes);
+            }
         }
-        for (to, bytes) in messages {
-            self.transmit(from, to, bytes);
-        }
+    }
+
+    fn take_outgoing_message(&mut self, node_id: u64) -> Option<Transmit> {
+        self.nodes.get_mut(&node_id).expect("the node runs").poll_transmit()
     }
 
     /// Adds a message to the traffic counters, and schedules its arrival unless the network loses it.
     fn transmit(&mut self, from: u64, to: u64, bytes: Bytes) {
+        // Count the message as sent, even if it is lost below. Its type tells us whether it comes
+        // from SWIM (the failure detection protocol) or from a replica.
+        let message_type = bytes[0];
         let length = bytes.len() as u64;
-        if bytes[0] == FAILURE_DETECTOR_MESSAGE_TYPE {
+        if message_type == SWIM_MESSAGE_TYPE {
             self.sent.swim_bytes += length;
         } else {
             self.sent.replica_bytes += length;
             self.sent.replica_messages += 1;
         }
 
-        let crosses_partition = self.cut_off.contains(&from) != self.cut_off.contains(&to);
-        let is_lost = crosses_partition || self.rng.chance(self.lost_per_million);
-        if !is_lost {
-            let at_ms = self.now_ms + self.rng.between(DELAY_MS_MIN, DELAY_MS_MAX);
-            self.schedule(at_ms, Event::Deliver { to, bytes });
+        // The message is lost if a network partition separates the two nodes, or else by chance.
+        let is_lost = self.partition_separates(from, to) || self.rng.chance(self.lost_per_million);
+        if is_lost {
+            return;
         }
+
+        // Otherwise, deliver it after a random delay.
+        let delay_ms = self.rng.between(DELAY_MS_MIN, DELAY_MS_MAX);
+        self.schedule(self.now_ms + delay_ms, Event::Deliver { to, bytes });
+    }
+
+    fn partition_separates(&self, from: u64, to: u64) -> bool {
+        // The nodes that are cut off form one side of the partition, and all other nodes the other.
+        self.cut_off.contains(&from) != self.cut_off.contains(&to)
     }
 
     fn schedule(&mut self, at_ms: u64, event: Event) {
         self.event_count += 1;
-        self.events.insert((at_ms, self.event_count), event);
+        self.events.insert(EventKey { at_ms, sequence_number: self.event_count }, event);
     }
 }
 
@@ -399,10 +445,10 @@ pub fn value(bytes: usize, filled_with: u8) -> Encoded {
         .expect("the value is within the size limit")
 }
 
-/// Raises the limit for the timestamps of a node's writes, if the node asks for a higher limit.
+/// Reserves more timestamps for a node's writes, if the node asks for them.
 ///
-/// A real node first saves the limit on disk, so that a restart never reuses a timestamp.
-fn raise_timestamp_limit(node: &mut Node, now: Now) {
+/// A real node first saves the reservation on disk, so that a restart never reuses a timestamp.
+fn reserve_timestamps_if_needed(node: &mut Node, now: Now) {
     if let Some(until) = node.wanted_reservation(now) {
         node.reserve(until);
     }

@@ -82,6 +82,8 @@ struct Run {
     scheduled_count: u64,
     /// Links that each current network partition blocks, by the id of the partition.
     blocked_links: BTreeMap<u64, BTreeSet<Link>>,
+    /// Number of network partitions so far, which is also the id of the next one.
+    partition_count: u64,
     proxy_process: ProcessId,
     /// Process of the operator, who changes the membership.
     operator_process: ProcessId,
@@ -114,7 +116,35 @@ enum ScheduledEvent {
     EndFullDisk(u8),
     /// The wall clock of the host is set back, and the node restarts. The seed decides whether the
     /// node shuts down cleanly or crashes.
-    SetClockBack { host: u8, crash_seed: u64 },
+    RestartWithEarlierClock { host: u8, crash_seed: u64 },
+}
+
+impl ScheduledEvent {
+    const fn begins_fault(self) -> bool {
+        matches!(self, Self::Crash { .. } | Self::RestartWithEarlierClock { .. })
+    }
+}
+
+/// Simulated processes that run no node, and that no fault crashes or pauses.
+struct HelperProcesses {
+    /// Runs the timers of the clients.
+    client_timers: ProcessId,
+    /// Forwards all connections to the hosts.
+    proxy: ProcessId,
+    /// Sends the requests of a human operator, such as removing a member.
+    operator: ProcessId,
+}
+
+impl HelperProcesses {
+    fn create() -> Self {
+        // madsim, the simulated runtime, calls a process a "node".
+        let runtime = Handle::current();
+        Self {
+            client_timers: runtime.create_node().name("clients").build().id(),
+            proxy: runtime.create_node().name("proxy").ip(PROXY_IP).build().id(),
+            operator: create_process("operator", OPERATOR),
+        }
+    }
 }
 
 impl Run {
@@ -125,42 +155,49 @@ impl Run {
         seed: u64,
         trace_filter: Option<Filter>,
     ) -> Self {
+        // Create the simulated hosts for the nodes, and the simulator's own processes.
         let mut rng = Rng::for_purpose(seed, FAULT_SEED_SALT);
-        let hosts = new_hosts(&plan, membership_rules.is_some(), &mut rng);
+        let has_automatic_membership = membership_rules.is_some();
+        let hosts = new_hosts(&plan, has_automatic_membership, &mut rng);
         let host_count = u8::try_from(hosts.len()).expect("a run has few hosts");
+        let processes = HelperProcesses::create();
 
-        // No fault affects the processes of the clients' timers, the proxy and the operator.
-        let runtime = Handle::current();
-        let client_process = runtime.create_node().name("clients").build().id();
-        let proxy_process = runtime.create_node().name("proxy").ip(PROXY_IP).build().id();
-        let operator_process = create_process("operator", OPERATOR);
-
-        let wrong_clock_host = draw_host(&mut rng, host_count);
+        // Decide at random which host gets the clock faults, and which clients use the network.
+        let wrong_clock_host = random_host(&mut rng, host_count);
         let remote_clients = draw_remote_clients(&plan, seed);
+
+        let shared = SharedState::new(plan, hosts, processes.client_timers, trace_filter);
+        shared.lock().membership_rules = membership_rules;
         let run = Self {
-            shared: SharedState::new(plan, hosts, client_process, trace_filter),
+            shared,
             proxy: Proxy::default(),
             fault_rates: FaultRates::draw(&mut rng),
             rng,
             scheduled_events: BTreeMap::new(),
             scheduled_count: 0,
             blocked_links: BTreeMap::new(),
-            proxy_process,
-            operator_process,
+            partition_count: 0,
+            proxy_process: processes.proxy,
+            operator_process: processes.operator,
             wrong_clock_host,
             membership: MembershipMonitor::default(),
         };
-        run.shared.lock().membership_rules = membership_rules;
 
-        // Each host has one proxy address for the other members, and one for clients.
-        for host in 0..host_count {
-            let proxy_address = run.shared.lock().host(host).member_proxy_address();
-            run.start_proxy(host, proxy_address, member_listen_address(host));
-            run.start_proxy(host, client_proxy_address(host), client_listen_address(host));
-        }
+        // All connections pass through a proxy that injects network faults. Start it, then the
+        // clients.
+        run.start_proxy_for_all_hosts();
         run.shared.start_remote_clients(&remote_clients);
         run.shared.start_replica_clients(&run.proxy, seed);
         run
+    }
+
+    fn start_proxy_for_all_hosts(&self) {
+        // Each host has one proxy address for the other members, and one for clients.
+        for host in self.host_indexes() {
+            let member_proxy_address = self.shared.lock().host(host).member_proxy_address();
+            self.start_proxy(host, member_proxy_address, member_listen_address(host));
+            self.start_proxy(host, client_proxy_address(host), client_listen_address(host));
+        }
     }
 
     /// Makes the proxy forward connections at `proxy_address` to a host, which listens at
@@ -207,7 +244,7 @@ impl Run {
     async fn run_cluster_briefly(&mut self) -> Result<(), Violation> {
         sleep(TIME_SLOT).await;
         self.shared.lock().check_violations()?;
-        self.restart_stopped_nodes();
+        self.restart_exited_nodes();
         self.schedule_shutdowns();
         self.handle_due_events();
         self.observe_hosts();
@@ -226,19 +263,25 @@ impl Run {
     }
 
     /// Schedules a restart of each node that has exited, as a service manager would.
-    fn restart_stopped_nodes(&mut self) {
+    fn restart_exited_nodes(&mut self) {
         for host_index in self.host_indexes() {
             let process_state = self.shared.lock().host(host_index).process_state;
             let data_loss = match process_state {
-                ProcessState::Down | ProcessState::Up => continue,
-                // The node has exited after a disk error.
-                ProcessState::NodeStopped => self.draw_data_loss(),
-                // A clean shutdown must have synced everything. Cut the power to verify that.
+                // The node is running, so there is nothing to restart.
+                ProcessState::Up => continue,
+                // The host is unused, or the start of its node is already scheduled.
+                ProcessState::Down => continue,
+                // The node has exited because of a disk error, so it may lose unsynced data.
+                ProcessState::NodeStopped => self.random_data_loss(),
+                // The node has exited after a clean shutdown, which must have synced everything. To
+                // verify that, we drop all unsynced data.
                 ProcessState::NodeClosed => DataLoss::AllUnsynced,
             };
+
+            // Take the host down with that data loss, and restart its node after a random downtime.
             self.shared.crash_host(host_index, data_loss);
-            let down_ms = self.rng.between(RESTART_MS_MIN, RESTART_MS_MAX);
-            self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+            let downtime_ms = self.rng.between(RESTART_MS_MIN, RESTART_MS_MAX);
+            self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
         }
     }
 
@@ -296,7 +339,7 @@ impl Run {
     }
 
     /// Chooses at random whether a crash is a power failure, and which unsynced data it destroys.
-    fn draw_data_loss(&mut self) -> DataLoss {
+    fn random_data_loss(&mut self) -> DataLoss {
         DataLoss::Random { crash_seed: self.rng.next() }
     }
 
@@ -310,6 +353,12 @@ impl Run {
         let state = self.shared.lock();
         let expected = state.hosts.iter().filter(|host| host.role.should_be_member());
         expected.map(|host| host.index).collect()
+    }
+
+    /// Schedules the start of a host's node for the end of the current 100 ms time slot.
+    fn start_node_soon(&mut self, host_index: u8) {
+        let delay_ms = 0;
+        self.schedule(delay_ms, ScheduledEvent::StartNode(host_index));
     }
 
     /// Schedules an event. The delay is rounded up to the end of a 100 ms time slot.
@@ -347,6 +396,6 @@ fn draw_clock_offset_ms(plan: &Plan, rng: &mut Rng) -> i64 {
 }
 
 /// Returns the index of a random host. The host may be down or unused.
-fn draw_host(rng: &mut Rng, host_count: u8) -> u8 {
+fn random_host(rng: &mut Rng, host_count: u8) -> u8 {
     u8::try_from(rng.below(u64::from(host_count))).expect("the index is below the host count")
 }

@@ -42,25 +42,31 @@ impl Run {
     /// Waits until all replicas accept writes, then until they are equal and have deleted all
     /// tombstones.
     pub(super) async fn expect_equal_replicas(&mut self) -> Result<(), Violation> {
+        // Clock faults may have left writes with timestamps far in the future, which other replicas
+        // reject until their own clocks get there. We advance the clocks instead of waiting that
+        // long.
         self.advance_clocks_past_all_writes();
-        self.expect_accepted_writes().await?;
-        self.expect_convergence().await?;
+        self.wait_until_replicas_accept_writes().await?;
+        self.wait_until_replicas_converge().await?;
 
         let mut state = self.shared.lock();
         state.event_log.add(None, EventKind::Major, format_args!("all replicas are equal"));
         state.replica_checker.update_merge_statistics();
 
-        // By now every call must have ended, and no rejected write may have taken effect.
+        // A client call that is still pending now violates the invariant that every operation ends.
         let pending_calls = state.replica_checker.counts.pending;
         if pending_calls > 0 {
             let details = format!("{pending_calls} calls of replica clients have no outcome");
-            return Err(OPERATION_ENDS.broken(details));
+            let violation = OPERATION_ENDS.broken(details);
+            return Err(violation);
         }
+
+        // Finally, no write that was reported as rejected may have taken effect.
         state.replica_checker.check_rejected_writes()
     }
 
     /// Waits until the replicas of all members are equal and have the expected contents.
-    async fn expect_convergence(&mut self) -> Result<(), Violation> {
+    async fn wait_until_replicas_converge(&mut self) -> Result<(), Violation> {
         let deadline = now() + SETTLE_TIME;
         loop {
             self.run_cluster_briefly().await?;
@@ -71,24 +77,25 @@ impl Run {
         }
     }
 
-    /// Sets all wall clocks to the same time, later than the timestamp and expiry time of every write so far.
+    /// Sets all wall clocks to the same time, later than every timestamp and expiry time so far.
     fn advance_clocks_past_all_writes(&self) {
+        // Find the latest time that any clock has shown, or that any write contains.
         let mut state = self.shared.lock();
         let latest_time_in_writes = state.replica_checker.latest_time_in_writes();
         let latest_time = state.highest_clock_reading().max(latest_time_in_writes);
 
-        // A replica reserves timestamps ahead of its clock, and continues after the reserved range
-        // when it restarts. Skip that range too.
-        let time = latest_time.after(CLOCK_RESERVE_MS);
+        // To never reuse a timestamp, a restarted replica skips ahead of its earlier clock by up to
+        // `CLOCK_RESERVE_MS`. Its next write may be that much later, so we add the same margin.
+        let new_time = latest_time.after(CLOCK_RESERVE_MS);
         for host in &mut state.hosts {
-            host.set_wall_time(time);
+            host.set_wall_time(new_time);
         }
-        let text = format_args!("all clocks are set to {}", time.0);
+        let text = format_args!("all clocks are set to {}", new_time.0);
         state.event_log.add(None, EventKind::Major, text);
     }
 
     /// Waits until the volatile and the durable CRDT replica of every member accept a write.
-    async fn expect_accepted_writes(&mut self) -> Result<(), Violation> {
+    async fn wait_until_replicas_accept_writes(&mut self) -> Result<(), Violation> {
         let deadline = now() + ACCEPT_WRITES_TIMEOUT;
         for host_index in self.expected_members() {
             for replica_kind in REPLICA_KINDS {
@@ -128,7 +135,7 @@ impl Run {
         // Every node must see its peers as alive, and must have found no inconsistency.
         let members: BTreeSet<_> = nodes.iter().map(NodeReplicas::member).collect();
         for node in &nodes {
-            node.check_peers(&members)?;
+            node.check_sees_all_peers(&members)?;
             node.check_error_counters()?;
         }
 
@@ -157,18 +164,23 @@ impl NodeReplicas {
     }
 
     /// Checks that the node's gossip reports all other members as alive.
-    fn check_peers(&self, members: &BTreeSet<MemberId>) -> Result<(), Violation> {
-        // Gossip reports the status of each peer that the node has sighted.
-        let peers = &self.status.sights;
+    fn check_sees_all_peers(&self, members: &BTreeSet<MemberId>) -> Result<(), Violation> {
+        // All faults have healed by now, so it is an invariant that this node sees every other
+        // member as alive. We report the first member for which the invariant is broken.
         for &member in members {
-            let is_alive = peers.iter().any(|peer| peer.member == member && peer.is_up);
-            if member != self.member() && !is_alive {
+            if member != self.member() && !self.sees_as_alive(member) {
                 let name = NodeName(self.host_index);
                 let details = format!("{name} does not see {} as alive", MemberName(member.0));
                 return Err(SEEN_AFTER_HEALING.broken(details));
             }
         }
         Ok(())
+    }
+
+    fn sees_as_alive(&self, member: MemberId) -> bool {
+        // The node's status lists each peer that it has seen through gossip, and whether it is up.
+        let CrdtStatus { sights: seen_peers, .. } = &self.status;
+        seen_peers.iter().any(|peer| peer.member == member && peer.is_up)
     }
 
     /// Checks that the node reports no malformed messages and no inconsistencies in its replicas.

@@ -8,23 +8,24 @@
 
 use std::time::Duration;
 
-use madsim::net::NetSim;
 use plimsoll::raft::Request;
 
-use super::{FaultKind, Run, ScheduledEvent, draw_host};
+use super::network_faults::unblock_traffic;
+use super::{FaultKind, Run, ScheduledEvent, random_host};
 use crate::names::NodeName;
 use crate::production::crash::DataLoss;
+use crate::production::disk::HostDisk;
 use crate::production::event_log::EventKind;
-use crate::production::hosts::ProcessState;
+use crate::production::hosts::{Host, ProcessState};
 use crate::production::state::spawn_in;
 use crate::world::Workload;
 
 /// When a fault crashes all hosts, the crashes are spread over this many milliseconds.
 const CRASH_ALL_WITHIN_MS: u64 = 300;
 /// Shortest time for which a crashed host is down, in milliseconds.
-const DOWN_MS_MIN: u64 = 50;
+const DOWNTIME_MS_MIN: u64 = 50;
 /// Upper bounds for the downtime after a crash, in milliseconds. Each crash picks one bound at random.
-const DOWN_MS_BOUNDS: [u64; 3] = [500, 2_000, 8_000];
+const DOWNTIME_MS_BOUNDS: [u64; 3] = [500, 2_000, 8_000];
 /// Upper bound (exclusive) for the number of operations that a disk completes before an injected failure.
 const DISK_OPERATIONS_MAX: u64 = 12;
 /// Shortest and longest time for which a disk is slow or full, in milliseconds.
@@ -37,26 +38,33 @@ const PAUSE_MS: (u64, u64) = (100, 4_000);
 const CLOCK_OFFSETS_MS: [i64; 7] = [-600_000, -20_000, -1_500, 0, 1_500, 20_000, 600_000];
 /// Shortest and longest time for which a node runs with a slow disk before its clock is set back,
 /// in milliseconds.
-const SET_BACK_AFTER_MS: (u64, u64) = (200, 1_500);
+const RESTART_DELAY_MS: (u64, u64) = (200, 1_500);
 /// Timeout of a request to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Extra latency of a node's disk writes shortly before a fault sets its clock back, in microseconds.
 ///
 /// The latency makes it likely that the node restarts before its replica has saved its clock.
-const SET_BACK_DISK_DELAY_US: u64 = 700_000;
+const DISK_DELAY_BEFORE_RESTART_US: u64 = 700_000;
 /// Amount by which a fault sets a wall clock back, in milliseconds.
 ///
 /// A larger amount would make the replicas reject writes because of clock skew.
-const SET_BACK_MS: i64 = 2_300;
+const CLOCK_STEP_BACK_MS: i64 = 2_300;
 /// Time for which a host is down after its clock was set back, in milliseconds.
 const RESTART_DOWNTIME_MS: u64 = 50;
+
+/// One of the two disks of a host.
+#[derive(Clone, Copy)]
+enum DiskKind {
+    Raft,
+    Replica,
+}
 
 impl Run {
     /// Injects the random faults for the next 100 ms of simulated time.
     pub(super) async fn inject_faults(&mut self) {
         let host_count = self.host_count();
         for kind in self.fault_rates.draw_faults(&mut self.rng) {
-            let host_index = draw_host(&mut self.rng, host_count);
+            let host_index = random_host(&mut self.rng, host_count);
             if !self.should_skip_fault() {
                 self.inject_fault(kind, host_index).await;
             }
@@ -109,11 +117,15 @@ impl Run {
         if !self.is_up(host_index) {
             return;
         }
-        let data_loss = self.draw_data_loss();
-        let down_ms = self.draw_down_ms();
-        self.shared.lock().record_fault(kind, Some(host_index), format_args!("for {down_ms} ms"));
+        let data_loss = self.random_data_loss();
+        let downtime_ms = self.random_downtime_ms();
+        self.shared.lock().record_fault(
+            kind,
+            Some(host_index),
+            format_args!("for {downtime_ms} ms"),
+        );
         self.shared.crash_host(host_index, data_loss);
-        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
     }
 
     fn crash_leader(&mut self) {
@@ -134,19 +146,30 @@ impl Run {
     }
 
     /// Makes the disks of a host slow or full for a while, or makes one of them fail.
-    fn begin_disk_fault(&mut self, kind: FaultKind, host_index: u8) {
-        if !self.is_up(host_index) {
+    fn begin_disk_fault(&mut self, kind: FaultKind, host: u8) {
+        if !self.is_up(host) {
             return;
         }
 
-        // Draw the parameters of all kinds, so that each kind consumes the same random numbers.
-        let operations_before_failure = self.rng.below(DISK_OPERATIONS_MAX);
-        let duration_ms = self.draw_ms(DISK_FAULT_MS);
+        // Choose the random parameters. Each kind of fault below uses only those that it needs.
+        let operations_left = self.rng.below(DISK_OPERATIONS_MAX);
+        let duration_ms = self.random_duration_ms(DISK_FAULT_MS);
         let delay_us = self.rng.pick(&DISK_DELAYS_US);
         match kind {
-            FaultKind::SlowDisk => self.slow_down_disks(host_index, delay_us, duration_ms),
-            FaultKind::FullDisk => self.fill_disks(host_index, duration_ms),
-            _ => self.fail_disk(kind, host_index, operations_before_failure),
+            // A host has one disk for Raft and one for its CRDT replicas. These faults affect both.
+            FaultKind::SlowDisk => self.slow_down_disks(host, delay_us, duration_ms),
+            FaultKind::FullDisk => self.fill_disks(host, duration_ms),
+
+            // These faults break one disk, which stops the node as if it had crashed.
+            FaultKind::RaftSyncError => self.fail_next_sync(kind, host, DiskKind::Raft),
+            FaultKind::ReplicaSyncError => self.fail_next_sync(kind, host, DiskKind::Replica),
+            FaultKind::CrashInRaftWrite => {
+                self.fail_disk_after(kind, host, DiskKind::Raft, operations_left);
+            }
+            FaultKind::CrashInReplicaWrite => {
+                self.fail_disk_after(kind, host, DiskKind::Replica, operations_left);
+            }
+            _ => unreachable!("{kind:?} is not a disk fault"),
         }
     }
 
@@ -164,24 +187,34 @@ impl Run {
         self.schedule(duration_ms, ScheduledEvent::EndFullDisk(host_index));
     }
 
-    /// Makes a disk fail at its next sync, or after a number of operations. The node then stops,
-    /// and its restart repairs the disk.
-    fn fail_disk(&self, kind: FaultKind, host_index: u8, operations: u64) {
+    /// Makes the next sync of a disk fail. The node then stops, and its restart repairs the disk.
+    fn fail_next_sync(&self, fault: FaultKind, host_index: u8, disk_kind: DiskKind) {
         let mut state = self.shared.lock();
         let host = state.host_mut(host_index);
-        host.has_disk_fault = true;
+        select_disk(host, disk_kind).fail_next_sync();
 
-        let is_replica_disk =
-            matches!(kind, FaultKind::ReplicaSyncError | FaultKind::CrashInReplicaWrite);
-        let disk = if is_replica_disk { &host.replica_disk } else { &host.raft_disk };
-        if matches!(kind, FaultKind::RaftSyncError | FaultKind::ReplicaSyncError) {
-            disk.fail_next_sync();
-            state.record_fault(kind, Some(host_index), format_args!("at the next sync"));
-        } else {
-            disk.fail_after(operations);
-            let details = format_args!("after {operations} operations");
-            state.record_fault(kind, Some(host_index), details);
-        }
+        // Mark the host as faulty, so that the checks allow its node to stop.
+        host.has_disk_fault = true;
+        state.record_fault(fault, Some(host_index), format_args!("at the next sync"));
+    }
+
+    /// Makes a disk fail soon. The node then stops, and its restart repairs the disk.
+    fn fail_disk_after(
+        &self,
+        fault: FaultKind,
+        host_index: u8,
+        disk_kind: DiskKind,
+        operations_left: u64,
+    ) {
+        // The disk completes the given number of further operations, and fails all later ones.
+        let mut state = self.shared.lock();
+        let host = state.host_mut(host_index);
+        select_disk(host, disk_kind).fail_after(operations_left);
+
+        // Mark the host as faulty, so that the checks allow its node to stop.
+        host.has_disk_fault = true;
+        let details = format_args!("after {operations_left} operations");
+        state.record_fault(fault, Some(host_index), details);
     }
 
     /// Kills the process of a host without a power failure, and schedules its restart.
@@ -190,11 +223,11 @@ impl Run {
         if !self.is_up(host_index) || self.shared.lock().host(host_index).has_disk_fault {
             return;
         }
-        let down_ms = self.draw_down_ms();
-        let details = format_args!("for {down_ms} ms");
+        let downtime_ms = self.random_downtime_ms();
+        let details = format_args!("for {downtime_ms} ms");
         self.shared.lock().record_fault(FaultKind::KillProcess, Some(host_index), details);
         self.shared.kill_process(host_index);
-        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
     }
 
     /// Crashes a host and deletes the data of its CRDT replicas.
@@ -208,30 +241,27 @@ impl Run {
         }
     }
 
-    /// Slows down the disk of a host, and schedules a restart with the clock set back.
-    ///
-    /// A replica must never reuse a timestamp, so it saves an upper limit for its timestamps before
-    /// it uses them. The slow disk exposes a replica that does not wait for this write.
+    /// Slows down the disks of a host, and schedules a restart with the clock set back.
     fn schedule_restart_with_earlier_clock(&mut self) {
+        // This fault tests that a node never reuses a timestamp, even if it restarts with an
+        // earlier clock. A cluster only tolerates one wrong clock, so we always pick the same host.
         let host = self.wrong_clock_host;
         if !self.is_up(host) {
             return;
         }
         let crash_seed = self.rng.next();
-        let delay_ms = self.draw_ms(SET_BACK_AFTER_MS);
+        let restart_delay_ms = self.random_duration_ms(RESTART_DELAY_MS);
+        let details = format_args!("in {restart_delay_ms} ms");
+        self.shared.lock().record_fault(FaultKind::ClockSetBack, Some(host), details);
 
-        // A replica saves its clock so that it never reuses a timestamp. Slow down the disk, so
-        // that the restart may interrupt this write.
-        {
-            let mut state = self.shared.lock();
-            let details = format_args!("in {delay_ms} ms");
-            state.record_fault(FaultKind::ClockSetBack, Some(host), details);
-            state.host(host).set_disk_delay(SET_BACK_DISK_DELAY_US);
-        }
-
-        // After the delay, set the clock back, restart the node, and make the disk fast again.
-        self.schedule(delay_ms, ScheduledEvent::SetClockBack { host, crash_seed });
-        self.schedule(delay_ms, ScheduledEvent::EndSlowDisk(host));
+        // A node must save on disk which timestamps it is about to use. We slow down the disk until
+        // the restart, to catch a node that uses the timestamps without waiting for the disk.
+        self.shared.lock().host(host).set_disk_delay(DISK_DELAY_BEFORE_RESTART_US);
+        self.schedule(
+            restart_delay_ms,
+            ScheduledEvent::RestartWithEarlierClock { host, crash_seed },
+        );
+        self.schedule(restart_delay_ms, ScheduledEvent::EndSlowDisk(host));
     }
 
     /// Sets the wall clock of a host back, and restarts its node, cleanly or by a crash.
@@ -239,20 +269,21 @@ impl Run {
         if !self.is_up(host_index) {
             return;
         }
-        self.shared.lock().host_mut(host_index).set_clock_back(SET_BACK_MS);
+        self.shared.lock().host_mut(host_index).set_clock_back(CLOCK_STEP_BACK_MS);
 
-        // The random seed also serves as a coin flip between a clean shutdown and a crash.
-        let prefers_clean_shutdown = crash_seed % 2 == 1;
-        if prefers_clean_shutdown && self.shared.lock().host(host_index).can_close() {
-            // The run restarts every closed node by itself.
+        // We either close the node cleanly or crash it. The random seed serves as the coin flip.
+        let prefers_to_close = crash_seed % 2 == 1;
+        if prefers_to_close && self.shared.lock().host(host_index).can_close() {
+            // Closing takes time. Once it is done, `restart_exited_nodes` schedules the restart.
             self.shared.lock().host_mut(host_index).close_node();
-            return;
+        } else {
+            // A crash is immediate, so we can schedule the restart right away.
+            self.shared.crash_host(host_index, DataLoss::Random { crash_seed });
+            self.schedule(RESTART_DOWNTIME_MS, ScheduledEvent::StartNode(host_index));
         }
-        self.shared.crash_host(host_index, DataLoss::Random { crash_seed });
-        self.schedule(RESTART_DOWNTIME_MS, ScheduledEvent::StartNode(host_index));
     }
 
-    /// Shuts a node down cleanly. [`Self::restart_stopped_nodes`] restarts the node later.
+    /// Shuts a node down cleanly. [`Self::restart_exited_nodes`] restarts the node later.
     fn close_node(&mut self, host_index: u8) {
         let mut state = self.shared.lock();
         let host = state.host_mut(host_index);
@@ -264,7 +295,7 @@ impl Run {
 
     /// Pauses the process of a host for a while. Another node may lead when the process resumes.
     fn pause(&mut self, host_index: u8) {
-        let duration_ms = self.draw_ms(PAUSE_MS);
+        let duration_ms = self.random_duration_ms(PAUSE_MS);
         {
             let mut state = self.shared.lock();
             if !state.host(host_index).can_respond() {
@@ -288,40 +319,53 @@ impl Run {
     }
 
     /// Requests that the leader transfers leadership to another node.
-    async fn transfer_leadership(&mut self, to: u8) {
-        let Some(target) = self.status(to).await else { return };
+    async fn transfer_leadership(&mut self, target_host: u8) {
+        // We skip the transfer unless the target responds and another, running node is the leader.
+        let Some(target_status) = self.status(target_host).await else { return };
         let mut state = self.shared.lock();
-        let Some(leader) = state.leader.filter(|leader| *leader != to) else { return };
-        let host = state.host(leader);
-        let Some(handle) = host.handle.clone() else { return };
-        spawn_in(host.process, async move {
-            // Ignore the result: the transfer may fail under faults.
-            let _ = handle.request(Request::Transfer(target.raft.id), TRANSFER_TIMEOUT).await;
+        let Some(leader_host) = state.leader else { return };
+        if leader_host == target_host {
+            return;
+        }
+        let Some(leader_node) = state.host(leader_host).handle.clone() else { return };
+
+        // Send the request from a background task in the leader's simulated process, so that a
+        // crash of the leader aborts it. We ignore the result, since the transfer may fail under
+        // faults.
+        let leader_process = state.host(leader_host).process;
+        let request = Request::Transfer(target_status.raft.id);
+        spawn_in(leader_process, async move {
+            let _ = leader_node.request(request, TRANSFER_TIMEOUT).await;
         });
-        let details = format_args!("to {}", NodeName(to));
-        state.record_fault(FaultKind::TransferLeadership, Some(leader), details);
+
+        // A transfer disturbs the cluster, so we record it like any other injected fault.
+        let details = format_args!("to {}", NodeName(target_host));
+        state.record_fault(FaultKind::TransferLeadership, Some(leader_host), details);
     }
 
     /// Handles a scheduled event, such as the end of a fault.
     pub(super) fn handle_event(&mut self, event: ScheduledEvent) {
         match event {
+            // These events start and stop nodes.
             ScheduledEvent::StartNode(host) => self.shared.start_node(host),
             ScheduledEvent::Crash { host, crash_seed } => {
                 if self.is_up(host) {
                     self.shared.crash_host(host, DataLoss::Random { crash_seed });
-                    let down_ms = self.draw_down_ms();
-                    self.schedule(down_ms, ScheduledEvent::StartNode(host));
+                    let downtime_ms = self.random_downtime_ms();
+                    self.schedule(downtime_ms, ScheduledEvent::StartNode(host));
                 }
             }
+            ScheduledEvent::RestartWithEarlierClock { host, crash_seed } => {
+                self.restart_with_earlier_clock(host, crash_seed);
+            }
+            ScheduledEvent::ShutDownRemoved(host) => self.shut_down_removed(host),
+
+            // These events end a fault whose time is over.
             ScheduledEvent::Resume(host) => self.shared.lock().resume(host),
             ScheduledEvent::EndPartition(partition_id) => self.end_partition(partition_id),
-            ScheduledEvent::UnblockTraffic(process) => NetSim::current().unclog_node(process),
-            ScheduledEvent::ShutDownRemoved(host) => self.shut_down_removed(host),
+            ScheduledEvent::UnblockTraffic(process) => unblock_traffic(process),
             ScheduledEvent::EndFullDisk(host) => {
                 self.shared.lock().host_mut(host).set_disk_full(false);
-            }
-            ScheduledEvent::SetClockBack { host, crash_seed } => {
-                self.restart_with_earlier_clock(host, crash_seed);
             }
             ScheduledEvent::EndSlowDisk(host) => {
                 self.shared.lock().host(host).set_disk_delay(0);
@@ -334,32 +378,34 @@ impl Run {
         let text = format_args!("all faults are repaired");
         self.shared.lock().event_log.add(None, EventKind::Major, text);
 
-        // Handle the events that end a fault right now, and drop the events that crash a host.
+        // Most scheduled events end a fault or restart a node, so we handle them now instead of
+        // waiting for their time. We drop the events that would begin a new fault.
         for event in std::mem::take(&mut self.scheduled_events).into_values() {
-            let is_crash =
-                matches!(event, ScheduledEvent::Crash { .. } | ScheduledEvent::SetClockBack { .. });
-            if !is_crash {
+            if !event.begins_fault() {
                 self.handle_event(event);
             }
         }
+
+        // Repair the network and the disks.
         self.blocked_links.clear();
         self.proxy.end_faults();
+        self.reboot_hosts_with_failing_disks();
 
-        // Reboot each host whose disk is still set to fail.
-        for host_index in self.host_indexes() {
-            let has_failing_disk = {
-                let state = self.shared.lock();
-                let host = state.host(host_index);
-                host.has_disk_fault && host.process_state == ProcessState::Up
-            };
-            if has_failing_disk {
-                let data_loss = self.draw_data_loss();
-                self.shared.crash_host(host_index, data_loss);
-                self.schedule(0, ScheduledEvent::StartNode(host_index));
-            }
-        }
+        // Let the checks and the clients know that the cluster must work from now on.
         self.shared.lock().are_faults_repaired = true;
         self.shared.notify_clients(|clients, context| clients.heal(context));
+    }
+
+    fn reboot_hosts_with_failing_disks(&mut self) {
+        // A disk that is set to fail stays that way until its host reboots.
+        for host_index in self.host_indexes() {
+            let has_disk_fault = self.shared.lock().host(host_index).has_disk_fault;
+            if has_disk_fault && self.is_up(host_index) {
+                let data_loss = self.random_data_loss();
+                self.shared.crash_host(host_index, data_loss);
+                self.start_node_soon(host_index);
+            }
+        }
     }
 
     /// Returns true if the node on a host is starting, running or paused.
@@ -368,15 +414,22 @@ impl Run {
     }
 
     /// Returns a random duration within the given bounds, in milliseconds.
-    pub(super) fn draw_ms(&mut self, (shortest_ms, longest_ms): (u64, u64)) -> u64 {
+    pub(super) fn random_duration_ms(&mut self, (shortest_ms, longest_ms): (u64, u64)) -> u64 {
         self.rng.between(shortest_ms, longest_ms)
     }
 
     /// Returns a random downtime for a crashed node, in milliseconds.
     ///
     /// Many downtimes are shorter than an election timeout.
-    pub(super) fn draw_down_ms(&mut self) -> u64 {
-        let down_ms_max = self.rng.pick(&DOWN_MS_BOUNDS);
-        self.rng.between(DOWN_MS_MIN, down_ms_max)
+    pub(super) fn random_downtime_ms(&mut self) -> u64 {
+        let downtime_ms_max = self.rng.pick(&DOWNTIME_MS_BOUNDS);
+        self.rng.between(DOWNTIME_MS_MIN, downtime_ms_max)
+    }
+}
+
+fn select_disk(host: &Host, disk_kind: DiskKind) -> &HostDisk {
+    match disk_kind {
+        DiskKind::Raft => &host.raft_disk,
+        DiskKind::Replica => &host.replica_disk,
     }
 }

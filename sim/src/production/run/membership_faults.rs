@@ -5,6 +5,7 @@
 //! most one voter has lost its disk or changed its address, and at least three voters remain.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use madsim::time::sleep;
@@ -21,9 +22,8 @@ use crate::production::proxy::{OPERATOR, member_listen_address};
 use crate::production::remote_clients::client_options;
 use crate::production::state::{SharedState, spawn_in};
 
-/// Smallest number of voters after a removal. With fewer, the cluster could not survive the loss of
-/// a disk.
-const VOTERS_MIN: usize = 3;
+/// Smallest number of members after a removal.
+const MEMBERS_MIN: usize = 3;
 /// Possible delays between a node's removal from the cluster and its shutdown, in milliseconds.
 const SHUTDOWN_AFTER_MS: [u64; 3] = [0, 300, 5_000];
 /// Timeout of one attempt to change the membership.
@@ -45,21 +45,21 @@ impl Run {
         // Ask every host that should be a member for its status.
         let mut statuses = Vec::new();
         let mut expected_members = BTreeMap::new();
-        let mut member_hosts = BTreeMap::new();
+        let mut host_by_member = BTreeMap::new();
         for host_index in self.expected_members() {
             let status = self.status(host_index).await?;
             let id = status.raft.id;
             let state = self.shared.lock();
             let host = state.host(host_index);
             expected_members.insert(id, Member { id, name: host.name(), address: host.address() });
-            member_hosts.insert(id, host_index);
+            host_by_member.insert(id, host_index);
             statuses.push(status);
         }
 
         // Every member must know the current members, and the right members must vote.
         let leader = statuses.iter().rfind(|status| status.raft.role == Role::Leader)?;
         let all_know_members = statuses.iter().all(|status| status.members == expected_members);
-        let has_expected_voters = self.has_expected_voters(&leader.raft, &member_hosts);
+        let has_expected_voters = self.has_expected_voters(&leader.raft, &host_by_member);
         if !all_know_members || !has_expected_voters || self.has_leaving_host() {
             return None;
         }
@@ -78,62 +78,77 @@ impl Run {
 
     /// Replaces the disks of a host with empty ones. The host then joins the cluster as a new node.
     pub(super) async fn lose_disk(&mut self, host_index: u8) {
-        // The data survives only if a majority of the voters keep their disks.
-        let has_enough_members = self.expected_members().len() >= VOTERS_MIN;
-        if !has_enough_members || !self.is_expected_member(host_index) {
+        if !self.is_expected_member(host_index) {
             return;
         }
 
-        // Skip the fault while the cluster may still be replacing a node that lost its disk.
+        // The cluster only survives if the members that keep their disks are a majority, so we skip
+        // the fault in a cluster of one or two members.
+        let member_count = self.expected_members().len();
+        let intact_member_count = member_count - 1;
+        let is_majority_intact = intact_member_count > member_count / 2;
+        if !is_majority_intact {
+            return;
+        }
+
+        // Also skip it while the cluster may still be replacing a member that lost its disk.
         if self.is_membership_changing().await {
             return;
         }
 
-        let down_ms = self.draw_down_ms();
-        let details = format_args!("for {down_ms} ms");
+        let downtime_ms = self.random_downtime_ms();
+        let details = format_args!("for {downtime_ms} ms");
         self.shared.lock().record_fault(FaultKind::LostDisk, Some(host_index), details);
 
         // Cut the power, and restart the host later with empty disks.
         self.shared.crash_host(host_index, DataLoss::AllUnsynced);
         self.shared.lock().replace_disks(host_index);
-        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
     }
 
     /// Adds a spare host to the cluster, unless another membership change is in progress.
     pub(super) async fn add_member(&mut self) {
+        // We need a spare host, and we make only one membership change at a time.
         let spare_host =
             self.host_indexes().find(|host_index| self.host_role(*host_index) == HostRole::Spare);
         let Some(host_index) = spare_host else { return };
         if self.has_leaving_host() || self.is_membership_changing().await {
             return;
         }
-        {
-            let mut state = self.shared.lock();
-            state.host_mut(host_index).role = HostRole::Joiner;
-            state.record_fault(FaultKind::AddMember, Some(host_index), format_args!(""));
-        }
-        self.schedule(0, ScheduledEvent::StartNode(host_index));
+
+        // Start a node on the host. As a joiner, the node asks the cluster to add it as a member.
+        self.shared.lock().host_mut(host_index).role = HostRole::Joiner;
+        self.record_membership_change(FaultKind::AddMember, host_index);
+        self.start_node_soon(host_index);
     }
 
     /// Starts to remove a random member, as an operator would: the request is repeated until it
     /// succeeds, and the host is shut down later.
     pub(super) async fn remove_member(&mut self) {
+        // We keep a minimum number of members, so that the cluster can still survive the loss of a
+        // disk. We also make only one membership change at a time.
         let members = self.expected_members();
-        if members.len() <= VOTERS_MIN || self.is_membership_changing().await {
+        if members.len() <= MEMBERS_MIN || self.is_membership_changing().await {
             return;
         }
+
+        // Pick a random member, and ask it for its Raft id. If it does not respond, we give up.
         let host_index = self.rng.pick(&members);
         let Some(status) = self.status(host_index).await else { return };
-        {
-            let mut state = self.shared.lock();
-            state.host_mut(host_index).role = HostRole::Leaving;
-            state.record_fault(FaultKind::RemoveMember, Some(host_index), format_args!(""));
-        }
+        let raft_id = status.raft.id;
+        self.shared.lock().host_mut(host_index).role = HostRole::Leaving;
+        self.record_membership_change(FaultKind::RemoveMember, host_index);
 
-        // Request the removal in the background, from the operator's process.
+        // Request the removal in the background, with a client that plays the cluster's operator.
         let operator = Client::new(client_options(OPERATOR, self.host_count()));
-        let task = request_removal(self.shared.clone(), operator, host_index, status.raft.id);
+        let task = request_removal(self.shared.clone(), operator, host_index, raft_id);
         spawn_in(self.operator_process, task);
+    }
+
+    fn record_membership_change(&self, kind: FaultKind, host_index: u8) {
+        // A membership change disturbs the cluster, so we record it like any other injected fault.
+        let no_details = format_args!("");
+        self.shared.lock().record_fault(kind, Some(host_index), no_details);
     }
 
     /// Schedules the shutdown of hosts whose removal from the cluster is complete.
@@ -156,29 +171,35 @@ impl Run {
 
     /// Restarts a host at a new address that the other members do not know yet.
     pub(super) async fn move_host(&mut self, host_index: u8) {
+        // We only move members, and only while no other membership change is in progress.
         if !self.is_expected_member(host_index) || self.is_membership_changing().await {
             return;
         }
-        let data_loss = self.draw_data_loss();
-        let down_ms = self.draw_down_ms();
-        let (old_address, new_address) = {
-            let mut state = self.shared.lock();
-            let host = state.host_mut(host_index);
-            let old_address = host.member_proxy_address();
-            host.address_changes += 1;
-            let new_address = host.member_proxy_address();
-            let details = format_args!("to {new_address}");
-            state.record_fault(FaultKind::MoveHost, Some(host_index), details);
-            (old_address, new_address)
-        };
 
-        // A node learns its address at its start, so the node must restart.
+        let old_address = self.shared.lock().host(host_index).member_proxy_address();
+        let new_address = self.assign_new_address(host_index);
+        let details = format_args!("to {new_address}");
+        self.shared.lock().record_fault(FaultKind::MoveHost, Some(host_index), details);
+
+        // A node only learns its address when it starts, so we crash it and restart it later.
+        let data_loss = self.random_data_loss();
+        let downtime_ms = self.random_downtime_ms();
         self.shared.crash_host(host_index, data_loss);
+        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
 
-        // Only the proxy's address changes. Behind the proxy, the host listens where it did before.
+        // The other members reach the host through a proxy, so it is the proxy that has to move to
+        // the new address. Behind the proxy, the host listens where it did before.
         self.proxy.close_address(old_address);
         self.start_proxy(host_index, new_address, member_listen_address(host_index));
-        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+    }
+
+    fn assign_new_address(&self, host_index: u8) -> SocketAddr {
+        // A host's address is derived from the number of its address changes, so counting one more
+        // change gives the host a new address.
+        let mut state = self.shared.lock();
+        let host = state.host_mut(host_index);
+        host.address_changes += 1;
+        host.member_proxy_address()
     }
 
     fn host_role(&self, host_index: u8) -> HostRole {
@@ -196,19 +217,25 @@ impl Run {
 }
 
 /// Repeats the request to remove a member until it succeeds.
-async fn request_removal(shared: SharedState, operator: Client, host_index: u8, id: RaftId) {
+async fn request_removal(shared: SharedState, operator: Client, host_index: u8, raft_id: RaftId) {
+    // The cluster knows the member by its Raft id, while the simulator knows it by its host index.
     loop {
-        let result = operator.change(vec![MemberChange::Remove(id)], CHANGE_TIMEOUT).await;
-        let error = result.err();
-        {
-            let mut state = shared.lock();
-            let outcome = error.as_ref().map_or("success".to_owned(), ToString::to_string);
-            let text = format_args!("the operator removes this member: {outcome}");
-            state.event_log.add(Some(host_index), EventKind::Normal, text);
-            if error.is_none_or(|error| is_already_removed(&error)) {
-                state.removed_hosts.push(host_index);
-                return;
-            }
+        let result = operator.change(vec![MemberChange::Remove(raft_id)], CHANGE_TIMEOUT).await;
+        let (is_removed, outcome) = match result {
+            Ok(_) => (true, "success".to_owned()),
+            // An earlier attempt may have removed the member, although we got no response.
+            Err(error) => (is_already_removed(&error), error.to_string()),
+        };
+        shared.lock().event_log.add(
+            Some(host_index),
+            EventKind::Normal,
+            format_args!("the operator removes this member: {outcome}"),
+        );
+
+        // Once the member is removed, the simulator can shut down its host. Until then, we retry.
+        if is_removed {
+            shared.lock().removed_hosts.push(host_index);
+            return;
         }
         sleep(CHANGE_PAUSE).await;
     }

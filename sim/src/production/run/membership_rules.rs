@@ -70,7 +70,7 @@ pub(super) struct MembershipMonitor {
     /// Members that were removed from the cluster.
     removed: BTreeSet<RaftId>,
     /// Host of each current or former member.
-    member_hosts: BTreeMap<RaftId, u8>,
+    host_by_member: BTreeMap<RaftId, u8>,
     /// Raft id of every node seen so far. A host gets a new id when its disks are replaced.
     raft_ids: BTreeMap<Incarnation, RaftId>,
     /// Simulated time at which the latest long outage of a node ends, in microseconds.
@@ -87,7 +87,7 @@ pub(super) struct MembershipMonitor {
 
 impl MembershipRules {
     /// Decides at random whether a run has automatic membership changes.
-    pub fn draw_is_enabled(plan: &Plan, rng: &mut Rng) -> bool {
+    pub fn should_enable(plan: &Plan, rng: &mut Rng) -> bool {
         // The rules allow three voters, so the cluster must start with three nodes.
         plan.nodes == 3 && rng.chance(AUTOMATIC_MEMBERSHIP_CHANCE)
     }
@@ -120,25 +120,29 @@ impl MembershipRules {
         domains.len()
     }
 
-    /// Returns true if the cluster has the best possible set of voters, and all other members are learners.
-    ///
-    /// The best set is as large as `voters_max` and eligibility allow, and spans the most failure domains.
-    fn is_best_membership(&self, status: &Status, member_hosts: &BTreeMap<RaftId, u8>) -> bool {
-        // Calculate how many voters and failure domains the current members allow.
-        let eligible = member_hosts.values().copied().filter(|host| self.is_eligible(*host));
-        let eligible: Vec<u8> = eligible.collect();
-        let voter_count = eligible.len().min(self.voters_max);
-        let domain_count = self.count_domains(&eligible).min(voter_count);
+    /// Returns true if the voters are the best possible, and all other members are learners.
+    fn has_optimal_voters(&self, status: &Status, host_by_member: &BTreeMap<RaftId, u8>) -> bool {
+        // Ideally, as many eligible members vote as the limit permits, each in its own failure
+        // domain (rack). For example, with a limit of 3 and 5 eligible members in 2 racks, the best
+        // that we can get is 3 voters in 2 racks.
+        let eligible_hosts: Vec<u8> =
+            host_by_member.values().copied().filter(|host| self.is_eligible(*host)).collect();
+        let best_voter_count = eligible_hosts.len().min(self.voters_max);
+        let best_domain_count = self.count_domains(&eligible_hosts).min(best_voter_count);
 
-        // Compare the actual voters with that optimum.
-        let voter_hosts = status.voters.iter().filter_map(|id| member_hosts.get(id).copied());
-        let voter_hosts: Vec<u8> = voter_hosts.collect();
-        let non_voters = member_hosts.keys().filter(|id| !status.voters.contains(id));
-        let are_all_voters_members = voter_hosts.len() == status.voters.len();
-        are_all_voters_members
-            && voter_hosts.len() == voter_count
-            && self.count_domains(&voter_hosts) == domain_count
-            && status.learners.iter().eq(non_voters)
+        // Find the hosts of the actual voters. A voter that is not a member is never right.
+        let mut voter_hosts = Vec::new();
+        for voter in &status.voters {
+            let Some(&host) = host_by_member.get(voter) else { return false };
+            voter_hosts.push(host);
+        }
+
+        // The voters must reach both numbers, and all remaining members must be learners.
+        let non_voters: BTreeSet<RaftId> =
+            host_by_member.keys().copied().filter(|id| !status.voters.contains(id)).collect();
+        voter_hosts.len() == best_voter_count
+            && self.count_domains(&voter_hosts) == best_domain_count
+            && status.learners == non_voters
     }
 }
 
@@ -148,7 +152,7 @@ impl MembershipMonitor {
         for (id, member) in &status.members {
             let digits = member.name.trim_start_matches('n');
             let host = digits.parse().expect("a member's name contains the index of its host");
-            self.member_hosts.insert(*id, host);
+            self.host_by_member.insert(*id, host);
         }
     }
 
@@ -158,17 +162,24 @@ impl MembershipMonitor {
         previous_members.filter(|id| !status.members.contains_key(id)).collect()
     }
 
+    fn remember_for_next_check(&mut self, leader: &Status, newly_removed: Vec<RaftId>) {
+        self.last_checked_log_index = leader.applied;
+        self.voters = leader.voters.clone();
+        self.learners = leader.learners.clone();
+        self.removed.extend(newly_removed);
+    }
+
     /// Returns how long a member's machine has been down or paused, in microseconds.
     ///
     /// The result is close to 0 for a running machine, and None for one that has never run.
     fn down_us(&self, id: RaftId) -> Option<u64> {
-        let last_running_us = self.last_running_us.get(&self.member_hosts[&id])?;
+        let last_running_us = self.last_running_us.get(&self.host_by_member[&id])?;
         Some(now_us() - last_running_us)
     }
 
     /// Returns the hosts of the given members.
     fn hosts_for(&self, members: &BTreeSet<RaftId>) -> Vec<u8> {
-        members.iter().map(|id| self.member_hosts[id]).collect()
+        members.iter().map(|id| self.host_by_member[id]).collect()
     }
 }
 
@@ -177,38 +188,53 @@ impl Run {
     pub(super) fn has_expected_voters(
         &self,
         status: &Status,
-        member_hosts: &BTreeMap<RaftId, u8>,
+        host_by_member: &BTreeMap<RaftId, u8>,
     ) -> bool {
-        if is_in_joint_consensus(status) {
+        if is_changing_voters(status) {
             return false;
         }
-        match self.shared.lock().membership_rules {
-            Some(rules) => rules.is_best_membership(status, member_hosts),
-            // Without automatic membership changes, every member votes.
-            None => status.voters.iter().eq(member_hosts.keys()) && status.learners.is_empty(),
+
+        // In some simulations, the leader chooses the voters by a set of rules: as many voters as
+        // permitted, spread over as many failure domains as possible.
+        if let Some(rules) = self.automatic_membership_rules() {
+            return rules.has_optimal_voters(status, host_by_member);
         }
+
+        // In all other simulations, every member must be a voter.
+        let members: BTreeSet<RaftId> = host_by_member.keys().copied().collect();
+        status.voters == members && status.learners.is_empty()
+    }
+
+    /// Returns the rules by which the leader replaces voters, or None if it does not in this run.
+    pub(super) fn automatic_membership_rules(&self) -> Option<MembershipRules> {
+        self.shared.lock().membership_rules
     }
 
     /// Crashes a host for so long that the leader may demote it to learner.
     pub(super) fn begin_long_outage(&mut self, host_index: u8) {
-        let Some(rules) = self.shared.lock().membership_rules else { return };
+        // This fault keeps a host down for longer than the leader's failure timeout, so that the
+        // leader demotes it from voter to learner. That only happens with automatic membership
+        // changes.
+        let Some(rules) = self.automatic_membership_rules() else { return };
 
-        // With a second host down, the leader might lack the majority for a membership change.
+        // With a second host down, the leader might lack the majority to commit the demotion.
         let are_all_up = self.expected_members().iter().all(|member| self.is_up(*member));
         if !are_all_up {
             return;
         }
 
-        let data_loss = self.draw_data_loss();
+        // Crash the host, and restart it well after the failure timeout.
+        let data_loss = self.random_data_loss();
         let extra_ms = self.rng.between(EXTRA_OUTAGE_MS_MIN, EXTRA_OUTAGE_MS_MAX);
-        let down_ms = rules.failure_timeout_ms + extra_ms;
-        let details = format_args!("for {down_ms} ms");
+        let downtime_ms = rules.failure_timeout_ms + extra_ms;
+        let details = format_args!("for {downtime_ms} ms");
         self.shared.lock().record_fault(FaultKind::LongOutage, Some(host_index), details);
         self.shared.crash_host(host_index, data_loss);
-        self.schedule(down_ms, ScheduledEvent::StartNode(host_index));
+        self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
 
-        // Most other faults are skipped until the host restarts.
-        self.membership.long_outage_until_us = now_us() + down_ms * 1_000;
+        // Remember when the outage ends. Until then we skip most other faults, which could depose
+        // the leader before it demotes the host.
+        self.membership.long_outage_until_us = now_us() + downtime_ms * 1_000;
     }
 
     /// Decides at random whether to skip a new fault. Most are skipped while a node is in a long outage.
@@ -222,7 +248,9 @@ impl Run {
 
     /// Checks that the leader leaves the voters unchanged while the cluster is healthy.
     pub(super) async fn expect_stable_voters(&mut self) -> Result<(), Violation> {
-        let Some(rules) = self.shared.lock().membership_rules else { return Ok(()) };
+        // Our caller has repaired all faults, and has waited until the right members are voters. So
+        // every voter is reachable and as configured, and the leader has no reason to replace one.
+        let Some(rules) = self.automatic_membership_rules() else { return Ok(()) };
         let voters_before = self.membership.voters.clone();
 
         // Wait long enough for the leader to contact every host, and for a failure timeout to pass.
@@ -264,32 +292,38 @@ impl Run {
     }
 
     /// Checks the membership that a leader reports, and compares it with the last observed one.
-    pub(super) fn check_membership(&mut self, status: &MemberStatus) -> Result<(), Violation> {
-        let Some(rules) = self.shared.lock().membership_rules else { return Ok(()) };
+    pub(super) fn check_membership(&mut self, leader: &MemberStatus) -> Result<(), Violation> {
+        let Some(rules) = self.automatic_membership_rules() else { return Ok(()) };
 
-        // Skip a leader that is behind the last check, or in the middle of a change.
-        let raft = &status.raft;
-        if raft.applied < self.membership.last_checked_log_index || is_in_joint_consensus(raft) {
+        // We compare the leader's membership with the one from our last check. That makes no sense
+        // if the leader has applied less of the log than we last saw, or is halfway through a
+        // change.
+        let is_outdated = leader.raft.applied < self.membership.last_checked_log_index;
+        if is_outdated || is_changing_voters(&leader.raft) {
             return Ok(());
         }
-        self.membership.last_checked_log_index = raft.applied;
-        self.membership.record_member_hosts(status);
 
-        self.check_members(&rules, status)?;
-        let removed = self.membership.removed_since_last_check(status);
-        self.check_removals(&removed, status)?;
-        if raft.voters != self.membership.voters {
-            let before = member_list_text(&self.membership.voters);
-            let after = member_list_text(&raft.voters);
-            let text = format_args!("the voters change from {before} to {after}");
-            self.shared.lock().event_log.add(None, EventKind::Major, text);
-            self.check_voter_change(&rules, raft)?;
+        // The checks need to know the host of every member, including new members.
+        self.membership.record_member_hosts(leader);
+
+        // Check the current members, the members that were removed, and any change of the voters.
+        self.check_members(&rules, leader)?;
+        let removed = self.membership.removed_since_last_check(leader);
+        self.check_removals(&removed, leader)?;
+        if leader.raft.voters != self.membership.voters {
+            self.log_voter_change(&leader.raft.voters);
+            self.check_voter_change(&rules, &leader.raft)?;
         }
 
-        self.membership.removed.extend(removed);
-        self.membership.voters = raft.voters.clone();
-        self.membership.learners = raft.learners.clone();
+        self.membership.remember_for_next_check(&leader.raft, removed);
         Ok(())
+    }
+
+    fn log_voter_change(&self, new_voters: &BTreeSet<RaftId>) {
+        let before = member_list_text(&self.membership.voters);
+        let after = member_list_text(new_voters);
+        let text = format_args!("the voters change from {before} to {after}");
+        self.shared.lock().event_log.add(None, EventKind::Major, text);
     }
 
     /// Checks that no removed member has returned, and that the voters match the settings.
@@ -298,7 +332,7 @@ impl Run {
         rules: &MembershipRules,
         status: &MemberStatus,
     ) -> Result<(), Violation> {
-        let MembershipMonitor { removed, member_hosts, .. } = &self.membership;
+        let MembershipMonitor { removed, host_by_member, .. } = &self.membership;
         if let Some(id) = status.members.keys().find(|id| removed.contains(id)) {
             let details = format!("{id} was removed, but is a member again");
             return Err(MEMBERSHIP_RULES.broken(details));
@@ -309,26 +343,28 @@ impl Run {
             let details = format!("the cluster has more than {} voters: {names}", rules.voters_max);
             return Err(MEMBERSHIP_RULES.broken(details));
         }
-        if let Some(id) = voters.iter().find(|id| !rules.is_eligible(member_hosts[*id])) {
+        if let Some(id) = voters.iter().find(|id| !rules.is_eligible(host_by_member[*id])) {
             let details = format!("{id} is a voter, but is not eligible");
             return Err(MEMBERSHIP_RULES.broken(details));
         }
         Ok(())
     }
 
-    /// Checks that each removed member was removed by the operator, or replaced by a new node on
-    /// the same host.
-    fn check_removals(&self, removed: &[RaftId], status: &MemberStatus) -> Result<(), Violation> {
-        let member_hosts = &self.membership.member_hosts;
-        let expected_hosts = self.expected_members();
-        let current_hosts: BTreeSet<u8> =
-            status.members.keys().map(|id| member_hosts[id]).collect();
-        for id in removed {
-            let host = member_hosts[id];
-            let was_removed_by_operator = !expected_hosts.contains(&host);
-            let was_replaced_by_new_node = current_hosts.contains(&host);
-            if !was_removed_by_operator && !was_replaced_by_new_node {
-                let details = format!("the leader removed the member {id} by itself");
+    /// Checks that the leader has removed no member on its own initiative.
+    fn check_removals(&self, removed: &[RaftId], leader: &MemberStatus) -> Result<(), Violation> {
+        let host_of = |member: &RaftId| self.membership.host_by_member[member];
+        for member in removed {
+            let host = host_of(member);
+
+            // A removal is fine if the operator asked for it. We then no longer expect the host to
+            // be in the cluster.
+            let was_removed_by_operator = !self.expected_members().contains(&host);
+
+            // It is also fine if the host lost its disks and has rejoined as a new member.
+            let was_replaced = leader.members.keys().any(|other| host_of(other) == host);
+
+            if !was_removed_by_operator && !was_replaced {
+                let details = format!("the leader removed the member {member} by itself");
                 return Err(MEMBERSHIP_RULES.broken(details));
             }
         }
@@ -374,8 +410,9 @@ impl Run {
         self.shared.lock().demoted_voters += failed_count;
 
         // A demoted voter must be replaced at once if an eligible learner is reachable.
-        let is_ready_standby =
-            |id: &&RaftId| rules.is_eligible(monitor.member_hosts[*id]) && self.is_reachable(**id);
+        let is_ready_standby = |id: &&RaftId| {
+            rules.is_eligible(monitor.host_by_member[*id]) && self.is_reachable(**id)
+        };
         if lacks_replacement && let Some(standby) = monitor.learners.iter().find(is_ready_standby) {
             return Err(MEMBERSHIP_RULES.broken(format!(
                 "the voters changed from {} to {}, although the standby {standby} was reachable",
@@ -386,30 +423,36 @@ impl Run {
         Ok(())
     }
 
-    /// Returns true if the leader can certainly reach a node, because node and network have worked
-    /// long enough.
-    fn is_reachable(&self, id: RaftId) -> bool {
-        let MembershipMonitor {
-            member_hosts,
-            raft_ids,
-            running_since_us,
-            last_network_fault_us,
-            ..
-        } = &self.membership;
+    /// Returns true if the leader can certainly reach a member.
+    fn is_reachable(&self, member: RaftId) -> bool {
+        // A member is gone for good if its host has lost its disks and now runs a new member.
+        let host = self.membership.host_by_member[&member];
+        if self.current_member_on(host) != Some(member) {
+            return false;
+        }
 
-        // The host may run a node with another id by now, because its disks were replaced.
-        let host = member_hosts[&id];
-        let current_node = self.shared.lock().host(host).incarnation();
-        let is_current_node = raft_ids.get(&current_node) == Some(&id);
+        // The member is also unreachable while its host is down or paused.
+        let Some(&running_since_us) = self.membership.running_since_us.get(&host) else {
+            return false;
+        };
 
-        let Some(&running_since_us) = running_since_us.get(&host) else { return false };
-        let undisturbed_since_us = running_since_us.max(*last_network_fault_us);
-        is_current_node && undisturbed_since_us + TIME_TO_REACH_HOST_US < now_us()
+        // After a restart or a network fault, the leader needs some time to reach the host again.
+        // So both the host and the network must have been healthy for longer than that.
+        let healthy_since_us = running_since_us.max(self.membership.last_network_fault_us);
+        let healthy_for_us = now_us() - healthy_since_us;
+        healthy_for_us > TIME_TO_REACH_HOST_US
+    }
+
+    /// Returns the Raft id of the member on a host, or None if the member has not reported it yet.
+    fn current_member_on(&self, host: u8) -> Option<RaftId> {
+        // Each time a host gets empty disks, it begins a new incarnation with a new Raft id.
+        let incarnation = self.shared.lock().host(host).incarnation();
+        self.membership.raft_ids.get(&incarnation).copied()
     }
 }
 
-/// Returns true during a change of voters, in which the outgoing voters still vote too.
-fn is_in_joint_consensus(status: &Status) -> bool {
+/// Returns true during Raft's joint consensus, in which the outgoing voters still vote too.
+fn is_changing_voters(status: &Status) -> bool {
     !status.outgoing.is_empty()
 }
 

@@ -25,12 +25,10 @@ const EVEN_CHANCE: u32 = 500_000;
 impl Run {
     /// Disconnects two groups of hosts and clients for a while, in both directions or in one.
     pub(super) fn begin_partition(&mut self, kind: FaultKind) {
-        // Split the hosts and clients into two groups, with one random bit for each.
-        let group_bits = self.rng.next();
-        let endpoints = self.endpoints().into_iter().map(|(endpoint, _)| endpoint);
-        let (group, others): (Vec<_>, Vec<_>) =
-            endpoints.partition(|endpoint| group_bits & (1 << endpoint) != 0);
-
+        // Pick a random group of hosts and clients, and find its links to all others. A one-way
+        // partition only blocks the links from the group. If either side is empty, we have no links
+        // to block.
+        let (group, others) = self.split_endpoints_randomly();
         let is_one_way = kind == FaultKind::OneWayPartition;
         let mut links = links_between(&group, &others);
         if !is_one_way {
@@ -40,7 +38,7 @@ impl Run {
             return;
         }
 
-        let duration_ms = self.draw_ms(PARTITION_MS);
+        let duration_ms = self.random_duration_ms(PARTITION_MS);
         let closes_connections = self.rng.chance(CLOSING_PARTITION_CHANCE);
 
         // Log a line such as "partition of n0, n2 from the others for 900 ms; connections close".
@@ -53,12 +51,21 @@ impl Run {
             self.proxy.cut(links.clone());
         }
 
-        // Partitions can overlap, so each needs an id by which it is ended. The number of scheduled
-        // events is unique, because each partition schedules its end.
-        let partition_id = self.scheduled_count;
+        // Block the links for the duration. Partitions can overlap, so each gets its own id.
+        let partition_id = self.partition_count;
+        self.partition_count += 1;
         self.blocked_links.insert(partition_id, links);
         self.update_blocked_links();
         self.schedule(duration_ms, ScheduledEvent::EndPartition(partition_id));
+    }
+
+    /// Splits all hosts and remote clients into two groups, either of which may be empty.
+    fn split_endpoints_randomly(&mut self) -> (Vec<Endpoint>, Vec<Endpoint>) {
+        // An endpoint is a small number, so one random u64 holds a coin flip for each endpoint. For
+        // example, endpoint 3 goes into the first group if bit 3 is set.
+        let random_bits = self.rng.next();
+        let endpoints = self.endpoints().into_iter().map(|(endpoint, _process)| endpoint);
+        endpoints.partition(|endpoint| random_bits & (1 << endpoint) != 0)
     }
 
     pub(super) fn end_partition(&mut self, partition_id: u64) {
@@ -74,8 +81,8 @@ impl Run {
     /// Blocks the incoming, the outgoing or all traffic of a random host or client for a while.
     pub(super) fn block_traffic(&mut self) {
         let direction = self.rng.pick(&["incoming", "outgoing", "all"]);
-        let duration_ms = self.draw_ms(BLOCKED_TRAFFIC_MS);
-        let (endpoint, process) = self.draw_endpoint();
+        let duration_ms = self.random_duration_ms(BLOCKED_TRAFFIC_MS);
+        let (endpoint, process) = self.random_endpoint();
 
         let name = endpoint_name(endpoint);
         let details = format_args!("{direction} traffic of {name} for {duration_ms} ms");
@@ -91,27 +98,31 @@ impl Run {
     /// Breaks connections between a host and a random peer: either all of them at once, or one in
     /// the middle of its stream.
     pub(super) fn break_connections(&mut self, kind: FaultKind, host: Endpoint) {
-        let (peer, _peer_process) = self.draw_endpoint();
+        // Pick a random peer. If we hit the host itself, there is no connection to break.
+        let (peer, _peer_process) = self.random_endpoint();
         if peer == host {
             return;
         }
 
-        // Choose after how many bytes, and in which direction, a stream would be truncated.
-        let bytes = self.rng.below(TRUNCATE_AFTER_BYTES_MAX);
+        // Pick a byte limit and a direction at random. Only a truncation uses the byte limit.
+        let byte_limit = self.rng.below(TRUNCATE_AFTER_BYTES_MAX);
         let outgoing = Link { from: host, to: peer };
         let link = if self.rng.chance(EVEN_CHANCE) { outgoing } else { outgoing.reversed() };
-
         let from = endpoint_name(link.from);
         let to = endpoint_name(link.to);
+
         if kind == FaultKind::CutConnections {
+            // A cut closes all connections between the two right now, in both directions.
             let details = format_args!("the connections between {from} and {to}");
             self.shared.lock().record_fault(kind, Some(host), details);
             self.proxy.cut([link, link.reversed()].into());
         } else {
+            // A truncation lets some more bytes pass, and then closes one connection mid-stream.
             debug_assert_eq!(kind, FaultKind::TruncateConnection);
-            let details = format_args!("a connection from {from} to {to} after {bytes} bytes");
+            let details = format_args!("a connection from {from} to {to} after {byte_limit} bytes");
             self.shared.lock().record_fault(kind, Some(host), details);
-            self.proxy.truncate_after(link, usize::try_from(bytes).expect("the limit is small"));
+            self.proxy
+                .truncate_after(link, usize::try_from(byte_limit).expect("the limit is small"));
         }
     }
 
@@ -134,10 +145,15 @@ impl Run {
     }
 
     /// Returns the network id and the process of a random host or remote client.
-    fn draw_endpoint(&mut self) -> (Endpoint, ProcessId) {
+    fn random_endpoint(&mut self) -> (Endpoint, ProcessId) {
         let endpoints = self.endpoints();
         self.rng.pick(&endpoints)
     }
+}
+
+pub(super) fn unblock_traffic(process: ProcessId) {
+    // madsim, the simulated runtime, calls a process a "node" and blocked traffic "clogged".
+    NetSim::current().unclog_node(process);
 }
 
 /// Returns the links from each of the senders to each of the receivers.

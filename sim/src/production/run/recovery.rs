@@ -1,6 +1,5 @@
 //! Checks that the cluster recovers after all faults are repaired.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use plimsoll::entry::Version;
@@ -20,7 +19,7 @@ use crate::world::Workload;
 /// Largest number of pending operations that a failure report lists.
 const REPORTED_OPERATIONS_MAX: usize = 5;
 /// Number of election timeouts within which a leader must be elected after all faults are repaired.
-const ELECTION_TIMEOUTS: u32 = 10;
+const ELECTION_ATTEMPTS_MAX: u32 = 10;
 /// Number of attempts that a client gets to learn whether a write took effect, once all faults are repaired.
 const OUTCOME_QUERIES_MAX: u32 = 3;
 /// Time allowed for the pauses between a client's attempts to learn the outcome of a write.
@@ -30,9 +29,7 @@ const TIME_FOR_BACKOFFS: Duration = Duration::from_secs(5);
 /// The time is generous, because entries expire meanwhile and clocks differ.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 /// Time that the leader gets to replace unreachable voters, as a multiple of the failure timeout.
-///
-/// The leader replaces a voter only after the voter has been unreachable for one failure timeout.
-const FAILURE_TIMEOUTS_TO_REPLACE_VOTERS: u32 = 6;
+const FAILURE_TIMEOUT_MULTIPLE: u32 = 6;
 /// Time within which all watches must receive the last change.
 const WATCH_TIME: Duration = Duration::from_secs(15);
 
@@ -47,16 +44,21 @@ type Revision = u64;
 impl Run {
     /// Waits for some election timeouts, and checks that the members then have a common leader.
     pub(super) async fn expect_leader(&mut self) -> Result<(), Violation> {
+        // We have just repaired all injected faults, so the cluster must be able to elect a leader.
+        // An election can fail, for example with a split vote, so we allow time for several
+        // attempts.
         let election_timeout = Duration::from_micros(self.shared.lock().plan.election_us());
-        let wait = election_timeout * ELECTION_TIMEOUTS;
-        let deadline = now() + wait;
+        let allowed_time = election_timeout * ELECTION_ATTEMPTS_MAX;
+        let deadline = now() + allowed_time;
         while now() < deadline {
             self.run_cluster_briefly().await?;
         }
+
+        // By now all members must follow the same leader, or else the invariant is broken.
         if self.common_leader().await.is_none() {
             let leaders = self.describe_leaders().await;
             return Err(LEADER_AFTER_HEALING.broken(format!(
-                "the members have no common leader {wait:?} after the repair: {leaders}"
+                "the members have no common leader {allowed_time:?} after the repair: {leaders}"
             )));
         }
         Ok(())
@@ -78,20 +80,23 @@ impl Run {
 
     /// Returns the status of the leader, or None unless all members follow the same leader.
     async fn common_leader(&self) -> Option<MemberStatus> {
-        let mut leader = None;
-        let mut followed_leaders = BTreeSet::new();
+        // Ask each member which leader it follows. A leader follows itself.
+        let mut followed_ids = Vec::new();
+        let mut leader_status = None;
         for host_index in self.expected_members() {
+            // There is no common leader if a member does not respond, or knows no leader.
             let status = self.status(host_index).await?;
-            followed_leaders.insert(status.raft.leader?);
+            let followed_id = status.raft.leader?;
+            followed_ids.push(followed_id);
             if status.raft.role == Role::Leader {
-                leader = Some(status);
+                leader_status = Some(status);
             }
         }
 
-        // After a fault, two nodes can both believe that they lead.
-        let leader = leader?;
-        let is_common = followed_leaders == BTreeSet::from([leader.raft.id]);
-        is_common.then_some(leader)
+        // Some member must actually be the leader, and all members must follow that one.
+        let leader_status = leader_status?;
+        let is_followed_by_all = followed_ids.iter().all(|id| *id == leader_status.raft.id);
+        is_followed_by_all.then_some(leader_status)
     }
 
     /// Waits until every operation of the clients has a known outcome.
@@ -122,13 +127,10 @@ impl Run {
     /// Waits until all membership changes are complete, and all members have the same state.
     /// Returns the revision of that state.
     pub(super) async fn expect_equal_state_machines(&mut self) -> Result<Revision, Violation> {
-        // With automatic membership changes, allow extra time for the leader to replace voters.
-        let rules = self.shared.lock().membership_rules;
-        let failure_timeout =
-            Duration::from_millis(rules.map_or(0, |rules| rules.failure_timeout_ms));
-        let voter_replacement_time = failure_timeout * FAILURE_TIMEOUTS_TO_REPLACE_VOTERS;
-        let deadline = now() + SETTLE_TIME + voter_replacement_time;
+        let deadline = now() + SETTLE_TIME + self.time_to_replace_voters();
         loop {
+            // We are done once no membership change is in progress, and all members have the same
+            // state. We then log the digest (hash) of that state, and return its revision.
             self.run_cluster_briefly().await?;
             if let Some(cluster) = self.settled_cluster().await
                 && cluster.has_equal_state_machines
@@ -141,6 +143,9 @@ impl Run {
                 self.shared.lock().event_log.add(None, EventKind::Major, text);
                 return Ok(revision);
             }
+
+            // It is an invariant that the members converge after all faults have healed. If they
+            // have not by the deadline, we report the invariant as broken.
             if now() > deadline {
                 let details = self.describe_members().await;
                 return Err(CONVERGED_AFTER_HEALING.broken(details));
@@ -148,12 +153,24 @@ impl Run {
         }
     }
 
+    fn time_to_replace_voters(&self) -> Duration {
+        // Without automatic membership changes, the leader replaces no voters.
+        let Some(rules) = self.automatic_membership_rules() else { return Duration::ZERO };
+
+        // The leader replaces a voter only after it has been unreachable for the failure timeout.
+        // We allow a generous multiple of that.
+        Duration::from_millis(rules.failure_timeout_ms) * FAILURE_TIMEOUT_MULTIPLE
+    }
+
     /// Describes how the members differ from each other, for a failure report.
     async fn describe_members(&self) -> String {
+        // The first line says what we expected.
         let expected = self.expected_members();
         let names = expected.iter().map(|host_index| NodeName(*host_index).to_string());
         let names = names.collect::<Vec<_>>().join(", ");
         let mut text = format!("the members should be {names}, with equal states");
+
+        // Each further line says what one member actually reports.
         for host_index in expected {
             let name = NodeName(host_index);
             let Some(status) = self.status(host_index).await else {
@@ -165,18 +182,24 @@ impl Run {
                 "\n  {name} has applied index {} and has the digest {}; its members are {members}",
                 status.raft.applied, status.digest
             );
+            text += &self.describe_outdated_addresses(&status);
+        }
+        text
+    }
 
-            // Add the members that this node still knows at their address from before a move.
-            let state = self.shared.lock();
-            for member in status.members.values() {
-                let host = state.hosts.iter().find(|host| host.name() == member.name);
-                let Some(address) = host.map(Host::address) else { continue };
-                if address != member.address {
-                    text += &format!(
-                        "; it expects {} at {} instead of {address}",
-                        member.name, member.address
-                    );
-                }
+    fn describe_outdated_addresses(&self, status: &MemberStatus) -> String {
+        // A host can move to a new address. If the node that reported `status` has missed the move,
+        // its member list still has the old address. We describe each such mismatch.
+        let state = self.shared.lock();
+        let mut text = String::new();
+        for member in status.members.values() {
+            let host = state.hosts.iter().find(|host| host.name() == member.name);
+            let Some(actual_address) = host.map(Host::address) else { continue };
+            if member.address != actual_address {
+                text += &format!(
+                    "; it expects {} at {} instead of {actual_address}",
+                    member.name, member.address
+                );
             }
         }
         text

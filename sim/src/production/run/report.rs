@@ -3,7 +3,6 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use madsim::Config;
@@ -45,15 +44,14 @@ pub(in crate::production) struct Report {
 /// Simulates one seed. Call it from a new thread, so that no thread-local state of an earlier run
 /// affects the result.
 pub(in crate::production) fn run(seed: u64, trace_filter: Option<Filter>) -> Report {
-    run_prepared(seed, trace_filter, |_| {})
+    run_with_start_hook(seed, trace_filter, |_| {})
 }
 
-/// Simulates one seed, and calls `prepare` before the cluster starts. Tests use `prepare` to inject
-/// faults of their own.
-fn run_prepared(
+/// Simulates one seed. Tests use `before_cluster_starts` to inject faults of their own.
+fn run_with_start_hook(
     seed: u64,
     trace_filter: Option<Filter>,
-    prepare: impl FnOnce(&SharedState),
+    before_cluster_starts: impl FnOnce(&SharedState),
 ) -> Report {
     let start = Instant::now();
     let (plan, membership_rules) = draw_settings(seed);
@@ -61,27 +59,32 @@ fn run_prepared(
     // Create the runtime first: it seeds the iteration order of this thread's hash maps.
     let runtime = Runtime::with_seed_and_config(seed, runtime_config(&plan));
 
-    // Keep a handle to the state outside of the simulation, to report a panic.
-    let state_for_panic = Arc::new(OnceLock::new());
-    let simulation = {
-        let state_for_panic = Arc::clone(&state_for_panic);
-        async move {
-            let run = Run::new(plan, membership_rules, seed, trace_filter);
-            state_for_panic.get_or_init(|| run.shared.clone());
-            prepare(&run.shared);
-            run.simulate_and_report().await
-        }
-    };
+    // Run the simulation. A panic would destroy `run`, so we keep a handle to its shared state.
+    let mut shared_state = None;
+    let result = block_on_and_catch_panic(runtime, seed, async {
+        let run = Run::new(plan, membership_rules, seed, trace_filter);
+        shared_state = Some(run.shared.clone());
+        before_cluster_starts(&run.shared);
+        run.simulate_and_report().await
+    });
 
-    let simulate = || with_deterministic_channels(seed, move || runtime.block_on(simulation));
-    let report = match catch_unwind(AssertUnwindSafe(simulate)) {
-        Ok(report) => report,
-        Err(panic) => match state_for_panic.get() {
-            Some(shared) => report_panic(&*panic, shared),
-            None => report_panic_during_setup(&*panic),
-        },
+    // After a panic, we build the report from the shared state, if the setup got that far.
+    let report = match (result, &shared_state) {
+        (Ok(report), _) => report,
+        (Err(panic), Some(shared)) => report_panic(&*panic, shared),
+        (Err(panic), None) => report_panic_during_setup(&*panic),
     };
     Report { real_time: start.elapsed(), ..report }
+}
+
+fn block_on_and_catch_panic(
+    runtime: Runtime,
+    seed: u64,
+    simulation: impl Future<Output = Report>,
+) -> Result<Report, Box<dyn Any + Send>> {
+    catch_unwind(AssertUnwindSafe(|| {
+        with_deterministic_channels(seed, move || runtime.block_on(simulation))
+    }))
 }
 
 /// Returns the configuration of the simulated runtime, with the network latency of the plan.
@@ -123,17 +126,20 @@ fn report_panic_during_setup(panic: &(dyn Any + Send)) -> Report {
 
 /// Returns the report of a run that a panic has ended.
 fn report_panic(panic: &(dyn Any + Send), shared: &SharedState) -> Report {
-    // Name the host in whose process the panic happened.
     let mut state = shared.lock_after_panic();
+
+    // Turn the panic into a violation. If it happened in the process of a host, we name that host.
     let panicked_process = last_panicked_process();
     let host = state.hosts.iter().find(|host| Some(host.process) == panicked_process);
     let violation = panics::violation(panic, host.map(|host| host.index));
 
-    // The simulated clock is gone, so take the time of the last event as the time of the panic.
-    let end = Duration::from_micros(state.event_log.last_time().at_us);
-    let report = state.report(Err(violation), end);
+    // The panic has shut down the simulated runtime, so we can no longer ask it for the time. We
+    // use the time of the last logged event instead.
+    let end_time = Duration::from_micros(state.event_log.last_time().at_us);
+    let report = state.report(Err(violation), end_time);
 
-    // Leaked tasks may keep the state alive, so do not rely on dropping it.
+    // The runtime may leak tasks that hold a reference to `state`, in which case `state` is never
+    // dropped. So we free its memory explicitly.
     state.free_large_buffers();
     report
 }
@@ -157,39 +163,51 @@ impl Run {
 impl RunState {
     /// Builds the report of a finished simulation. `end` is the simulated time at which it ended.
     fn report(&self, result: Result<Summary, Violation>, end: Duration) -> Report {
-        // Replace the long node ids by names such as `n1` in all texts.
+        // To make the report readable, we replace long node ids by names such as `n1`.
         let replacements = self.text_substitutions();
         let result = result.map_err(|violation| Violation {
             details: replacements.apply(&violation.details),
             ..violation
         });
 
-        // After a violation, add the events that explain it and the last state of each host.
-        let failure = result.as_ref().err().map(|violation| {
-            let host_texts = self.hosts.iter().map(|host| describe_host(host, end));
-            let nodes = host_texts.map(|text| replacements.apply(&text)).collect();
-            let end_us =
-                u64::try_from(end.as_micros()).expect("the simulated time fits into 64 bits");
-            let is_found_at_end_of_run = self.is_checking_history;
-            self.event_log.failure_report(
-                violation,
-                end_us,
-                &replacements,
-                nodes,
-                is_found_at_end_of_run,
-            )
-        });
+        // If an invariant was violated, we add the events and host states that explain the failure.
+        let failure = match &result {
+            Ok(_) => None,
+            Err(violation) => Some(self.explain_failure(violation, end, &replacements)),
+        };
         Report {
             result,
             failure,
             hash: self.event_log.hash(),
             simulated: end,
-            // The caller measures the real time.
+            // The caller measures the real time, and fills it in.
             real_time: Duration::ZERO,
             faults: self.fault_counts.clone(),
             replica_counts: self.replica_checker.counts,
             demoted_voters: self.demoted_voters,
         }
+    }
+
+    fn explain_failure(
+        &self,
+        violation: &Violation,
+        end: Duration,
+        replacements: &Replacements,
+    ) -> Failure {
+        let host_descriptions =
+            self.hosts.iter().map(|host| replacements.apply(&describe_host(host, end))).collect();
+        let end_us = u64::try_from(end.as_micros()).expect("the simulated time fits into 64 bits");
+
+        // Most checks fail right after the cause, so the latest events explain the failure. But we
+        // only check the clients' history at the end of the run, when the cause may be long past.
+        let is_found_at_end_of_run = self.is_checking_history;
+        self.event_log.failure_report(
+            violation,
+            end_us,
+            replacements,
+            host_descriptions,
+            is_found_at_end_of_run,
+        )
     }
 
     /// Returns the replacements that make a report readable, such as host names for node ids.
@@ -217,18 +235,23 @@ fn describe_host(host: &Host, end: Duration) -> String {
     let name = NodeName(host.index);
     let state = match host.process_state {
         ProcessState::Down => "down",
+        // The node has exited by itself, for example after a disk error.
         ProcessState::NodeStopped => "stopped",
+        // The node has shut down cleanly, at our request.
         ProcessState::NodeClosed => "closed",
         ProcessState::Up if host.is_paused => "paused",
         ProcessState::Up => "running",
     };
+
+    // If the node is up, we add the last Raft status that it has reported.
     match &host.status {
         Some((reported_at, status)) if host.process_state == ProcessState::Up => {
-            // A paused node cannot report its status, so the last status may be old.
+            // A paused node cannot report its status, so the status may be old. If so, we say that.
             let age = end.saturating_sub(*reported_at);
             let is_recent = age < Duration::from_millis(1);
-            let age = if is_recent { String::new() } else { format!(" {age:.1?} before the end") };
-            format!("{name}: {state}{age}, {}", status_text(&status.raft))
+            let age_note =
+                if is_recent { String::new() } else { format!(" {age:.1?} before the end") };
+            format!("{name}: {state}{age_note}, {}", status_text(&status.raft))
         }
         _ => format!("{name}: {state}"),
     }
@@ -254,23 +277,27 @@ mod tests {
         });
     }
 
+    fn restore_default_panic_hook() {
+        // Removing a custom hook makes the standard library fall back to its default hook.
+        drop(std::panic::take_hook());
+    }
+
     #[test]
     fn report_of_a_panic_shows_its_node_with_events_and_states() {
-        // Silence the expected panic.
+        // Silence panics during the simulation only, so that failed assertions still print.
         panics::quiet_panics();
         let seed = 3;
         let trace_filter = None;
-        let report = run_prepared(seed, trace_filter, panic_on_n1_after_five_seconds);
+        let report = run_with_start_hook(seed, trace_filter, panic_on_n1_after_five_seconds);
+        restore_default_panic_hook();
 
-        // Taking the silent hook restores the default hook, which prints failed assertions.
-        drop(std::panic::take_hook());
-
+        // The result says what went wrong: node n1 has violated the invariant "no panic".
         let violation = report.result.expect_err("the process panics");
         assert_eq!(violation.name, "no panic");
         assert!(violation.details.starts_with("n1 panicked at sim/src/production/run/report.rs"));
         assert!(violation.details.contains(PANIC_MESSAGE), "{}", violation.details);
 
-        // The report has the time of the panic (five seconds), earlier events and the node states.
+        // The failure adds the context: the time (five seconds), earlier events and node states.
         let failure = report.failure.expect("the run has failed");
         assert!((4_900_000..5_100_000).contains(&failure.time.at_us), "{}", failure.time);
         assert!(failure.events.len() > 10, "{:?}", failure.events);

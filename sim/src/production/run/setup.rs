@@ -30,16 +30,18 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
     plan.tombstones_max = rng.pick(&[1_000_000, 1_000_000, 4]);
     plan.delete_percent = 30;
 
-    // A replica takes a snapshot once its log records exceed this size, so keep the size small.
+    // We want even short runs to test snapshots. A replica takes one whenever the records in its
+    // log exceed this size, so we keep the size small.
     plan.record_bytes_max = rng.pick(&[4 * 1024, 32 * 1024]);
 
-    if !MembershipRules::draw_is_enabled(&plan, &mut rng) {
-        return (plan, None);
+    // In some runs, the leader automatically replaces failed voters, by randomly chosen membership
+    // rules. It then needs spare hosts as replacements.
+    let mut membership_rules = None;
+    if MembershipRules::should_enable(&plan, &mut rng) {
+        plan.spares = 2;
+        membership_rules = Some(MembershipRules::draw(&mut rng));
     }
-
-    // Automatic membership changes need extra hosts that can replace voters.
-    plan.spares = 2;
-    (plan, Some(MembershipRules::draw(&mut rng)))
+    (plan, membership_rules)
 }
 
 /// Returns true if the run with this seed has automatic membership changes.

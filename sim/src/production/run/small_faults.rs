@@ -13,7 +13,7 @@ use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, Command, QualifiedKey};
 use tokio::sync::oneshot;
 
-use super::Run;
+use super::{Run, TIME_SLOT};
 use crate::invariants::{ELECTIONS_HAVE_A_CAUSE, Promise, Violation};
 use crate::names::NodeName;
 use crate::production::event_log::EventKind;
@@ -36,7 +36,8 @@ const LEADER_PAUSE: Duration = Duration::from_millis(200);
 /// The follower's election timeout expires meanwhile, but the leader does not demote the follower
 /// yet.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(2_200);
-const SLOTS_AFTER_PAUSE: u32 = 8;
+/// Time for which the cluster runs after a pause, so that an election would show, in milliseconds.
+const REACTION_TIME_MS: u128 = 800;
 
 const CALLS_SURVIVE_BROKEN_CONNECTIONS: Promise = Promise {
     name: "calls survive broken connections",
@@ -103,8 +104,10 @@ impl Run {
         sleep(pause).await;
         self.shared.lock().resume(host_index);
 
-        // Give the nodes time to react to the pause.
-        for _ in 0..SLOTS_AFTER_PAUSE {
+        // Give the nodes time to react to the pause, for example by starting an election. Each
+        // iteration runs the cluster for one time slot of 100 ms.
+        let time_slot_count = REACTION_TIME_MS / TIME_SLOT.as_millis();
+        for _ in 0..time_slot_count {
             self.run_cluster_briefly().await?;
         }
         Ok(())
@@ -115,26 +118,37 @@ impl Run {
         let host_count = self.host_count();
         let client = Client::new(client_options(OPERATOR, host_count));
         for call_number in 0..INTERRUPTED_CALL_COUNT {
-            let (result_sender, result_receiver) = oneshot::channel();
-            let client = client.clone();
-            spawn_in(self.operator_process, async move {
-                // The receiver waits without a timeout, so sending cannot fail.
-                let _ = result_sender.send(perform_call(&client, call_number).await);
-            });
+            let pending_call = self.start_call_in_background(client.clone(), call_number);
 
-            // Cut the client's connections, usually before the response has arrived.
+            // Cut the client's connections to all hosts, usually before the response has arrived.
             sleep(Duration::from_micros(self.rng.below(CUT_WITHIN_US))).await;
             let links = (0..host_count).map(|host| Link { from: OPERATOR, to: host });
             self.proxy.cut(links.collect());
-            match result_receiver.await {
-                Ok(Ok(())) => {}
-                Ok(Err(details)) => return Err(CALLS_SURVIVE_BROKEN_CONNECTIONS.broken(details)),
-                Err(_) => {
-                    return Err(CALLS_SURVIVE_BROKEN_CONNECTIONS.broken("a call has panicked"));
-                }
+
+            // The client must reconnect and complete the call. Anything else breaks the invariant.
+            let Ok(call_result) = pending_call.await else {
+                return Err(CALLS_SURVIVE_BROKEN_CONNECTIONS.broken("a call has panicked"));
+            };
+            if let Err(details) = call_result {
+                return Err(CALLS_SURVIVE_BROKEN_CONNECTIONS.broken(details));
             }
         }
         Ok(())
+    }
+
+    /// Starts a test call in the operator's process, and returns the channel for its result.
+    fn start_call_in_background(
+        &self,
+        client: Client,
+        call_number: u32,
+    ) -> oneshot::Receiver<Result<(), String>> {
+        let (result_sender, result_receiver) = oneshot::channel();
+        spawn_in(self.operator_process, async move {
+            let call_result = perform_call(&client, call_number).await;
+            // Sending only fails if the receiver was dropped, which we can ignore.
+            let _ = result_sender.send(call_result);
+        });
+        result_receiver
     }
 }
 
