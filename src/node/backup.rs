@@ -95,23 +95,31 @@ pub fn restore_to<D: Disk>(
 /// # Errors
 /// `INVALID` if the directory does not belong to a member of a cluster; the errors of the disk.
 pub fn recover_alone<D: Disk>(disk: D, cluster: ClusterId, epoch: u64) -> Result<Member> {
-    let (storage, recovered) = open(disk)?;
-    let identity = recovered.identity.clone().map(Identity::decode).transpose();
-    let Ok(Some(identity)) = identity else {
+    // When most members of a cluster are lost for good, a survivor can start a new cluster from its
+    // own data. First find out from the data directory which member the survivor is.
+    let (storage, stored) = open(disk)?;
+    let Some(identity) = readable_identity(&stored) else {
         return Err(Error::invalid("the data directory does not belong to a cluster"));
     };
-    let Some(member) = raft::own_member(&identity, &recovered) else {
+    let Some(survivor) = raft::own_member(&identity, &stored) else {
         return Err(Error::invalid(
             "the data directory does not belong to a member: the node never joined the cluster, or \
              was removed from it",
         ));
     };
 
-    // Keep the data, but make this node the only member of a new cluster.
-    let recovery = raft::force_new_cluster(&identity, member.clone(), recovered, cluster, epoch)
+    // Keep the data, but make the survivor the only member. The new cluster id keeps the other old
+    // members out, and the new epoch keeps new key versions distinct from old ones.
+    let new_cluster = raft::force_new_cluster(&identity, survivor.clone(), stored, cluster, epoch)
         .map_err(|error| Error::invalid(error.to_string()))?;
-    save_new_cluster(storage, recovery)?;
-    Ok(member)
+    save_new_cluster(storage, new_cluster)?;
+    Ok(survivor)
+}
+
+/// Returns the node's identity from its data directory, or None if it is missing or unreadable.
+fn readable_identity(stored: &Recovered) -> Option<Identity> {
+    let bytes = stored.identity.clone()?;
+    Identity::decode(bytes).ok()
 }
 
 /// Opens a data directory, and returns the data that it contains.

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
 use super::membership::{JoinRejection, JoinRequest};
-use crate::protocol::NodeStatus;
-use crate::raft::{Envelope, Failure, Hello, RaftId, Request, Success};
+use crate::protocol::{NodeStatus, Phase};
+use crate::raft::{BootstrapStatus, Envelope, Failure, Hello, RaftId, Request, Success};
 
 /// Message to the task that runs the Raft node.
 pub(super) enum Input {
@@ -61,8 +61,15 @@ pub struct DetailedStatus {
 }
 
 impl DetailedStatus {
-    /// Returns the detailed status of a node that does not run Raft yet.
-    pub(super) const fn without_raft(status: NodeStatus) -> Self {
-        Self { status, clock_offsets_ms: BTreeMap::new(), is_clock_refused: false, log_bytes: 0 }
+    /// Returns the status of a node that has no cluster yet.
+    pub(super) const fn during_bootstrap(name: String, progress: BootstrapStatus) -> Self {
+        // Raft isn't running yet, so there are no clock offsets and no log to report. The status of
+        // the CRDT replicas comes from another task; `NodeHandle::detailed_status` fills it in.
+        Self {
+            status: NodeStatus { name, phase: Phase::Founding(progress), crdt: None },
+            clock_offsets_ms: BTreeMap::new(),
+            is_clock_refused: false,
+            log_bytes: 0,
+        }
     }
 }

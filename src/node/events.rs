@@ -30,8 +30,8 @@ pub(super) const CRDT: &str = "plimsoll::crdt";
 pub(super) struct RaftEvents {
     /// Name of this node.
     name: String,
-    role: Role,
-    term: u64,
+    previous_role: Role,
+    previous_term: u64,
     has_leader: bool,
     /// Term and id of the most recent leader. They are kept while the cluster has no leader.
     last_leader: Option<(u64, RaftId)>,
@@ -39,10 +39,10 @@ pub(super) struct RaftEvents {
     members: Option<BTreeMap<RaftId, ObservedMember>>,
     /// True if the cluster has removed this node.
     is_removed: bool,
-    /// True if this node's clock differs too much from most other clocks. The node then must not lead.
-    has_wrong_clock: bool,
-    /// True if this node is the leader, although the members' clocks differ too much to agree on the time.
-    leads_without_clock_majority: bool,
+    /// True if this node's clock differed too much from most other clocks at the last tick.
+    was_clock_wrong: bool,
+    /// True if, at the last tick, this node led although no majority of the clocks had agreed.
+    was_leading_without_clock_majority: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -56,37 +56,44 @@ impl RaftEvents {
     pub fn new(node: &Node, name: String) -> Self {
         Self {
             name,
-            role: node.role(),
-            term: node.term(),
+            previous_role: node.role(),
+            previous_term: node.term(),
             has_leader: false,
             last_leader: None,
             members: None,
             is_removed: false,
-            has_wrong_clock: false,
-            leads_without_clock_majority: false,
+            was_clock_wrong: false,
+            was_leading_without_clock_majority: false,
         }
     }
 
     /// Logs and counts elections and new leaders. This is cheap enough to call after every input.
     pub fn after_input(&mut self, node: &Node, metrics: &Metrics) {
         let (role, term) = (node.role(), node.term());
-        if role != self.role || term != self.term {
+        if role != self.previous_role || term != self.previous_term {
             self.report_election(role, term, metrics);
-            self.role = role;
-            self.term = term;
+            self.previous_role = role;
+            self.previous_term = term;
         }
         self.report_leader(node, metrics);
     }
 
     /// Logs and counts the start or result of an election, given the new role and term.
     fn report_election(&self, role: Role, term: u64, metrics: &Metrics) {
+        // Raft doesn't notify us of elections, so we infer them by comparing this node's role and
+        // term with the previous ones.
         let node = &self.name;
         let is_candidate = matches!(role, Role::PreCandidate | Role::Candidate);
-        let was_candidate = matches!(self.role, Role::PreCandidate | Role::Candidate);
-        let was_leader = self.role == Role::Leader;
-        let has_won = role == Role::Leader && (!was_leader || term != self.term);
+        let was_candidate = matches!(self.previous_role, Role::PreCandidate | Role::Candidate);
+        let is_leader = role == Role::Leader;
+        let was_leader = self.previous_role == Role::Leader;
 
-        // The only voter of a cluster wins immediately, so it is never seen as a candidate.
+        // A leader has just won an election, unless it was already the leader in this same term.
+        let was_leader_in_this_term = was_leader && self.previous_term == term;
+        let has_won = is_leader && !was_leader_in_this_term;
+
+        // The only voter of a cluster wins immediately, so we never see it as a candidate. Its win
+        // also counts as the start of an election.
         let has_started_election = !was_candidate && (is_candidate || has_won);
         if has_started_election {
             metrics.elections_started.add(1);
@@ -98,7 +105,7 @@ impl RaftEvents {
             info!(target: RAFT, node, term, "has won the election and leads");
         } else if was_candidate && role == Role::Follower {
             info!(target: RAFT, node, term, "has not won the election");
-        } else if was_leader && role != Role::Leader {
+        } else if was_leader && !is_leader {
             info!(target: RAFT, node, term, "no longer leads");
         }
     }
@@ -140,27 +147,33 @@ impl RaftEvents {
             warn!(target: RAFT, node = self.name, %id, "has been removed from the cluster");
         }
         self.is_removed = status.is_removed;
-        self.report_clock(node.is_clock_wrong(now), &status);
+        self.report_wrong_clock(node.is_clock_wrong(now));
+        self.report_leading_without_clock_majority(&status);
     }
 
     /// Logs when the wall clock starts or stops disagreeing with the clocks of the other members.
-    fn report_clock(&mut self, has_wrong_clock: bool, status: &Status) {
+    fn report_wrong_clock(&mut self, is_clock_wrong: bool) {
+        // We check the clock at every tick, so log only when the result changes.
         let node = &self.name;
-        if has_wrong_clock && !self.has_wrong_clock {
+        if is_clock_wrong && !self.was_clock_wrong {
             warn!(target: CLOCK, node, "clock differs from the majority; the node cannot lead");
         }
-        if !has_wrong_clock && self.has_wrong_clock {
+        if !is_clock_wrong && self.was_clock_wrong {
             info!(target: CLOCK, node, "clock agrees with the majority again");
         }
+        self.was_clock_wrong = is_clock_wrong;
+    }
 
-        // A leader's clock is unresolved if no majority of the clocks agreed at its election.
-        let leads_without_clock_majority = status.clock_unresolved;
-        if leads_without_clock_majority && !self.leads_without_clock_majority {
+    fn report_leading_without_clock_majority(&mut self, status: &Status) {
+        // A node can be elected while the voters' wall clocks are so far apart that no majority
+        // agrees on the time. Its status then marks the clock as unresolved. Warn when this begins.
+        let is_leading_without_clock_majority = status.clock_unresolved;
+        if is_leading_without_clock_majority && !self.was_leading_without_clock_majority {
+            let node = &self.name;
             let term = status.term;
             warn!(target: CLOCK, node, term, "leads although no majority of the clocks agrees");
         }
-        self.has_wrong_clock = has_wrong_clock;
-        self.leads_without_clock_majority = leads_without_clock_majority;
+        self.was_leading_without_clock_majority = is_leading_without_clock_majority;
     }
 
     /// Logs which members were added, changed or removed since the last tick.

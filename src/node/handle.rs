@@ -19,6 +19,9 @@ use super::driver_inbox::{DetailedStatus, Input, PendingRequest};
 use super::metrics::Metrics;
 use super::replica_driver::CrdtHandle;
 
+/// True if a command may have been proposed to Raft more than once.
+type MayHaveBeenRepeated = bool;
+
 /// Handle of a running node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct NodeHandle {
@@ -90,23 +93,25 @@ impl NodeHandle {
         response.await.unwrap_or(Err(stopped))
     }
 
-    /// Executes a write through Raft. Returns the result, and true if the write may have been proposed twice.
+    /// Executes a write through Raft.
     pub(crate) async fn write(
         &self,
         command: Command,
         timeout: Duration,
-    ) -> (Result<AppliedWrite, Failure>, bool) {
+    ) -> (Result<AppliedWrite, Failure>, MayHaveBeenRepeated) {
+        // Besides the result, we report whether it may come from a repeat of the command. The node
+        // keeps proposing a command until it applies the command's log entry. But if the node falls
+        // behind, it may receive a snapshot in place of that entry, and so propose the command
+        // again although it was executed. We detect this risk by counting installed snapshots.
         let snapshots_before = self.installed_snapshots();
         let response = self.request(Request::Write(command), timeout).await;
+        let may_have_been_repeated = self.installed_snapshots() != snapshots_before;
+
         let result = response.map(|success| match success {
             Success::Applied { index, log_time, reply } => AppliedWrite { index, log_time, reply },
             other => unreachable!("unexpected answer to a write: {other:?}"),
         });
-
-        // A snapshot installed meanwhile may have contained the command. The node then never saw
-        // the command's result, and proposed the command again.
-        let may_have_retried = self.installed_snapshots() != snapshots_before;
-        (result, may_have_retried)
+        (result, may_have_been_repeated)
     }
 
     /// Returns the number of snapshots that the node has installed since it started.

@@ -156,7 +156,7 @@ impl Acceptor {
     /// Receives the frames of another node until the connection ends.
     async fn receive_from_peer(&self, mut receiver: FrameReceiver, peer: Greeting) {
         let metrics = &self.node.metrics;
-        let _open_connection = metrics.connections(ConnectionKind::FromMember).hold();
+        let _gauge_guard = metrics.track_open_connection(ConnectionKind::FromMember);
         if let Some(id) = peer.id {
             let connected = Input::Connected(id, peer.address);
             if self.node.inbox.send(connected).await.is_err() {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::namespace_settings::published_settings;
+use super::namespace_settings::{PackedSetting, published_settings};
 use super::options::NodeOptions;
 use crate::codec::{Reader, Writer};
 use crate::error::{Error, Result};
@@ -40,7 +40,7 @@ pub(super) struct PublishedMetadata {
     pub node: NodeMetadata,
     /// For each CRDT namespace, whether the node is configured to store it on disk. See
     /// [`published_settings`].
-    pub namespaces: Vec<u64>,
+    pub namespaces: Vec<PackedSetting>,
 }
 
 /// Status of all other nodes, as gossip on this node reports it.
@@ -67,6 +67,14 @@ impl GossipView {
     /// Returns the addresses of the nodes that are up.
     pub fn live_addresses(&self) -> impl Iterator<Item = String> {
         self.nodes.values().filter(|node| node.is_up).map(|node| node.address.to_string())
+    }
+
+    /// Returns the metadata of each node that has published any.
+    pub fn node_metadata(&self) -> impl Iterator<Item = (RaftId, &NodeMetadata)> {
+        self.nodes.iter().filter_map(|(id, peer)| {
+            let published = peer.metadata.as_ref()?;
+            Some((*id, &published.node))
+        })
     }
 }
 
@@ -135,12 +143,15 @@ impl PublishedMetadata {
     }
 
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
+        // Each read names what it expects, for the error message if the bytes are invalid.
         let mut reader = Reader::new(bytes);
         let name = reader.text("a name")?;
         let node = NodeMetadata::read(&mut reader)?;
 
-        // Each namespace is published as one number, which encodes its settings.
-        let bytes_per_namespace = size_of::<u64>();
+        // A list of CRDT namespaces follows. Each is a fixed-size number, which packs a hash of the
+        // namespace's name and a "durable" flag. Given that size, the reader can reject a count
+        // that is too large for the remaining bytes.
+        let bytes_per_namespace = size_of::<PackedSetting>();
         let namespace_count = reader.count(bytes_per_namespace, "the number of namespaces")?;
         let mut namespaces = Vec::new();
         for _ in 0..namespace_count {

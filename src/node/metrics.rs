@@ -208,6 +208,18 @@ impl Metrics {
         &self.connections[kind as usize]
     }
 
+    /// Counts a connection as open until the returned guard is dropped.
+    #[must_use]
+    pub(super) fn track_open_connection(&self, kind: ConnectionKind) -> GaugeGuard {
+        self.connections(kind).hold()
+    }
+
+    /// Counts a watch as open until the returned guard is dropped.
+    #[must_use]
+    pub(super) fn track_open_watch(&self) -> GaugeGuard {
+        self.watches.hold()
+    }
+
     /// Returns the counter for bytes sent on connections of this kind, before encryption.
     #[must_use]
     pub const fn sent(&self, kind: ConnectionKind) -> &Counter {

@@ -198,7 +198,7 @@ impl ClusterNode {
         let (members, members_receiver) = watch::channel(members);
         let (gossip_sender, gossip) = watch::channel(None);
 
-        report_node_start(&options, &identity);
+        log_node_start(&options, &identity);
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
         let context = replica_driver::Context {
             options: options.clone(),
@@ -279,10 +279,13 @@ impl Drop for ClusterNode {
 }
 
 /// Logs the start of a node, with its ids and addresses.
-fn report_node_start(options: &NodeOptions, identity: &Identity) {
+fn log_node_start(options: &NodeOptions, identity: &Identity) {
     let network = options.network.as_ref();
     let address_for_members = network.and_then(NetworkOptions::member_listen_address);
     let address_for_clients = network.and_then(|network| network.listen_clients.as_deref());
+
+    // A node counts its starts on disk, so the log shows how often it has been restarted. Like our
+    // other log messages, this one has the node as its subject: "[the node] starts".
     let start_count = identity.start;
     info!(
         target: NODE,

@@ -135,15 +135,16 @@ impl NodeOptions {
     /// Returns the options of a node without a network, which is a cluster of its own.
     #[must_use]
     pub fn alone(name: impl Into<String>, clock: Arc<dyn Clock>) -> Self {
+        // These options are for a standalone node: it has no network, so it creates a cluster by
+        // itself and is the only voter. All other settings have their defaults.
         Self {
             name: name.into(),
             clock,
             monotonic: Arc::new(RuntimeClock { started: Instant::now() }),
-            // Without a network, the node bootstraps a cluster alone and is its only voter.
             network: None,
-            bootstrap_expect: 1,
-            may_found: true,   // The node may create a new cluster.
-            is_eligible: true, // The node may become a voter.
+            bootstrap_expect: 1, // Creating the cluster takes just one node: this one.
+            may_found: true,     // The node may be the founder of a new cluster.
+            is_eligible: true,   // The node may become a voter.
             failure_domain: None,
             voters_max: VOTERS_MAX_DEFAULT,
             standbys_max: STANDBYS_MAX_DEFAULT,
@@ -155,6 +156,11 @@ impl NodeOptions {
             storage: StorageOptions::default(),
             probe: None, // No test or simulator observes the node.
         }
+    }
+
+    /// Returns true if the node may create a new cluster, false if it only joins an existing one.
+    pub(super) const fn may_create_cluster(&self) -> bool {
+        self.may_found
     }
 
     /// Returns the observer through which a test or simulator follows the node.

@@ -5,7 +5,7 @@
 
 use super::replica_driver::read_durable_replica;
 use super::{saved_identity, storage_error};
-use crate::crdt::{self, Incarnation, Replica, StartOptions};
+use crate::crdt::{self, Incarnation, Replica, SavedState, StartOptions};
 use crate::error::{Error, Result};
 use crate::kv::StateMachine;
 use crate::raft::machine_of_only_member;
@@ -30,22 +30,23 @@ pub enum SavedMachine {
 /// # Errors
 /// `INVALID` if the directory has another format version; the errors of [`storage_error`].
 pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
+    // We rebuild a node's Raft state machine from its files, without starting the node.
     let opened = Storage::open(disk, StorageOptions::default());
-    let (_, recovered) = opened.map_err(|error| storage_error(&error))?;
+    let (_storage, recovered) = opened.map_err(|error| storage_error(&error))?;
 
+    // If the node has not yet been a founder of a cluster or joined one, it has no state machine.
     let identity = saved_identity(&recovered)?;
     let Some(identity) = identity.filter(|identity| identity.cluster.is_some()) else {
-        // The node has neither founded nor joined a cluster, so it has no data.
         return Ok(SavedMachine::Unfounded);
     };
 
-    // Only the sole member of a cluster can tell from its own log which entries are committed.
-    let machine = machine_of_only_member(&identity, recovered)
+    // Replay the log. This yields a state machine only if the node is the cluster's only member.
+    // With other members, one node's files don't show which log entries are committed.
+    let state_machine = machine_of_only_member(&identity, recovered)
         .map_err(|error| Error::internal(format!("the data can't be read: {error}")))?;
-    match machine {
-        // The node is the only member, so its directory has the whole state.
-        Some(machine) => Ok(SavedMachine::Whole(Box::new(machine))),
-        // The state is shared with other members, and cannot be read from this node alone.
+    match state_machine {
+        Some(state_machine) => Ok(SavedMachine::Whole(Box::new(state_machine))),
+        // The state is shared with other members, so we can't read it from this node alone.
         None => Ok(SavedMachine::Shared),
     }
 }
@@ -56,20 +57,26 @@ pub fn read_machine(disk: impl Disk) -> Result<SavedMachine> {
 /// # Errors
 /// Returns the errors of [`read_machine`].
 pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Replica>> {
+    // We rebuild a node's CRDT replica from its files, without starting the node.
     let saved = read_durable_replica(disk, options.clock_bound_ms)?;
     let Some((metadata, saved_state)) = saved else { return Ok(None) };
 
-    // Reading the files does not count as a new start, so reuse the start number that was saved.
-    let Incarnation(saved_start_number) = saved_state.author().incarnation;
-    let start = StartOptions {
+    let start_options = StartOptions {
         member: metadata.member,
-        number: saved_start_number,
+        // Each real start of a node gets a new number. We only read, so we reuse the saved one.
+        number: saved_start_number(&saved_state),
         members: metadata.member_list,
-        // Upper bound of the timestamps that the node may have given to its writes.
+        // A node reserves timestamps on disk before it uses them, so it never used a later one.
         reserved: metadata.reserved_until,
-        // Load the saved replica as an in-memory copy, which never writes to the disk.
+        // Our replica is an in-memory copy, which must never write to the node's files.
         is_durable: false,
         options,
     };
-    Ok(Some(Replica::resume(start, saved_state)))
+    Ok(Some(Replica::resume(start_options, saved_state)))
+}
+
+/// Returns the start number under which a saved replica was writing, which is its incarnation.
+fn saved_start_number(saved_state: &SavedState) -> u64 {
+    let Incarnation(start_number) = saved_state.author().incarnation;
+    start_number
 }

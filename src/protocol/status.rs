@@ -114,6 +114,17 @@ pub struct MemberState {
     pub away_ms: Option<u64>,
 }
 
+#[cfg(feature = "node")]
+impl MemberState {
+    pub(crate) const fn new(
+        role: MemberRole,
+        failure_domain: Option<String>,
+        unreachable_ms: Option<u64>,
+    ) -> Self {
+        Self { part: role, failure_domain, away_ms: unreachable_ms }
+    }
+}
+
 /// Role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberRole {

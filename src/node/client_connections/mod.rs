@@ -51,33 +51,27 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves a client until the connection ends.
 pub(super) async fn serve(node: NodeHandle, sender: FrameSender, receiver: FrameReceiver) {
+    // The metrics count this connection as open until we return.
     let metrics = Arc::clone(&node.metrics);
-    let _open_connection = metrics.connections(ConnectionKind::FromClient).hold();
-    let (responses, queued_responses) = ResponseQueue::new();
-    let (finished_sender, finished_requests) = mpsc::unbounded_channel();
-    let connection = ClientConnection {
-        node,
-        responses,
-        request_permits: Arc::new(Semaphore::new(CLIENT_REQUESTS_MAX)),
-        byte_permits: Arc::new(Semaphore::new(CLIENT_REQUEST_BYTES_MAX)),
-        watch_permits: Arc::new(Semaphore::new(CLIENT_WATCHES_MAX)),
-        finished_sender,
-        finished_requests,
-        tasks: BTreeMap::new(),
-    };
+    let _gauge_guard = metrics.track_open_connection(ConnectionKind::FromClient);
 
-    // When either future ends, the other one is dropped, and all running requests are aborted.
+    // We receive requests and send responses concurrently, with a queue of responses in between.
+    let (response_queue, queued_responses) = ResponseQueue::new();
+    let connection = ClientConnection::new(node, response_queue);
+
+    // As soon as either direction ends, we drop the other one. That closes the connection and
+    // aborts all requests that are still running.
     tokio::select! {
         biased;
-        () = connection.run(receiver) => {}
+        () = connection.receive_requests(receiver) => {}
         () = send_responses(sender, queued_responses, &metrics) => {}
     }
 }
 
 /// Semaphore permits that a request holds while it runs. They limit the load of one connection.
 struct RequestPermits {
-    _slot: OwnedSemaphorePermit,
-    _bytes: OwnedSemaphorePermit,
+    _count: OwnedSemaphorePermit,
+    _size: OwnedSemaphorePermit,
 }
 
 /// Receiving side of a client connection.
@@ -94,7 +88,7 @@ struct ClientConnection {
     watch_permits: Arc<Semaphore>,
     /// Channel on which the task of each request reports its end.
     finished_sender: mpsc::UnboundedSender<FinishedRequest>,
-    finished_requests: mpsc::UnboundedReceiver<FinishedRequest>,
+    finished_receiver: mpsc::UnboundedReceiver<FinishedRequest>,
     /// Tasks of the running requests, by request id.
     tasks: BTreeMap<u64, OwnedTask>,
 }
@@ -120,29 +114,50 @@ impl Drop for FinishGuard {
 }
 
 impl ClientConnection {
-    /// Receives requests until the connection ends, and runs each in a task of its own.
-    async fn run(mut self, mut receiver: FrameReceiver) {
+    fn new(node: NodeHandle, responses: ResponseQueue) -> Self {
+        // Each request runs in its own task, which reports on this channel when it has finished.
+        let (finished_sender, finished_receiver) = mpsc::unbounded_channel();
+        Self {
+            node,
+            responses,
+            request_permits: Arc::new(Semaphore::new(CLIENT_REQUESTS_MAX)),
+            byte_permits: Arc::new(Semaphore::new(CLIENT_REQUEST_BYTES_MAX)),
+            watch_permits: Arc::new(Semaphore::new(CLIENT_WATCHES_MAX)),
+            finished_sender,
+            finished_receiver,
+            tasks: BTreeMap::new(),
+        }
+    }
+
+    /// Receives requests until the connection ends.
+    async fn receive_requests(mut self, mut receiver: FrameReceiver) {
+        // Each request runs in its own task. Returning from this loop closes the connection.
         let mut last_received = Instant::now();
         loop {
             let received = tokio::select! {
                 biased;
-                Some(finished) = self.finished_requests.recv() => {
+                Some(finished) = self.finished_receiver.recv() => {
                     self.tasks.remove(&finished.id);
-                    // The client must not wait for a response that will never come.
+                    // A task that has panicked will never respond. Close the connection, so that
+                    // the client notices the failure instead of waiting.
                     if finished.has_panicked {
                         return;
                     }
                     continue;
                 }
                 received = receiver.receive() => received,
+                // Even an idle client sends keepalives, so a silent client is gone.
                 () = sleep_until(last_received + SILENCE_TIMEOUT) => return,
             };
 
-            let Ok(Some(bytes)) = received else { return };
-            if let Err(CloseConnection) = self.handle_frame(bytes).await {
+            // Stop if the connection has failed, or if the client has closed it.
+            let Ok(Some(frame)) = received else { return };
+            if let Err(CloseConnection) = self.handle_frame(frame).await {
                 return;
             }
-            // Handling a frame can block on backpressure. That time is not silence of the client.
+
+            // Handling the frame may have waited for other requests to finish. That delay is not
+            // the client's fault, so we only restart the silence timeout now.
             last_received = Instant::now();
         }
     }
@@ -175,13 +190,15 @@ impl ClientConnection {
         deadline: Instant,
         size_bytes: usize,
     ) -> Result<(), CloseConnection> {
+        // The client matches responses to requests by id, so it must not reuse a running one's id.
         let is_id_in_use = self.tasks.contains_key(&id);
         if is_id_in_use {
             return Err(CloseConnection);
         }
 
-        // Watches do not end by themselves, so reject a watch over the limit instead of waiting.
-        let slot = if matches!(request, ClientRequest::Watch { .. }) {
+        // Limit the number of running requests. An ordinary request waits for another one to end.
+        // Watches never end by themselves, so we reject a watch over the limit instead.
+        let count_permit = if matches!(request, ClientRequest::Watch { .. }) {
             let Ok(permit) = Arc::clone(&self.watch_permits).try_acquire_owned() else {
                 let message = format!("this client already has {CLIENT_WATCHES_MAX} watches");
                 return self.responses.send(id, rate_limited(message)).await;
@@ -190,10 +207,14 @@ impl ClientConnection {
         } else {
             Arc::clone(&self.request_permits).acquire_owned().await.map_err(|_| CloseConnection)?
         };
-        let bytes =
-            reserve_bytes(&self.byte_permits, size_bytes.min(CLIENT_REQUEST_BYTES_MAX)).await?;
 
-        self.spawn_request(id, request, deadline, RequestPermits { _slot: slot, _bytes: bytes });
+        // Also limit the total size of the running requests. We never reserve more than the whole
+        // limit, because such a reservation would wait forever.
+        let bytes_to_reserve = size_bytes.min(CLIENT_REQUEST_BYTES_MAX);
+        let size_permit = reserve_bytes(&self.byte_permits, bytes_to_reserve).await?;
+
+        let permits = RequestPermits { _count: count_permit, _size: size_permit };
+        self.spawn_request(id, request, deadline, permits);
         Ok(())
     }
 
@@ -256,7 +277,7 @@ impl RunningRequest {
             ClientRequest::Transfer(new_leader) => {
                 self.change_cluster(Request::Transfer(new_leader)).await
             }
-            ClientRequest::Backup => self.backup().await,
+            ClientRequest::Backup => self.stream_backup().await,
             ClientRequest::Replica(replica_kind, request) => {
                 let replicas = self.node.crdt();
                 let timeout = time_left(self.deadline);
@@ -295,28 +316,29 @@ impl RunningRequest {
         self.node.linearizable_state(time_left(self.deadline)).await
     }
 
-    /// Streams a backup (a snapshot of the state machine) to the client in chunks.
-    ///
-    /// Returns the final response, which contains the length and the checksum of the snapshot.
-    async fn backup(&self) -> Result<ClientResponse, Failure> {
+    /// Streams a backup to the client, and returns the final response.
+    async fn stream_backup(&self) -> Result<ClientResponse, Failure> {
+        // Limit how many backups this node sends at the same time, across all of its clients.
         let Ok(_permit) = self.node.backup_permits.try_acquire() else {
             let message = format!("this node already sends {CLIENT_BACKUPS_MAX} backups");
             return Ok(rate_limited(message));
         };
-        let PublishedState { machine, .. } = self.linearizable_state().await?;
 
-        // The parts are small, so encoding them does not block the async runtime for long.
-        let mut digest = Xxh3::new();
+        // A backup is a snapshot of the state machine. We encode and send it part by part, so that
+        // encoding never blocks the async runtime for long.
+        let state_machine = self.linearizable_state().await?.machine;
+        let mut hasher = Xxh3::new();
         let mut total_bytes = 0;
-        for part in machine.snapshot_parts() {
-            digest.update(&part);
+        for part in state_machine.snapshot_parts() {
+            hasher.update(&part);
             total_bytes += part.len() as u64;
             if let Err(CloseConnection) = self.send_in_chunks(&part).await {
-                // The connection is closed, so the response below will be discarded.
-                break;
+                return Err(Failure::without_effect(FailureReason::Stopped));
             }
         }
-        Ok(ClientResponse::BackupEnd { bytes: total_bytes, digest: digest.digest() })
+
+        // Finish with the length and the digest, so that the client can verify what it received.
+        Ok(ClientResponse::BackupEnd { bytes: total_bytes, digest: hasher.digest() })
     }
 
     async fn send_in_chunks(&self, data: &Bytes) -> Result<(), CloseConnection> {

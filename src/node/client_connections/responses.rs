@@ -63,36 +63,44 @@ pub(super) async fn send_responses(
     mut queue: mpsc::UnboundedReceiver<QueuedResponse>,
     metrics: &Metrics,
 ) {
-    // Count the bytes that this node sends on connections accepted from clients.
-    let sent_bytes = metrics.sent(ConnectionKind::FromClient);
-    let mut responses = Vec::with_capacity(FLUSH_FRAMES_MAX);
+    let mut batch = Vec::with_capacity(FLUSH_FRAMES_MAX);
     loop {
-        // Take all queued responses, or send a keepalive if the queue stays empty.
-        let receiving = queue.recv_many(&mut responses, FLUSH_FRAMES_MAX);
-        match timeout(KEEPALIVE_INTERVAL, receiving).await {
-            Ok(0) => return,
-            Ok(_) => {}
-            Err(_timed_out) => {
-                if sender.push(&NodeFrame::Alive.encode()).is_err() {
-                    return;
-                }
-            }
-        }
-
-        // Hold the permits, so that the responses count as queued until they are flushed.
-        let mut permits = Vec::with_capacity(responses.len());
-        for QueuedResponse { bytes, permit } in responses.drain(..) {
-            if sender.push(&bytes).is_err() {
+        // Wait for a batch of responses. If none arrives in time, we send a keepalive instead, so
+        // that the client knows that the connection still works.
+        let receiving = queue.recv_many(&mut batch, FLUSH_FRAMES_MAX);
+        let has_timed_out = timeout(KEEPALIVE_INTERVAL, receiving).await.is_err();
+        if has_timed_out {
+            if sender.push(&NodeFrame::Alive.encode()).is_err() {
                 return;
             }
-            sent_bytes.add(bytes.len() as u64);
-            permits.push(permit);
-        }
-        if let Err(CloseConnection) = flush(&mut sender).await {
+        } else if batch.is_empty() {
+            // Receiving only yields an empty batch once the queue is closed.
             return;
         }
-        drop(permits);
+
+        if let Err(CloseConnection) = send_batch(&mut sender, &mut batch, metrics).await {
+            return;
+        }
     }
+}
+
+/// Empties `batch` into the send buffer, and flushes the buffer.
+async fn send_batch(
+    sender: &mut FrameSender,
+    batch: &mut Vec<QueuedResponse>,
+    metrics: &Metrics,
+) -> Result<(), CloseConnection> {
+    // Each response has a permit for the room that it takes in the size-limited response queue. A
+    // buffered response still takes up memory, so we release the permits only after the flush.
+    let mut permits = Vec::with_capacity(batch.len());
+    for QueuedResponse { bytes, permit } in batch.drain(..) {
+        sender.push(&bytes).map_err(|_| CloseConnection)?;
+        metrics.sent(ConnectionKind::FromClient).add(bytes.len() as u64);
+        permits.push(permit);
+    }
+    flush(sender).await?;
+    drop(permits);
+    Ok(())
 }
 
 /// Sends all buffered data.

@@ -7,7 +7,6 @@
 //!    it later continues the watch on another node, it starts after that revision.
 //! 3. While the client does not read, the node keeps a position for it, not a queue of changes.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +40,19 @@ enum WatchEnd {
     Stopped,
 }
 
+impl WatchEnd {
+    /// Returns the last response of the watch, which reports to the client why the watch has ended.
+    fn into_response(self) -> ClientResponse {
+        match self {
+            Self::ReadFailed(failure) => ClientResponse::Failed(failure),
+            Self::ChangesUnavailable(error) => ClientResponse::Error(error),
+            Self::Stopped => {
+                ClientResponse::Failed(Failure::without_effect(FailureReason::Stopped))
+            }
+        }
+    }
+}
+
 /// Streams the changes of a keyspace to a client. Returns the response that ends the watch.
 pub(super) async fn watch(
     request: &RunningRequest,
@@ -48,20 +60,18 @@ pub(super) async fn watch(
     prefix: &Bytes,
     after: Option<Version>,
 ) -> ClientResponse {
-    let _open_watch = request.node.metrics().watches.hold();
-    let end = match Watch::start(request, after).await {
-        Ok(mut watch) => {
-            // The stream never completes: it returns only with the reason why it had to end.
-            let Err(end) = watch.stream_changes(keyspace, prefix).await;
-            end
-        }
-        Err(end) => end,
+    // The metrics count this watch as open until we return.
+    let _gauge_guard = request.node.metrics().track_open_watch();
+
+    let mut watch = match Watch::start(request, after).await {
+        Ok(watch) => watch,
+        Err(end) => return end.into_response(),
     };
-    match end {
-        WatchEnd::ReadFailed(failure) => ClientResponse::Failed(failure),
-        WatchEnd::ChangesUnavailable(error) => ClientResponse::Error(error),
-        WatchEnd::Stopped => {
-            ClientResponse::Failed(Failure::without_effect(FailureReason::Stopped))
+
+    // A watch has no natural end: we keep sending changes until something goes wrong.
+    loop {
+        if let Err(end) = watch.send_changes_or_wait(keyspace, prefix).await {
+            return end.into_response();
         }
     }
 }
@@ -72,66 +82,76 @@ struct Watch<'a> {
     state_updates: Receiver<PublishedState>,
     epoch: u64,
     /// Last revision that the watch has scanned for changes of the watched keys.
-    scanned_revision: u64,
+    last_scanned_revision: u64,
     /// Last revision that the watch has sent to the client.
-    sent_revision: u64,
+    last_sent_revision: u64,
     last_sent_at: Instant,
 }
 
 impl<'a> Watch<'a> {
-    /// Starts a watch, and tells the client after which revision the changes begin.
+    /// Starts a watch.
     async fn start(request: &'a RunningRequest, after: Option<Version>) -> Result<Self, WatchEnd> {
-        let machine = request.linearizable_state().await.map_err(WatchEnd::ReadFailed)?.machine;
-        let epoch = machine.epoch();
-        let revision = start_revision(&machine, after).map_err(WatchEnd::ChangesUnavailable)?;
-        // Do not keep old data in memory while waiting for a slow client.
-        drop(machine);
+        // Find the position after which the watch begins: a revision (a count of changes) within an
+        // epoch (an id of the cluster's history, which changes when a backup is restored).
+        let state = request.linearizable_state().await.map_err(WatchEnd::ReadFailed)?;
+        let epoch = state.machine.epoch();
+        let revision =
+            start_revision(&state.machine, after).map_err(WatchEnd::ChangesUnavailable)?;
 
+        // Confirm the position to the client. A slow client can make us wait, so we first drop our
+        // copy of the state, which would keep old data in memory.
+        drop(state);
         let response = ClientResponse::Watching { epoch, revision };
         request.respond(response).await.map_err(|_| WatchEnd::Stopped)?;
+
+        // Subscribe to the node's state. From now on we scan every revision, but send only those
+        // that change a watched key, so we track the two separately.
+        let state_updates = request.node.published();
         Ok(Self {
             request,
-            state_updates: request.node.published(),
+            state_updates,
             epoch,
-            scanned_revision: revision,
-            sent_revision: revision,
+            last_scanned_revision: revision,
+            last_sent_revision: revision,
             last_sent_at: Instant::now(),
         })
     }
 
-    /// Sends the changes of the watched keys forever, unless an error ends the watch.
-    async fn stream_changes(
+    /// Sends the next changes of the watched keys. If there are no new changes, waits for some.
+    async fn send_changes_or_wait(
         &mut self,
         keyspace: &Keyspace,
         prefix: &[u8],
-    ) -> Result<Infallible, WatchEnd> {
-        loop {
-            // Work on a short-lived copy of the state: a borrow would block the node's updates.
-            let state = self.state_updates.borrow_and_update().clone();
-            let has_node_stopped = state.stopped.is_some();
-            let changes = next_changes(&state.machine, self.epoch, self.scanned_revision);
-            drop(state);
+    ) -> Result<(), WatchEnd> {
+        // Fetch the changes that we haven't scanned yet. We use a cheap, short-lived copy of the
+        // node's state, because holding a borrow would block the node from updating the state.
+        let state = self.state_updates.borrow_and_update().clone();
+        let has_node_stopped = state.stopped.is_some();
+        let changes = next_changes(&state.machine, self.epoch, self.last_scanned_revision)
+            .ok_or_else(|| WatchEnd::ChangesUnavailable(changes_unavailable_error()))?;
+        drop(state);
 
-            let changes =
-                changes.ok_or_else(|| WatchEnd::ChangesUnavailable(changes_unavailable_error()))?;
-            if changes.is_empty() {
-                if has_node_stopped {
-                    return Err(WatchEnd::Stopped);
-                }
-                self.wait_for_changes().await?;
-                continue;
+        // If we have caught up, wait for more changes. A stopped node won't make any.
+        if changes.is_empty() {
+            if has_node_stopped {
+                return Err(WatchEnd::Stopped);
             }
-            for change in changes {
-                self.send_or_skip(filter_events(&change, keyspace, prefix)).await?;
-            }
+            return self.wait_for_changes().await;
         }
+
+        // The changes cover all keys, so reduce each one to the keys that the client watches.
+        for change in changes {
+            self.last_scanned_revision = change.revision;
+            let watched_change = filter_events(&change, keyspace, prefix);
+            self.send_or_skip(watched_change).await?;
+        }
+        Ok(())
     }
 
     /// Sends a change to the client, or skips it if it concerns no watched key.
     ///
     /// After a long pause, even such a change is sent, so that the client learns the latest revision.
     async fn send_or_skip(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
-        self.scanned_revision = change.revision;
         let is_progress_due = self.last_sent_at.elapsed() >= PROGRESS_UPDATE_PERIOD;
         if change.events.is_empty() && !is_progress_due {
             return Ok(());
@@ -140,27 +160,30 @@ impl<'a> Watch<'a> {
     }
 
     async fn send(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
-        self.sent_revision = change.revision;
+        self.last_sent_revision = change.revision;
         self.last_sent_at = Instant::now();
         let response = ClientResponse::Revision { epoch: self.epoch, change };
         self.request.respond(response).await.map_err(|_| WatchEnd::Stopped)
     }
 
-    /// Waits until the state machine changes, or until it is time to send the client the latest revision.
+    /// Waits until the node's state changes, or until a progress update is due.
     async fn wait_for_changes(&mut self) -> Result<(), WatchEnd> {
-        let client_knows_latest_revision = self.sent_revision == self.scanned_revision;
-        if client_knows_latest_revision {
+        // If the client already knows the last revision that we've scanned, we can simply wait.
+        let is_client_up_to_date = self.last_sent_revision == self.last_scanned_revision;
+        if is_client_up_to_date {
             return self.state_updates.changed().await.map_err(|_| WatchEnd::Stopped);
         }
 
-        // Only unwatched keys have changed. After a while, send a progress update (a revision
-        // without events), so that a reconnecting client can resume from a recent revision.
+        // Otherwise, we've skipped revisions that changed no watched key. Say we sent revision 10
+        // and skipped 11-50. If nothing else happens for a while, we send revision 50 without
+        // events as a progress update, so that the client can resume from 50 after a reconnect.
         let time_until_update = time_left(self.last_sent_at + PROGRESS_UPDATE_PERIOD);
         match timeout(time_until_update, self.state_updates.changed()).await {
             Ok(changed) => changed.map_err(|_| WatchEnd::Stopped),
             Err(_timed_out) => {
-                let revision = self.scanned_revision;
-                self.send(RevisionChange { revision, events: [].into() }).await
+                let revision = self.last_scanned_revision;
+                let progress_update = RevisionChange { revision, events: [].into() };
+                self.send(progress_update).await
             }
         }
     }

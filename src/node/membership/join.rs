@@ -30,9 +30,8 @@ pub struct JoinRequest {
     pub metadata: NodeMetadata,
     /// Last log index that the sender has applied; 0 if it was never a member.
     pub applied_index: u64,
-    /// True if the sender must not take the place of a member that has the same name, even if that
-    /// member is unreachable.
-    pub cannot_replace_member: bool,
+    /// True if the sender may take the place of an unreachable member that has the same name.
+    pub may_replace_member: bool,
 }
 
 /// Response to a join request.
@@ -63,6 +62,8 @@ impl fmt::Display for JoinRejection {
             Self::ClusterFull => f.write_str(
                 "the cluster is full; remove a member, or raise `cluster.raft.max_standbys`",
             ),
+            // The operator has two ways out. One is to give the joining node another name. If the
+            // member is lost, the other is to restart the joining node, which then replaces it.
             Self::NameTaken(address) => write!(
                 f,
                 "`cluster.name`: the member at {address} has the same name; rename this node, or \
@@ -79,21 +80,21 @@ pub struct JoinAttempts {
     seeds: Vec<String>,
     seeds_tried: usize,
     rejections: Option<RejectionStreak>,
-    /// True if this node must not take the place of a member that has the same name.
-    pub cannot_replace_member: bool,
+    /// True if this node may take the place of an unreachable member that has the same name.
+    pub may_replace_member: bool,
 }
 
 /// Consecutive rejections of this node's join request, all for the same reason.
 #[derive(Debug)]
 struct RejectionStreak {
     reason: JoinRejection,
-    first_ms: u64,
-    last_ms: u64,
+    started_ms: u64,
+    last_rejected_ms: u64,
 }
 
 impl JoinAttempts {
     pub const fn new(seeds: Vec<String>) -> Self {
-        Self { seeds, seeds_tried: 0, rejections: None, cannot_replace_member: false }
+        Self { seeds, seeds_tried: 0, rejections: None, may_replace_member: true }
     }
 
     /// Returns the next seed address to ask, or None if no seeds are configured.
@@ -107,21 +108,24 @@ impl JoinAttempts {
     }
 
     pub fn record_rejection(&mut self, reason: JoinRejection, now: Now) {
+        // The leader has rejected our join request. We keep retrying, so we track the streak of
+        // consecutive rejections with the same reason. Any other reason starts a new streak.
         let now_ms = now.monotonic_ms;
-        let first_ms = match self.current_streak(now) {
-            Some(streak) if streak.reason == reason => streak.first_ms,
+        let started_ms = match self.current_streak(now) {
+            Some(streak) if streak.reason == reason => streak.started_ms,
             _ => now_ms,
         };
 
-        // A new node may replace a lost member of the same name. But if the leader keeps rejecting
-        // the name, that member is alive and the name is a mistake: never replace the member.
+        // A new node may replace a lost member that has the same name. A short streak of
+        // `NameTaken` is normal then, since the leader needs time to notice the loss. A long streak
+        // means that the member is alive and we got its name by mistake, so we must not replace it.
         let is_name_taken = matches!(reason, JoinRejection::NameTaken(_));
-        let rejected_for_ms = now_ms - first_ms;
-        if is_name_taken && rejected_for_ms >= NAME_CONFLICT_MS {
-            self.cannot_replace_member = true;
+        let streak_duration_ms = now_ms - started_ms;
+        if is_name_taken && streak_duration_ms >= NAME_CONFLICT_MS {
+            self.may_replace_member = false;
         }
 
-        self.rejections = Some(RejectionStreak { reason, first_ms, last_ms: now_ms });
+        self.rejections = Some(RejectionStreak { reason, started_ms, last_rejected_ms: now_ms });
     }
 
     /// Returns the reason for the last rejection, or None if that rejection has expired.
@@ -131,7 +135,7 @@ impl JoinAttempts {
 
     fn current_streak(&self, now: Now) -> Option<&RejectionStreak> {
         let streak = self.rejections.as_ref()?;
-        let age_ms = now.monotonic_ms.saturating_sub(streak.last_ms);
+        let age_ms = now.monotonic_ms.saturating_sub(streak.last_rejected_ms);
         if age_ms > JOIN_EXPIRY_MS { None } else { Some(streak) }
     }
 }

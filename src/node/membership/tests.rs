@@ -148,7 +148,7 @@ fn repeated_name_rejections_mean_that_the_member_is_alive() {
         let reason = JoinRejection::NameTaken("host:3".into());
         let is_new = !membership.was_recently_rejected(&reason, now);
         membership.record_rejection(reason, now);
-        (is_new, membership.own_attempts.cannot_replace_member)
+        (is_new, !membership.join_attempts.may_replace_member)
     };
     assert_eq!(reject_at(0), (true, false));
 
@@ -384,8 +384,8 @@ fn leader_sends_no_removal_notice_before_it_applies_its_log() {
     let mut membership = new_controller();
     let mut ask_to_join = |node: &Node, number| {
         let metadata = NodeMetadata { is_eligible: true, priority: 100, failure_domain: None };
-        let (member, applied_index, cannot_replace_member) = (member(number), 1, false);
-        let request = JoinRequest { member, metadata, applied_index, cannot_replace_member };
+        let (member, applied_index, may_replace_member) = (member(number), 1, true);
+        let request = JoinRequest { member, metadata, applied_index, may_replace_member };
         membership.handle_join_request(&request, node, None, now)
     };
     assert!(!node.members().contains_key(&RaftId(9)));

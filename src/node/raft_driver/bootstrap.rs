@@ -18,7 +18,6 @@ use crate::node::async_storage::run_blocking;
 use crate::node::driver_inbox::{DetailedStatus, Input, PendingRequest};
 use crate::node::events::NODE;
 use crate::node::frames::Frame;
-use crate::protocol::{NodeStatus, Phase};
 use crate::raft::{Bootstrap, BootstrapStatus, Failure, FailureReason, Identity};
 use crate::storage::{Recovered, SharedDisk, SnapshotMeta, Storage, StorageOptions};
 
@@ -99,7 +98,7 @@ impl Driver {
 
             let status = bootstrap.status(self.now());
             if logged_status.as_ref() != Some(&status) {
-                self.log_status(&status);
+                self.log_bootstrap_status(&status);
                 logged_status = Some(status.clone());
             }
 
@@ -117,32 +116,33 @@ impl Driver {
         let own_member = self.own_member();
         let identity = self.identity.clone();
 
-        // A node that must not found (create) a cluster waits for an existing one.
-        let may_create_cluster = self.options.may_found;
-        if !may_create_cluster {
+        // A node that may not create a cluster only looks for an existing one to join.
+        if !self.options.may_create_cluster() {
             return Bootstrap::joining(own_member, identity, PEER_TIMEOUT_MS);
         }
 
-        // The random ids were drawn at startup. They are used only if this node proposes a cluster.
-        let new_cluster = (self.random.cluster, self.random.epoch);
-        let expected_nodes = self.options.bootstrap_expect;
-        Bootstrap::new(own_member, identity, expected_nodes, new_cluster, PEER_TIMEOUT_MS)
+        // Otherwise, the node is ready to create a cluster once enough nodes have shown up. In case
+        // it is the one to propose the cluster, it brings two random numbers: the cluster's id, and
+        // an epoch that makes the cluster's key versions differ from those of any other cluster.
+        let required_nodes = self.options.bootstrap_expect;
+        let id_and_epoch = (self.random.cluster, self.random.epoch);
+        Bootstrap::new(own_member, identity, required_nodes, id_and_epoch, PEER_TIMEOUT_MS)
     }
 
-    /// Handles greetings from other nodes and status requests during the bootstrap.
+    /// Handles an input while this node has no cluster yet.
     fn handle_bootstrap_input(&mut self, input: Input, bootstrap: &mut Bootstrap) {
         match input {
+            // Nodes find each other by exchanging hello messages.
             Input::Hello(hello) => bootstrap.handle_hello(hello, self.now()),
-            Input::Connected(id, address) => {
-                // There is no member list yet.
-                let listed_address = None;
-                self.links.handle_peer_connected(id, address, listed_address);
+            Input::Connected(id, announced_address) => {
+                // Without a cluster, there is no member list in which to look up the peer.
+                let member_list_address = None;
+                self.links.handle_peer_connected(id, announced_address, member_list_address);
             }
             Input::Status(response_sender) => {
-                // The status calls a node that is still bootstrapping "founding".
-                let phase = Phase::Founding(bootstrap.status(self.now()));
-                let status = NodeStatus { name: self.options.name.clone(), phase, crdt: None };
-                let _ = response_sender.send(DetailedStatus::without_raft(status));
+                let progress = bootstrap.status(self.now());
+                let status = DetailedStatus::during_bootstrap(self.options.name.clone(), progress);
+                let _ = response_sender.send(status);
             }
             // Only a member can handle the other inputs, such as Raft messages.
             _ => {}
@@ -155,54 +155,58 @@ impl Driver {
         bootstrap: &Bootstrap,
         status: BootstrapStatus,
     ) -> Option<BootstrapResult> {
-        // The cluster exists already. This node will ask the member that responded to add it.
-        if let BootstrapStatus::Join { cluster, via } = status {
+        // The bootstrap can end in two ways. Either we have heard from a member of an existing
+        // cluster. We then adopt its cluster id, and will send our join request to that member.
+        if let BootstrapStatus::Join { cluster, via: member } = status {
             let identity = Identity { cluster: Some(cluster), ..self.identity.clone() };
-            return Some(BootstrapResult {
-                identity,
-                snapshot: None,
-                join_address: Some(via.address),
-            });
+            let join_address = Some(member.address);
+            return Some(BootstrapResult { identity, snapshot: None, join_address });
         }
 
-        // A new cluster exists once all expected nodes have agreed to it. Until then, return None.
-        let (identity, snapshot_meta, snapshot) = bootstrap.initial_state()?;
-        let cluster = identity.cluster.expect("the node now belongs to a cluster");
-        info!(target: NODE, node = self.options.name, %cluster, "has bootstrapped a cluster");
-        let snapshot = Some((snapshot_meta, snapshot));
-        Some(BootstrapResult { identity, snapshot, join_address: None })
+        // Or all expected nodes have agreed on a new cluster, and we start from its first snapshot.
+        if let Some((identity, snapshot_meta, snapshot_bytes)) = bootstrap.initial_state() {
+            let cluster = identity.cluster.expect("the node now belongs to a cluster");
+            info!(target: NODE, node = self.options.name, %cluster, "has bootstrapped a cluster");
+            let snapshot = Some((snapshot_meta, snapshot_bytes));
+            return Some(BootstrapResult { identity, snapshot, join_address: None });
+        }
+
+        // Neither has happened yet, so the bootstrap goes on.
+        None
     }
 
-    /// Logs the progress of the bootstrap.
-    fn log_status(&self, status: &BootstrapStatus) {
+    fn log_bootstrap_status(&self, status: &BootstrapStatus) {
+        // Each message goes to the log target for node events, and carries this node's name.
         let node = &self.options.name;
         match status {
+            // We have seen only some of the nodes that are expected to create the cluster.
             BootstrapStatus::Waiting { seen } => {
                 let expected = self.options.bootstrap_expect;
                 info!(target: NODE, node, seen, expected, "waits for other nodes to bootstrap a cluster");
             }
+            // We have pledged to create one specific cluster, and `agreed` nodes have so far.
             BootstrapStatus::Pledged { agreed } => {
-                // `agreed` counts the nodes that have committed to the same new cluster.
                 info!(target: NODE, node, agreed, "bootstraps a cluster with other nodes");
             }
+            // A pledge is final, so only an operator can resolve conflicting ones.
             BootstrapStatus::Split => error!(
                 target: NODE,
                 node,
                 "bootstrap cannot continue: nodes have agreed to different clusters; empty the data \
                  directories of the nodes in all but one of them"
             ),
-            BootstrapStatus::Join { cluster, via } => {
-                info!(target: NODE, node, %cluster, via = via.name, "joins a cluster");
+            // We have heard from a member of an existing cluster.
+            BootstrapStatus::Join { cluster, via: member } => {
+                info!(target: NODE, node, %cluster, via = member.name, "joins a cluster");
             }
         }
     }
 
-    /// Sends a hello (this node's name and address) to every known peer and seed address.
+    /// Sends a hello to every known peer and seed address.
     fn send_hellos(&mut self, bootstrap: &mut Bootstrap) {
+        // Nodes find each other by regularly sending hellos with their name and address. On each
+        // tick, the bootstrap protocol queues a hello for every peer it knows, and we send them.
         let now = self.now();
-        let hello_for_seeds = bootstrap.hello(now);
-
-        // Greet the peers that the bootstrap protocol already knows.
         bootstrap.handle_tick(now);
         let mut greeted_addresses = BTreeSet::new();
         while let Some((peer, hello)) = bootstrap.poll_transmit() {
@@ -210,9 +214,10 @@ impl Driver {
             greeted_addresses.insert(peer.address);
         }
 
-        // Look for further peers at the remaining seed addresses.
+        // To discover further peers, also greet the seed addresses that we haven't just greeted.
+        let hello = bootstrap.hello(now);
         for address in self.seed_addresses().difference(&greeted_addresses) {
-            self.links.send_frame(address, Frame::Hello(hello_for_seeds.clone()));
+            self.links.send_frame(address, Frame::Hello(hello.clone()));
         }
     }
 

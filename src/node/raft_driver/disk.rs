@@ -20,7 +20,7 @@ use crate::node::async_storage::{AsyncStorage, run_blocking};
 use crate::node::metrics::Metrics;
 use crate::node::options::NodeObserver;
 use crate::raft::{DiskWrite, SavedSnapshot, SnapshotJob};
-use crate::storage::{Disk, SharedDisk, SnapshotSaver, Storage, StorageError};
+use crate::storage::{Disk, SharedDisk, SnapshotMeta, SnapshotSaver, Storage, StorageError};
 
 /// Work for the task that writes the Raft log and the snapshots to disk.
 #[derive(Debug)]
@@ -88,14 +88,14 @@ struct BackgroundJobs {
     result_sender: mpsc::UnboundedSender<Result<JobResult, String>>,
     results: mpsc::UnboundedReceiver<Result<JobResult, String>>,
     /// True while a job creates a spare log segment.
-    is_preparing_spare: bool,
+    is_creating_spare_segment: bool,
 }
 
 /// Result of a successful background job.
 enum JobResult {
     SnapshotSaved(SavedSnapshot),
     /// An empty log file has been created in advance, for use when the current one is full.
-    SpareSegmentReady,
+    SpareSegmentCreated,
 }
 
 impl<D: SharedDisk + Send + 'static> Worker<D> {
@@ -109,37 +109,46 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
     /// Processes the queue until it is closed or an operation fails.
     async fn process_queue(
         &mut self,
-        queue: &mut mpsc::UnboundedReceiver<DiskWork>,
+        channel: &mut mpsc::UnboundedReceiver<DiskWork>,
     ) -> Result<(), String> {
-        let mut waiting = VecDeque::new();
+        // We move work from the channel into a backlog, where we can look ahead and merge writes.
+        let mut backlog = VecDeque::new();
         loop {
-            if waiting.is_empty() {
-                tokio::select! {
-                    biased;
-                    Some(result) = self.background.results.recv() => {
-                        self.handle_job_result(result)?;
-                        continue;
-                    }
-                    work = queue.recv() => match work {
-                        Some(work) => waiting.push_back(work),
-                        None => return Ok(()),
-                    }
-                }
+            if backlog.is_empty() {
+                // Wait for more work. We're done once the channel is closed.
+                let Some(work) = self.wait_for_work(channel).await? else { return Ok(()) };
+                backlog.push_back(work);
             }
 
-            // Under constant load the queue is never empty, so check the background jobs here too.
+            // Handle the background jobs that have finished, such as saving a snapshot.
             while let Ok(result) = self.background.results.try_recv() {
                 self.handle_job_result(result)?;
             }
 
+            // A simulation can model a slow disk with a delay here. Production has no delay.
             self.simulate_disk_latency().await;
 
-            // Take all queued work, so that consecutive writes can share one disk sync.
-            while let Ok(work) = queue.try_recv() {
-                waiting.push_back(work);
+            // Take all work that has arrived, so that consecutive writes can share one disk sync.
+            while let Ok(work) = channel.try_recv() {
+                backlog.push_back(work);
             }
-            if let Some(work) = pop_merged_work(&mut waiting) {
+            if let Some(work) = pop_merged_work(&mut backlog) {
                 self.execute(work).await?;
+            }
+        }
+    }
+
+    /// Waits for the next work item. Returns None if the channel is closed.
+    async fn wait_for_work(
+        &mut self,
+        channel: &mut mpsc::UnboundedReceiver<DiskWork>,
+    ) -> Result<Option<DiskWork>, String> {
+        // Background jobs may finish while we wait. We handle their results first (`biased`).
+        loop {
+            tokio::select! {
+                biased;
+                Some(result) = self.background.results.recv() => self.handle_job_result(result)?,
+                work = channel.recv() => return Ok(work),
             }
         }
     }
@@ -175,33 +184,41 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
         Ok(())
     }
 
-    /// Creates a spare log segment in the background, if the current one is more than half full.
-    ///
-    /// Segments are files of a fixed size, and no write should wait while one is created.
+    /// Creates a spare log segment in the background, if one is needed soon.
     fn prepare_spare_segment(&mut self) {
-        if self.background.is_preparing_spare {
+        // The log is stored in segments: files of a fixed size. Creating one is slow, so we create
+        // the next one ahead of time, as a spare. One spare is enough.
+        if self.background.is_creating_spare_segment {
             return;
         }
-        if let Some(writer) = self.storage.get().spare_segment_writer() {
-            self.background.is_preparing_spare = true;
-            self.background.start(move || {
-                writer.make()?;
-                Ok(JobResult::SpareSegmentReady)
-            });
-        }
+
+        // The storage gives us a writer only if it needs a spare: if it has none yet, and the
+        // current segment is more than half full.
+        let Some(writer) = self.storage.get().spare_segment_writer() else { return };
+
+        // Make the segment's file in the background, so that log writes don't have to wait for it.
+        self.background.is_creating_spare_segment = true;
+        self.background.start(move || {
+            writer.make()?;
+            Ok(JobResult::SpareSegmentCreated)
+        });
     }
 
-    /// Registers the snapshot or the spare log segment that a background job has written.
+    /// Handles the end of a background job.
     fn handle_job_result(&mut self, result: Result<JobResult, String>) -> Result<(), String> {
-        // A background job writes its file directly to the disk. Register it with the storage.
+        // A background job writes a file directly to the disk, bypassing the storage. The storage
+        // must therefore adopt the finished file before it can use it.
+        let storage = self.storage.get();
         match result? {
             JobResult::SnapshotSaved(saved) => {
-                self.storage.get().adopt_snapshot(saved.meta);
+                storage.adopt_snapshot(saved.meta);
                 self.report(DiskEvent::SnapshotSaved(saved));
             }
-            JobResult::SpareSegmentReady => {
-                self.background.is_preparing_spare = false;
-                self.storage.get().adopt_spare();
+            // A spare segment is an empty file, in which the log continues when its current file
+            // is full.
+            JobResult::SpareSegmentCreated => {
+                self.background.is_creating_spare_segment = false;
+                storage.adopt_spare();
             }
         }
         Ok(())
@@ -216,7 +233,7 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
 impl BackgroundJobs {
     fn new() -> Self {
         let (result_sender, results) = mpsc::unbounded_channel();
-        Self { result_sender, results, is_preparing_spare: false }
+        Self { result_sender, results, is_creating_spare_segment: false }
     }
 
     fn start(&self, job: impl FnOnce() -> Result<JobResult, StorageError> + Send + 'static) {
@@ -238,15 +255,17 @@ impl BackgroundJobs {
 
 /// Removes the next work item from the queue. Consecutive log writes are merged into one item.
 fn pop_merged_work(queue: &mut VecDeque<DiskWork>) -> Option<DiskWork> {
+    // Only writes can be merged, so return any other work as it is.
     let first = queue.pop_front()?;
     let DiskWork::Write(mut merged) = first else { return Some(first) };
 
+    // Merge the writes that directly follow, so that one disk sync makes all of them durable.
     let is_write = |work: &mut DiskWork| matches!(work, DiskWork::Write(_));
     while let Some(DiskWork::Write(next)) = queue.pop_front_if(is_write) {
-        // Append the next write to the merged one. If that is impossible, queue the write again.
-        let leftover = merged.join(next);
-        if let Some(leftover) = leftover {
-            queue.push_front(DiskWork::Write(leftover));
+        // Two writes can't be merged if either contains a snapshot. `join` then hands the next
+        // write back to us, and we return it to the front of the queue.
+        if let Some(unmerged) = merged.join(next) {
+            queue.push_front(DiskWork::Write(unmerged));
             break;
         }
     }
@@ -277,9 +296,6 @@ fn write_durably<D: Disk>(
 }
 
 /// Encodes a state machine and saves it as a snapshot.
-///
-/// The result contains the encoded snapshot if the Raft node needs it, for example to send it to
-/// another member.
 fn save_snapshot<D: Disk>(
     saver: &mut SnapshotSaver<D>,
     job: &SnapshotJob,
@@ -287,17 +303,32 @@ fn save_snapshot<D: Disk>(
     let meta = job.meta();
     let length = job.encoded_len();
 
-    // Encode the snapshot in one piece if the Raft node wants to cache or send it.
+    // The Raft node wants a copy in memory if a follower is waiting for the snapshot, or if its
+    // length is small enough to cache. We then encode it in one piece, and return the bytes too.
     let needs_copy_in_memory = job.needs_bytes(length);
     if needs_copy_in_memory {
         let encoded = job.encode();
-        saver.save(meta, length, |write_to_file| write_to_file(&encoded))?;
+        write_snapshot_file(saver, meta, length, [&encoded])?;
         return Ok(SavedSnapshot { meta, length, bytes: Some(encoded) });
     }
 
-    // Otherwise save memory by writing each part as soon as it is encoded.
-    saver.save(meta, length, |write_to_file| {
-        job.parts().try_for_each(|part| write_to_file(&part))
-    })?;
+    // Otherwise, we use less memory by writing each part as soon as it is encoded.
+    write_snapshot_file(saver, meta, length, job.parts())?;
     Ok(SavedSnapshot { meta, length, bytes: None })
+}
+
+/// Writes a snapshot file that contains `parts`, whose total size must be `length`.
+fn write_snapshot_file<D: Disk>(
+    saver: &mut SnapshotSaver<D>,
+    meta: SnapshotMeta,
+    length: u64,
+    parts: impl IntoIterator<Item = impl AsRef<[u8]>>,
+) -> Result<(), StorageError> {
+    // The saver creates the file, and passes us a function that appends bytes to it.
+    saver.save(meta, length, |append_to_file| {
+        for part in parts {
+            append_to_file(part.as_ref())?;
+        }
+        Ok(())
+    })
 }

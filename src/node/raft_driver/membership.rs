@@ -12,25 +12,34 @@ impl RunningMember {
     /// Proposes the next membership change if this node is the leader. Otherwise sends a join
     /// request if needed.
     pub(super) fn manage_membership(&mut self, now: Now) {
+        // The membership controller decides what to do, and we carry out its actions.
         let actions = {
             let gossip = self.driver.gossip.borrow();
             self.membership.tick(&self.node, gossip.as_ref(), now)
         };
-        let node = &self.driver.options.name;
         if let Some(why) = actions.name_conflict {
+            let node = &self.driver.options.name;
             warn!(target: NODE, node, why, "two nodes have the same name");
         }
-        if let Some(ProposedChange { changes, reason }) = actions.proposed_change {
-            debug!(target: NODE, node, ?changes, why = reason, "proposes a membership change");
-            // The change could soon be outdated, so an immediate deadline prevents retries. The
-            // response is ignored: a later tick checks the members again.
-            let deadline_ms = now.monotonic_ms;
-            let id = self.next_request_id();
-            self.node.handle_request(id, Request::Change(changes), deadline_ms, now);
+        if let Some(change) = actions.proposed_change {
+            self.propose_membership_change(change, now);
         }
         if let Some((address, request)) = actions.join_request {
             self.driver.links.send_frame(&address, Frame::JoinRequest(request));
         }
+    }
+
+    fn propose_membership_change(&mut self, change: ProposedChange, now: Now) {
+        let ProposedChange { changes, reason } = change;
+        let node = &self.driver.options.name;
+        debug!(target: NODE, node, ?changes, why = reason, "proposes a membership change");
+
+        // The Raft node may retry a request until its deadline, but this change could be outdated
+        // by then. So we set the deadline to now, which allows just one attempt. We don't wait for
+        // the response either: if the change is still needed, a later tick proposes it again.
+        let deadline_ms = now.monotonic_ms;
+        let id = self.next_request_id();
+        self.node.handle_request(id, Request::Change(changes), deadline_ms, now);
     }
 
     /// Responds with this node's cluster id to a node that is looking for a cluster to join.

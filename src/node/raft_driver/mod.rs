@@ -74,9 +74,9 @@ struct RunningMember {
     disk: DiskTask,
     membership: MembershipController,
     events: RaftEvents,
-    silence_detector: DeadConnectionDetector,
-    /// Callers that wait for the response to their request.
-    waiting_callers: BTreeMap<RequestId, ResponseSender>,
+    dead_connection_detector: DeadConnectionDetector,
+    /// Response channel of each request that the Raft node is working on.
+    response_senders: BTreeMap<RequestId, ResponseSender>,
     last_request_id: u64,
     /// Number of snapshots from the leader that have replaced the state machine.
     installed_snapshots: u64,
@@ -183,14 +183,16 @@ impl RunningMember {
             raft::Node::new(identity, options.raft.clone(), recovered, random.seed, driver.now())
                 .map_err(|error| error.to_string())?;
 
+        // A connection counts as dead if a member leaves our messages unanswered for too long. The
+        // detector measures that time in Raft ticks.
         let connection_timeout_ms = options.connection_timeout().as_millis() as u64;
         let connection_timeout_ticks = connection_timeout_ms.div_ceil(options.raft.tick_ms);
         Ok(Self {
             disk: DiskTask::spawn(storage, Arc::clone(metrics), options.observer().cloned()),
             membership: MembershipController::new(options, driver.own_member(), join_address),
             events: RaftEvents::new(&node, options.name.clone()),
-            silence_detector: DeadConnectionDetector::new(connection_timeout_ticks),
-            waiting_callers: BTreeMap::new(),
+            dead_connection_detector: DeadConnectionDetector::new(connection_timeout_ticks),
+            response_senders: BTreeMap::new(),
             last_request_id: 0,
             installed_snapshots: 0,
             node,
@@ -200,9 +202,11 @@ impl RunningMember {
 
     /// Handles events until the node is stopped or fails.
     async fn run(&mut self) -> Result<(), String> {
-        // After a pause of the process, one tick stands for all missed ones. Otherwise the node
-        // would time out other members whose messages it could not receive during the pause.
         let mut ticks = interval(Duration::from_millis(self.driver.options.raft.tick_ms));
+
+        // Raft counts time in ticks. If our process is paused, tokio by default fires all missed
+        // ticks in a burst, and Raft would time out members that it had no chance to hear from.
+        // With `Delay`, only one tick fires after the pause.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         let mut inputs = Vec::with_capacity(INPUTS_MAX);
@@ -250,26 +254,35 @@ impl RunningMember {
     fn tick(&mut self) {
         let now = self.driver.now();
         self.node.handle_tick(now);
-        self.disconnect_silent_members(now);
+        self.reconnect_to_silent_members(now);
         self.events.on_tick(&self.node, now);
         self.publish_members();
         self.manage_membership(now);
     }
 
-    /// Closes the connections to members that have stopped responding. Queued messages are lost.
-    ///
-    /// The next message to such a member opens a new connection.
-    fn disconnect_silent_members(&mut self, now: Now) {
-        let silent_members = self.silence_detector.tick();
+    /// Closes the connections to members that have stopped responding.
+    fn reconnect_to_silent_members(&mut self, now: Now) {
+        // A connection can die without an error, for example if a firewall drops its packets. So if
+        // a member stops responding, we reconnect: we close the connection here, and the next
+        // message to the member opens a new one.
+        let silent_members = self.dead_connection_detector.tick();
         for id in silent_members {
-            let listed_address = self.node.members().get(&id).map(|member| member.address.as_str());
-            let was_connected = self.driver.links.disconnect(id, listed_address);
+            let Some(address) = self.newest_address_of(id) else { continue };
+            let was_connected = self.driver.links.disconnect(&address);
             if was_connected {
                 let node = &self.driver.options.name;
                 info!(target: NET, node, %id, "reconnects to a member that does not respond");
+                // Messages that were queued on the connection are lost, so inform Raft.
                 self.node.handle_unreachable(id, now);
             }
         }
+    }
+
+    /// Returns the address at which to reach a peer, or None if no address is known.
+    fn newest_address_of(&self, id: RaftId) -> Option<String> {
+        let member = self.node.members().get(&id);
+        let member_list_address = member.map(|member| member.address.as_str());
+        self.driver.links.newest_address(id, member_list_address)
     }
 
     /// Handles a report of the task that writes to the disk. None means that the task has ended.
@@ -316,7 +329,7 @@ impl RunningMember {
                 // Requests of clients, and of the program that runs the node.
                 Input::Request(PendingRequest { request, deadline_ms, response_sender }) => {
                     let id = self.next_request_id();
-                    self.waiting_callers.insert(id, response_sender);
+                    self.response_senders.insert(id, response_sender);
                     requests.push((id, request, deadline_ms));
                 }
                 Input::Status(response_sender) => {
@@ -325,7 +338,8 @@ impl RunningMember {
 
                 // The node cannot run without its CRDT replicas.
                 Input::ReplicasFailed(why) => self.stop_raft_node(&why),
-                // The main loop stops the node after these inputs.
+                // There is nothing to do here: our caller, `run`, looks for `Stop` itself, and
+                // shuts the node down once we have handled the whole batch.
                 Input::Stop => {}
             }
         }
@@ -335,7 +349,7 @@ impl RunningMember {
     fn handle_message(&mut self, envelope: Envelope, now: Now) {
         if envelope.is_answer() {
             // The answer proves that messages to this member arrive.
-            self.silence_detector.record_answer(envelope.from);
+            self.dead_connection_detector.record_answer(envelope.from);
         }
         self.node.handle_message(envelope, now);
     }
@@ -343,8 +357,8 @@ impl RunningMember {
     /// Handles an incoming connection from another node, which has announced its address.
     fn handle_connected(&mut self, id: RaftId, address: String) {
         let member = self.node.members().get(&id);
-        let listed_address = member.map(|member| member.address.clone());
-        self.driver.links.handle_peer_connected(id, address, listed_address);
+        let member_list_address = member.map(|member| member.address.clone());
+        self.driver.links.handle_peer_connected(id, address, member_list_address);
     }
 
     const fn next_request_id(&mut self) -> RequestId {
@@ -360,19 +374,26 @@ impl RunningMember {
 
     /// Stops the member: responds to all requests, and waits until the disk has finished its queue.
     async fn shut_down(mut self) {
-        // Dropping the waiting requests tells their callers that the node has stopped.
+        // Accept no more inputs, and drop those still in the inbox. Dropping a request closes its
+        // response channel, which shows the caller that the node has stopped.
         self.driver.inbox.close();
         while let Ok(input) = self.driver.inbox.try_recv() {
             drop(input);
         }
 
-        // Stop the Raft node, and fail all requests that it has not finished.
-        let failure_reason: Option<&str> = self.node.stopped();
-        let why = failure_reason.unwrap_or(STOPPED_ON_REQUEST).to_owned();
-        self.stop_raft_node(&why);
+        // If the Raft node has already stopped because of a failure, we keep that as the reason.
+        // Otherwise we stop it now. Then we send its last responses, and publish the reason.
+        let stop_reason = match self.node.stopped() {
+            Some(failure) => failure.to_owned(),
+            None => STOPPED_ON_REQUEST.to_owned(),
+        };
+        self.stop_raft_node(&stop_reason);
         self.process_output();
-        self.publish_final_state(why);
-        for (_, response_sender) in self.waiting_callers {
+        self.publish_final_state(stop_reason);
+
+        // Fail the requests that reached the Raft node but still have no response. They may or may
+        // not have taken effect.
+        for response_sender in self.response_senders.into_values() {
             let failure = Failure { reason: FailureReason::Stopped, outcome: Outcome::Unknown };
             let _ = response_sender.send(Err(failure));
         }

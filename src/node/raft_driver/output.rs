@@ -9,6 +9,7 @@ use super::RunningMember;
 use super::disk::DiskWork;
 use crate::crdt::{MemberId, MemberList};
 use crate::node::events::SNAPSHOT;
+use crate::node::frames::Frame;
 use crate::node::handle::PublishedState;
 use crate::node::replica_driver::ClusterMembers;
 use crate::raft::{Envelope, RaftId, StateChange};
@@ -21,7 +22,7 @@ impl RunningMember {
             self.send_to_disk(DiskWork::Write(write));
         }
         while let Some(envelope) = self.node.poll_transmit() {
-            self.transmit(envelope);
+            self.send_raft_message(envelope);
         }
         if let Some(job) = self.node.poll_snapshot() {
             self.send_to_disk(DiskWork::SaveSnapshot(Box::new(job)));
@@ -40,23 +41,27 @@ impl RunningMember {
         let _ = self.disk.work_sender.send(work);
     }
 
-    fn transmit(&mut self, envelope: Envelope) {
+    fn send_raft_message(&mut self, envelope: Envelope) {
+        // A snapshot's data travels ahead in chunks, and Raft sends the snapshot message only once
+        // the receiver has all of them. This message therefore marks a completed transfer.
+        let receiver = envelope.to;
         if envelope.is_snapshot() {
-            self.report_snapshot_transfer(envelope.to);
-        }
-        if envelope.expects_answer() {
-            self.silence_detector.record_sent_message(envelope.to);
+            self.report_completed_snapshot_transfer(receiver);
         }
 
-        let receiver = self.node.members().get(&envelope.to);
-        let listed_address = receiver.map(|member| member.address.as_str());
-        self.driver.links.send(listed_address, envelope);
+        // Track the messages that need an answer, so that we notice if the connection is dead.
+        if envelope.expects_answer() {
+            self.dead_connection_detector.record_sent_message(receiver);
+        }
+
+        // If we know no address for the receiver, we drop the message. Raft tolerates such losses.
+        if let Some(address) = self.newest_address_of(receiver) {
+            self.driver.links.send_frame(&address, Frame::Message(envelope));
+        }
     }
 
     /// Counts and logs a completed snapshot transfer.
-    ///
-    /// Raft sends its snapshot message only after the member has received all chunks of the data.
-    fn report_snapshot_transfer(&self, to: RaftId) {
+    fn report_completed_snapshot_transfer(&self, to: RaftId) {
         self.driver.metrics.snapshots_sent.add(1);
         let node = &self.driver.options.name;
         let name = self.node.members().get(&to).map_or("?", |member| member.name.as_str());
@@ -155,7 +160,7 @@ impl RunningMember {
 
     fn send_responses(&mut self) {
         while let Some(response) = self.node.poll_response() {
-            if let Some(response_sender) = self.waiting_callers.remove(&response.request) {
+            if let Some(response_sender) = self.response_senders.remove(&response.request) {
                 // The caller may have gone away.
                 let _ = response_sender.send(response.result);
             }

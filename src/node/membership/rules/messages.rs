@@ -7,7 +7,7 @@ use crate::raft::RaftId;
 impl ClusterView<'_> {
     /// Returns a message about all problems that delay membership changes, or None without
     /// problems.
-    pub fn status_message(&self) -> Option<String> {
+    pub fn describe_delays(&self) -> Option<String> {
         let messages = [
             self.name_conflict_message(),
             self.unreachable_voter_message(),
@@ -40,21 +40,27 @@ impl ClusterView<'_> {
         Some(format!("{name} is unreachable and loses its vote in {remaining_s} s"))
     }
 
-    /// Returns a status message if a voter is missing and a learner must catch up before its promotion.
+    /// Returns a message if a learner must catch up before it can fill a voter's vacancy.
     fn lagging_learner_message(&self) -> Option<String> {
-        if self.voters.len() >= self.config.max_voters {
+        // A lagging learner is only worth reporting if the cluster is waiting for another voter.
+        let needs_another_voter = self.voters.len() < self.config.max_voters;
+        if !needs_another_voter {
             return None;
         }
+
+        // Report the first learner that could become that voter, but is still behind on the log.
         for id in self.learners {
-            let reachability = self.reachability.get(id);
-            let is_caught_up = reachability.is_some_and(|member| member.is_caught_up);
             let may_become_voter = self.is_eligible(*id) && !self.exceeds_failure_timeout(*id);
-            if may_become_voter && !is_caught_up {
+            if may_become_voter && !self.is_caught_up(*id) {
                 let name = self.name_of(*id);
                 return Some(format!("{name} must catch up with the log before it can vote"));
             }
         }
         None
+    }
+
+    fn is_caught_up(&self, id: RaftId) -> bool {
+        self.reachability.get(&id).is_some_and(|member| member.is_caught_up)
     }
 
     /// Returns a status message if a learner has been unreachable for the failure timeout.

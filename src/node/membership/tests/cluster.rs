@@ -42,7 +42,7 @@ pub struct TestNode {
     pub reachability: Reachability,
     /// Name and address in the join request of the node. None if it has sent none.
     pub requested: Option<Member>,
-    pub cannot_replace_member: bool,
+    pub may_replace_member: bool,
 }
 
 /// Returns node `number`, with the name `n<number>`.
@@ -94,7 +94,7 @@ impl Cluster {
             is_metadata_known: true,
             reachability: HEALTHY,
             requested: None,
-            cannot_replace_member: false,
+            may_replace_member: true,
         };
         self.nodes.entry(RaftId(number)).or_insert(node)
     }
@@ -143,9 +143,9 @@ impl Cluster {
         self
     }
 
-    /// Sets `cannot_replace_member` in the join request of a node.
+    /// Clears `may_replace_member` in the join request of a node.
     pub fn cannot_replace_member(self, number: u64) -> Self {
-        self.change_node(number, |node| node.cannot_replace_member = true)
+        self.change_node(number, |node| node.may_replace_member = false)
     }
 
     /// Removes the join request of a node.
@@ -186,7 +186,7 @@ impl Cluster {
 
     /// Returns the status message of the leader, or an empty text without a message.
     pub fn status_message(&self) -> String {
-        self.with_view(|view| view.status_message()).unwrap_or_default()
+        self.with_view(|view| view.describe_delays()).unwrap_or_default()
     }
 
     fn with_view<T>(&self, read: impl FnOnce(&ClusterView<'_>) -> T) -> T {
@@ -284,7 +284,7 @@ impl TestNode {
             member: self.requested.clone()?,
             metadata: self.metadata.clone(),
             applied_index: 0,
-            cannot_replace_member: self.cannot_replace_member,
+            may_replace_member: self.may_replace_member,
         })
     }
 }

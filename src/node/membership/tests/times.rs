@@ -47,7 +47,12 @@ impl Observation {
         let progress = [(OTHER_MEMBER, progress)].into();
         for _ in 0..duration_ms / UPDATE_INTERVAL_MS {
             self.now_ms += UPDATE_INTERVAL_MS;
-            self.monitor.update(self.term, Configuration::default(), &progress, self.now_ms);
+            self.monitor.observe_members(
+                self.term,
+                Configuration::default(),
+                &progress,
+                self.now_ms,
+            );
         }
     }
 }
