@@ -13,6 +13,7 @@ use crate::rng::mix;
 impl CrdtWorld {
     /// Checks the invariants of a node that has just handled an event.
     pub(super) fn check_node(&mut self, host_index: u8) -> Result<(), Violation> {
+        // Check both replicas of the node, and remember which have just joined the cluster.
         let mut newly_joined = Vec::new();
         for replica_kind in REPLICA_KINDS {
             let changes = self.check_replica(host_index, replica_kind)?;
@@ -21,17 +22,18 @@ impl CrdtWorld {
             }
         }
 
-        // A replica that has just joined must have each write that any node considers fully
-        // replicated, so repeat this check on every host.
+        // If any host considers a write fully replicated, every joined replica must have the write.
+        // That now includes the newly joined replicas, so we verify the claims of all hosts.
         for replica_kind in newly_joined {
             for each_host in self.hosts.indexes() {
                 self.check_fully_replicated_writes(each_host, replica_kind)?;
             }
         }
 
-        // Note for the coverage report if the node sees a failed peer alive again.
+        // The coverage report counts how often a node sees a failed peer come back.
         self.count_peer_recovery(host_index);
 
+        // Finally, the node must not have expired any value too early.
         self.check_no_early_expiry(host_index)
     }
 
@@ -41,46 +43,67 @@ impl CrdtWorld {
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> Result<ReplicaChanges, Violation> {
-        let host = &self.hosts[host_index];
-        let Some(node) = &host.node else { return Ok(ReplicaChanges::default()) };
-        let Some(replica) = node.replica(replica_kind) else {
+        // There is nothing to check if the node is down or has stopped the replica.
+        let Some(replica) = self.hosts[host_index].replica(replica_kind) else {
             return Ok(ReplicaChanges::default());
         };
-
-        // Compare the replica with the writes that clients have made.
-        let highest_since_write_arrival =
-            host.highest_clock_reading_since_write_arrival[replica_kind];
-        let members_and_clocks = MembersAndClocks {
-            listed_nodes: &self.member_hosts,
-            epoch: self.member_list.epoch,
-            wall: host.now(self.run.now_us).wall,
-            // Clocks can jump back, so the check also needs their highest readings.
-            highest_since_write_arrival,
-            highest_on_node: host.highest_clock_reading,
-            highest_on_any_node: self.highest_clock_reading,
-        };
-        let write_log = &mut self.write_logs[replica_kind];
-        let changes = write_log.check_replica(host_index, replica, &members_and_clocks)?;
-        if changes.has_changed {
-            // Hash the new contents, to detect if two runs of the same seed differ.
-            self.run.hash = mix(self.run.hash ^ contents_hash(replica));
-        }
-
         let status = replica.status();
+
+        // The replica's data must match the writes of the clients, and its node must report no
+        // errors.
+        let changes = self.check_against_client_writes(host_index, replica_kind)?;
+        let node = self.hosts[host_index].running_node();
         check_error_counters(host_index, node, replica_kind, &status)?;
-        self.forget_clock_readings_if_idle(host_index, replica_kind);
+
+        // The coverage report counts rare situations, such as a dropped tombstone.
         self.count_replica_situations(host_index, replica_kind, changes, &status);
         Ok(changes)
     }
 
-    /// Checks that a replica considers a write fully replicated only if all members have received it.
+    /// Compares a running replica with the writes of all clients. Returns how it has changed.
+    fn check_against_client_writes(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) -> Result<ReplicaChanges, Violation> {
+        // The checker needs the current members, and the clock readings. For example, a replica
+        // must not accept a write whose timestamp is far ahead of its clock. The clock may have
+        // jumped back since the write arrived, so the highest past readings count too.
+        let host = &self.hosts[host_index];
+        let members_and_clocks = MembersAndClocks {
+            listed_nodes: &self.member_hosts,
+            epoch: self.member_list.epoch,
+            wall: host.now(self.run.now_us).wall,
+            // Any new write has arrived since the replica was last idle.
+            highest_since_write_arrival: host.highest_clock_reading_since_idle[replica_kind],
+            highest_on_node: host.highest_clock_reading,
+            highest_on_any_node: self.highest_clock_reading,
+        };
+        let replica = host.running_replica(replica_kind);
+        let write_checker = &mut self.write_checkers[replica_kind];
+        let changes = write_checker.check_replica(host_index, replica, &members_and_clocks)?;
+
+        // Two runs with the same seed must produce the same data, so we add it to the run's hash.
+        if changes.has_changed {
+            self.run.hash = mix(self.run.hash ^ contents_hash(replica));
+        }
+        self.reset_highest_clock_reading_if_idle(host_index, replica_kind);
+        Ok(changes)
+    }
+
+    /// Checks that a replica considers a write fully replicated only if all members have received
+    /// it.
     pub(super) fn check_fully_replicated_writes(
         &self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> Result<(), Violation> {
         let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return Ok(()) };
-        self.write_logs[replica_kind].check_known_to_all(host_index, replica, &self.member_hosts)
+        self.write_checkers[replica_kind].check_known_to_all(
+            host_index,
+            replica,
+            &self.member_hosts,
+        )
     }
 }
 

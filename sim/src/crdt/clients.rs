@@ -1,12 +1,12 @@
 //! Simulated clients of CRDT nodes. They write, delete, read and list a few keys in the volatile
 //! and the durable replicas.
 //!
-//! A client sends a *burst* of several operations at once, and then waits for a random time. It uses
-//! one node and sometimes changes to another. It remembers the newest stamp of each key that it has
-//! seen at its current replica, and so detects reads that return older values.
+//! A client sends a *burst* of several operations at once, and then waits for a random time. It
+//! uses one node and sometimes changes to another. It remembers the newest stamp of each key that
+//! it has seen at its current replica, and so detects reads that return older values.
 //!
-//! The random numbers of an operation depend only on its client and on a *stream number*: operations
-//! count from 1, and bursts and changes of the node have numbers far above these.
+//! The random numbers of an operation depend only on its client and on a *stream number*:
+//! operations count from 1, and bursts and changes of the node have numbers far above these.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,6 @@ use crate::invariants::{OPERATION_ENDS, REJECTION_IS_JUSTIFIED, Violation};
 use crate::names::NodeName;
 use crate::rng::Rng;
 use crate::scenario::Plan;
-use crate::trace::EventKind;
 use crate::trace::{Payload, Seconds};
 use crate::world::Summary;
 
@@ -36,7 +35,7 @@ const FIRST_BURST_RNG_STREAM: u32 = 1 << 30;
 /// Id of the random number stream from which a client picks another node after a failed connection.
 const RECONNECT_RNG_STREAM: u32 = FIRST_BURST_RNG_STREAM - 1;
 /// Chance per million that a client switches to a random node before it sends its next operations.
-const NODE_CHANGE_PER_MILLION: u32 = 50_000;
+const RECONNECT_CHANCE_PER_MILLION: u32 = 50_000;
 /// Time that a request needs from a client to its node, in microseconds.
 const REQUEST_DELAY_US: u64 = 50;
 /// Time for which a client waits beyond the timeout of its operation, in milliseconds.
@@ -69,7 +68,8 @@ struct Client {
     /// Index of the node to which the client sends its operations.
     host_index: u8,
     operation_count: u32,
-    /// Newest timestamp of each key that the client has seen. A later read must not return an older one.
+    /// Newest timestamp of each key that the client has seen. A later read must not return an older
+    /// one.
     ///
     /// The pair of host index and author identifies the replica at which the client saw the writes.
     seen_stamps: PerReplica<SeenStamps<(u8, Author)>>,
@@ -89,6 +89,10 @@ impl Clients {
             operation_count: 0,
             known_outcome_count: 0,
         }
+    }
+
+    fn client(&self, client_index: u8) -> &Client {
+        &self.clients[usize::from(client_index)]
     }
 
     fn client_mut(&mut self, client_index: u8) -> &mut Client {
@@ -126,14 +130,14 @@ impl Clients {
     }
 
     /// Returns the timestamp of the newest write of each key that a client has seen at a replica.
-    pub fn seen_stamps(
+    pub fn newest_seen_stamps(
         &mut self,
         operation: Operation,
         host_index: u8,
-        author: Author,
+        replica_id: Author,
     ) -> &mut BTreeMap<QualifiedKey, Stamp> {
         let client = self.client_mut(operation.client_index);
-        client.seen_stamps[operation.replica_kind].for_source((host_index, author))
+        client.seen_stamps[operation.replica_kind].for_source((host_index, replica_id))
     }
 
     /// Returns how many operations the clients have sent, and how many have a known outcome.
@@ -170,30 +174,46 @@ impl Clients {
 impl CrdtWorld {
     /// Sends a burst of random operations for a client, and schedules the client's next burst.
     pub(super) fn send_burst(&mut self, client_index: u8) {
-        // Clients stop once the cluster is healed, so that the replicas can converge.
-        if self.run.is_healed {
+        // Clients stop when the faults end, so that the replicas can converge.
+        if self.have_faults_ended() {
             return;
         }
 
-        // Each burst draws from its own stream of random numbers, so that a replay repeats the burst.
-        let operation_count = self.clients.client_mut(client_index).operation_count;
-        let mut rng = self.client_rng(client_index, FIRST_BURST_RNG_STREAM + operation_count);
-
+        // Schedule the client's next burst after a random pause, which averages the burst period.
+        let mut rng = self.rng_for_next_burst(client_index);
         let pause_ms = rng.between(1, 2 * self.run.plan.burst_period_ms);
         self.schedule(pause_ms * 1_000, Event::ClientBurst { client_index });
 
-        if rng.chance(NODE_CHANGE_PER_MILLION) {
+        // Once in a while, the client moves to another node first.
+        let should_reconnect = rng.chance(RECONNECT_CHANCE_PER_MILLION);
+        if should_reconnect {
             self.connect_to_random_member(client_index, &mut rng);
         }
+
         let burst_size = rng.between(1, self.run.plan.burst_max);
         for _ in 0..burst_size {
             self.send_random_operation(client_index);
         }
     }
 
-    /// Returns a client's random number generator. Each `stream_number` gives an independent sequence.
+    /// Returns a client's random number generator. Each `stream_number` gives an independent
+    /// sequence.
     fn client_rng(&self, client_index: u8, stream_number: u32) -> Rng {
         self.run.rng_for(Subject::Operation { client: client_index, n: stream_number })
+    }
+
+    fn rng_for_next_burst(&self, client_index: u8) -> Rng {
+        // Each burst has its own stream of random numbers, so that a replay repeats the burst. The
+        // client's operation count grows with each burst, and so gives each a different stream.
+        let operation_count = self.clients.client(client_index).operation_count;
+        self.client_rng(client_index, FIRST_BURST_RNG_STREAM + operation_count)
+    }
+
+    fn rng_for_current_operation(&self, client_index: u8) -> Rng {
+        // A client's n-th operation uses its n-th stream of random numbers, so that a replay
+        // repeats the operation.
+        let operation_count = self.clients.client(client_index).operation_count;
+        self.client_rng(client_index, operation_count)
     }
 
     fn connect_to_random_member(&mut self, client_index: u8, rng: &mut Rng) {
@@ -204,10 +224,10 @@ impl CrdtWorld {
     fn send_random_operation(&mut self, client_index: u8) {
         let client = self.clients.client_mut(client_index);
         client.operation_count += 1;
-        let Client { host_index, operation_count: rng_stream, .. } = *client;
-        let mut rng = self.client_rng(client_index, rng_stream);
+        let host_index = client.host_index;
 
-        // Draw the request. Its number is unique among the operations of all clients.
+        // Make up a random request. Its number is unique among the operations of all clients.
+        let mut rng = self.rng_for_current_operation(client_index);
         let replica_kind = rng.pick(&REPLICA_KINDS);
         let key = self.pick_key(replica_kind, &mut rng);
         let number = self.clients.begin_operation(host_index, self.run.now_us);
@@ -215,6 +235,8 @@ impl CrdtWorld {
         let description = format!("{} (client {client_index})", request.text(replica_kind));
         self.clients.descriptions.insert(number, description);
 
+        // Send the request to the client's node. The client waits a little longer than the node's
+        // own timeout before it gives up.
         let operation = Operation { number, client_index, replica_kind };
         self.schedule(REQUEST_DELAY_US, Event::ReceiveRequest { host_index, operation, request });
         let timeout_ms = self.operation_timeout_ms() + TIMEOUT_GRACE_MS;
@@ -238,35 +260,37 @@ impl CrdtWorld {
         self.clients.keys(replica_kind)[position].clone()
     }
 
-    /// Ends an operation whose client has stopped waiting. Does nothing if the node has responded.
-    ///
-    /// A timeout is a violation unless the node was down or paused in the meantime.
+    /// Ends an operation whose client has stopped waiting.
     pub(super) fn time_out(&mut self, operation_number: u64) -> Result<(), Violation> {
+        // If the operation is no longer pending, it has ended in time.
         let Some(pending) = self.clients.pending.remove(&operation_number) else { return Ok(()) };
+
+        // A node that has crashed or paused since the request was sent may fail to respond. The
+        // client simply gives up, which we count for the coverage report.
         let host = &self.hosts[pending.host_index];
         let was_interrupted = host.last_interrupted_us >= pending.sent_us;
-        let was_able_to_respond = host.is_up() && !host.is_paused() && !was_interrupted;
-        if was_able_to_respond {
-            return Err(OPERATION_ENDS.broken(format!(
-                "{} has not responded to request {operation_number} ({}), sent at {}",
-                NodeName(pending.host_index),
-                self.clients.description(operation_number),
-                Seconds(pending.sent_us)
-            )));
+        if was_interrupted || !host.is_up() || host.is_paused() {
+            self.run.coverage.count_situation(Situation::ClientGaveUp);
+            return Ok(());
         }
-        self.run.coverage.count_situation(Situation::ClientGaveUp);
-        Ok(())
+
+        // Otherwise, the node has broken the invariant that every operation ends with a response.
+        Err(OPERATION_ENDS.broken(format!(
+            "{} has not responded to request {operation_number} ({}), sent at {}",
+            NodeName(pending.host_index),
+            self.clients.description(operation_number),
+            Seconds(pending.sent_us)
+        )))
     }
 
     /// Executes a client request that has arrived at a simulated node.
-    ///
-    /// The request fails if the node is down, and waits if the node is paused.
     pub(super) fn receive_request(
         &mut self,
         host_index: u8,
         operation: Operation,
         request: Box<ReplicaRequest>,
     ) -> Result<(), Violation> {
+        // The request fails if the node is down, and waits if the node is paused.
         let host = &mut self.hosts[host_index];
         if !host.is_up() {
             self.handle_failed_connection(operation);
@@ -276,17 +300,15 @@ impl CrdtWorld {
             host.postpone(Event::ReceiveRequest { host_index, operation, request });
             return Ok(());
         }
+        self.trace_received_request(host_index, operation);
 
-        // Add the request to the trace, and its number to the hash that compares two runs.
-        let trace_event = EventKind::Ask { request: operation.number };
-        let describe = |payload| self.clients.describe_payload(payload);
-        self.run.record_with_contents(host_index, trace_event, operation.number, describe);
-
-        // The durable replica is gone after a disk failure.
-        if host.replica(operation.replica_kind).is_none() {
+        // A node stops its durable replica after a disk failure. A request for that replica then
+        // ends without any effect.
+        if self.hosts[host_index].replica(operation.replica_kind).is_none() {
             self.clients.finish(operation.number);
             return Ok(());
         }
+
         match *request {
             ReplicaRequest::Put { key, value, ttl } => {
                 self.write(host_index, operation, &key, Change::Put { value, ttl })?;
@@ -294,13 +316,14 @@ impl CrdtWorld {
             ReplicaRequest::Delete { key } => {
                 self.write(host_index, operation, &key, Change::Delete)?;
             }
-            ReplicaRequest::Get { key } => self.get(host_index, operation, &key)?,
-            ReplicaRequest::List => self.list(host_index, operation)?,
+            ReplicaRequest::Get { key } => self.get_and_check(host_index, operation, &key)?,
+            ReplicaRequest::List => self.list_and_check(host_index, operation)?,
         }
         Ok(())
     }
 
-    /// Ends an operation that was sent to a stopped node, and connects its client to a random member.
+    /// Ends an operation that was sent to a stopped node, and connects its client to a random
+    /// member.
     fn handle_failed_connection(&mut self, operation: Operation) {
         self.clients.finish(operation.number);
         let client_seed = self.client_rng(operation.client_index, RECONNECT_RNG_STREAM).next();
@@ -315,21 +338,22 @@ impl CrdtWorld {
         operation: Operation,
         rejection: ReplicaRejection,
     ) -> Result<(), Violation> {
-        // Invert the number, so that the hash of the run distinguishes rejection from success.
-        let fingerprint = !operation.number;
-        self.run.record_and_hash(Some(host_index), operation.rejection_event(), fingerprint);
+        self.trace_rejection(host_index, operation);
         self.clients.finish(operation.number);
 
+        // Most rejections are legitimate, and we only count them for the coverage report.
         let situation = match rejection {
             ReplicaRejection::Removed => Situation::RefusedRemoved,
             ReplicaRejection::NotJoined => Situation::RefusedNotJoined,
+            // The replica has reached its limit on the number of tombstones.
             ReplicaRejection::Tombstones => Situation::RefusedByTombstones,
+            // The replica could not timestamp a write. We check that it had a good reason.
             ReplicaRejection::Clock(reason) => {
                 self.check_clock_rejection(host_index, operation.replica_kind, reason)?;
                 Situation::RefusedByClock
             }
-            // The replica claims that a newer process of its member runs. That cannot be true,
-            // because the simulator never runs a member twice at once.
+            // The replica believes that a second process is running with the same member id. The
+            // simulator never starts such a process, so this rejection is a bug.
             ReplicaRejection::Superseded(newer_incarnation) => {
                 return Err(REJECTION_IS_JUSTIFIED.broken(format!(
                     "{} rejects a write because its member seems to run elsewhere with incarnation {}",

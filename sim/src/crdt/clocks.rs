@@ -41,10 +41,15 @@ pub(super) struct ClockReports {
     /// Messages that the replica may have ignored are included.
     delayed_arrivals_us: BTreeMap<MemberId, u64>,
     /// Largest amount by which a sender's clock was ahead of the true time, in milliseconds.
-    fastest_clock_ahead_ms: u64,
+    largest_clock_lead_ms: u64,
 }
 
 impl ClockReports {
+    /// Returns the time on the fastest clock that has been reported.
+    fn fastest_peer_clock(&self, true_time: UnixMillis) -> UnixMillis {
+        true_time.after(self.largest_clock_lead_ms)
+    }
+
     /// Returns true if the old time in a delayed message may make the sender's clock seem slow.
     fn may_make_clock_seem_slow(&self, now_us: u64) -> bool {
         let is_recent = |arrival_us: &u64| now_us < arrival_us + CLOCK_REPORT_MS_MAX * 1_000;
@@ -56,7 +61,8 @@ impl ClockReports {
         })
     }
 
-    /// Returns true if one of `members` has recently sent its clock time in a message without delay.
+    /// Returns true if one of `members` has recently sent its clock time in a message without
+    /// delay.
     fn has_recent_report_from_any(&self, members: &BTreeSet<MemberId>, now_us: u64) -> bool {
         // A replica with a fast clock discards a report a little earlier.
         let lifetime_us = (CLOCK_REPORT_MS_MAX - DRIFT_MS_MAX) * 1_000;
@@ -77,54 +83,63 @@ impl CrdtWorld {
         let host = &mut self.hosts[host_index];
         let now = host.now(self.run.now_us);
 
-        // Clocks can jump backwards, so the checks need the highest readings.
+        // Faults can set a clock back. To judge later whether a node was right to expire a value or
+        // to accept a timestamp, we remember the highest reading on any host and on this host.
         self.highest_clock_reading = self.highest_clock_reading.max(now.wall);
         host.highest_clock_reading = host.highest_clock_reading.max(now.wall);
+
+        // For each replica, we also remember the highest reading since it was last idle, which
+        // covers the time that it has spent on its current writes.
         for replica_kind in REPLICA_KINDS {
-            let highest = &mut host.highest_clock_reading_since_write_arrival[replica_kind];
+            let highest = &mut host.highest_clock_reading_since_idle[replica_kind];
             *highest = now.wall.max(*highest);
         }
         now
     }
 
-    /// Resets the highest clock reading that is tracked for a replica, if no write is in progress there.
-    pub(super) fn forget_clock_readings_if_idle(
+    /// Resets the highest clock reading that is tracked for a replica, if no write is in progress
+    /// there.
+    pub(super) fn reset_highest_clock_reading_if_idle(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) {
         let host = &mut self.hosts[host_index];
         if host.is_replica_idle(replica_kind) {
-            host.highest_clock_reading_since_write_arrival[replica_kind] = UnixMillis(0);
+            host.highest_clock_reading_since_idle[replica_kind] = UnixMillis(0);
         }
     }
 
     /// Records that a replica has learned the sender's clock time from an arriving message.
     pub(super) fn record_clock_report(&mut self, packet: &Packet) {
-        // Each message from a replica reports the time of the sender's clock.
+        // Each message from a replica reports the time on the sender's clock. We track the reports
+        // that each receiver gets, to know later what it may believe about the time.
         let Some(sender) = packet.author else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
-        let may_be_ignored = self.may_be_ignored_as_outdated(packet);
+        let is_certainly_used = !self.may_be_ignored_as_outdated(packet);
         let receiver = &mut self.hosts[packet.receiver()];
         let reports = &mut receiver.observed.clock_reports[packet.replica_kind()];
 
-        // The fastest reported clock limits how early the receiver may expire values.
-        reports.fastest_clock_ahead_ms =
-            reports.fastest_clock_ahead_ms.max(packet.sender_clock_ahead_ms);
+        // Remember how far any sender's clock was ahead of the true time.
+        reports.largest_clock_lead_ms =
+            reports.largest_clock_lead_ms.max(packet.sender_clock_lead_ms);
 
-        // A delayed report makes the sender's clock seem slow, until a timely report corrects that.
         if is_delayed {
+            // The reported time is stale, so the receiver may now think that the sender's clock is
+            // slow.
             reports.delayed_arrivals_us.insert(sender.member, now_us);
-        } else if !may_be_ignored {
+        } else if is_certainly_used {
+            // The receiver now knows the sender's clock. We couldn't be sure of that for an
+            // outdated message, such as one with an old member list, which the receiver may ignore.
             reports.timely_arrivals_us.insert(sender.member, now_us);
         }
     }
 
     /// Returns true if the receiver may ignore a message as outdated.
     ///
-    /// That is the case if the sending replica has stopped or lost its data since, or used another member
-    /// list than the receiver.
+    /// That is the case if the sending replica has stopped or lost its data since, or used another
+    /// member list than the receiver.
     fn may_be_ignored_as_outdated(&self, packet: &Packet) -> bool {
         let running_sender = self.hosts[packet.sender()].replica(packet.replica_kind());
         let is_sender_still_running =
@@ -137,14 +152,16 @@ impl CrdtWorld {
 
     /// Returns true if a node has no reason to doubt its clock.
     ///
-    /// Possible reasons are a clock that the simulator has changed, and an old time in a delayed message.
+    /// Possible reasons are a clock that the simulator has changed, and an old time in a delayed
+    /// message.
     pub(super) fn trusts_own_clock(&self, host_index: u8) -> bool {
-        let may_seem_wrong = |replica_kind| self.may_clocks_seem_wrong(host_index, replica_kind);
+        let may_seem_wrong =
+            |replica_kind| self.has_reason_to_doubt_clock(host_index, replica_kind);
         !REPLICA_KINDS.into_iter().any(may_seem_wrong)
     }
 
     /// Returns true if a changed clock or a delayed message may make a replica doubt the time.
-    fn may_clocks_seem_wrong(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
+    fn has_reason_to_doubt_clock(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
         let reports = &self.hosts[host_index].observed.clock_reports[replica_kind];
         self.has_changed_clocks || reports.may_make_clock_seem_slow(self.run.now_us)
     }
@@ -158,10 +175,15 @@ impl CrdtWorld {
     ) -> Result<(), Violation> {
         let now = self.read_clock(host_index);
         let is_justified = match rejection {
-            ClockRejection::Ahead { .. } => self.may_clocks_seem_wrong(host_index, replica_kind),
-            // A replica may stamp writes only up to a time limit that its node has saved on disk.
+            // The replica thinks that the write's timestamp would be too far ahead. That takes a
+            // faulty clock, or a delayed message that makes a peer's clock seem slow.
+            ClockRejection::Ahead { .. } => {
+                self.has_reason_to_doubt_clock(host_index, replica_kind)
+            }
+            // A replica may only use timestamps that its node has reserved on disk, and it claims
+            // to have run out of them.
             ClockRejection::Unreserved => {
-                self.may_have_reached_timestamp_limit(host_index, replica_kind, now)
+                self.may_lack_reserved_timestamps(host_index, replica_kind, now)
             }
         };
         if is_justified {
@@ -174,29 +196,32 @@ impl CrdtWorld {
     }
 
     /// Returns true if a replica may have run out of timestamps for new writes.
-    ///
-    /// A replica may use only timestamps up to a limit that its node has saved on disk.
-    fn may_have_reached_timestamp_limit(
+    fn may_lack_reserved_timestamps(
         &self,
         host_index: u8,
         replica_kind: ReplicaKind,
         now: Now,
     ) -> bool {
+        // A node reserves timestamps on disk before its replicas use them, so that a restart never
+        // repeats one. There are three ways in which the reserved timestamps can run out.
         let host = &self.hosts[host_index];
-        let node = host.node.as_ref().expect("the node is up");
+        let node = host.running_node();
 
-        // A node reserves timestamps for its writes by saving a higher timestamp limit on disk.
-        let needs_higher_limit = node.wanted_reservation(now).is_some();
-        let disk_queue = &host.disk.queue;
-        let is_waiting_for_disk = disk_queue.metadata.is_some() || disk_queue.is_stopped_by_error;
+        // First, the node wants a new reservation, but has not got it yet.
+        let wants_reservation = node.wanted_reservation(now).is_some();
 
-        // The node may refuse to raise the limit if its clock seems wrong, and this replica has no
-        // peer's clock to compare with.
-        let knows_no_peer_clock =
+        // Second, the reservation is part of the node's metadata, which the disk has yet to save or
+        // can no longer save.
+        let is_held_up_by_disk = host.disk.has_queued_metadata() || host.disk.has_failed();
+
+        // Third, a node doesn't reserve timestamps by a clock that seems wrong. We allow for that
+        // if the node has reason to doubt its clock, and the replica knows no peer's clock to check
+        // it.
+        let doubts_own_clock = !self.trusts_own_clock(host_index);
+        let cannot_check_clock =
             node.replica(replica_kind).is_some_and(|replica| !replica.can_check_clock(now));
-        let may_refuse_higher_limit = knows_no_peer_clock && !self.trusts_own_clock(host_index);
 
-        needs_higher_limit || is_waiting_for_disk || may_refuse_higher_limit
+        wants_reservation || is_held_up_by_disk || (doubts_own_clock && cannot_check_clock)
     }
 
     /// Checks that a node with a fast clock does not expire values too early.
@@ -207,26 +232,42 @@ impl CrdtWorld {
         let host = &self.hosts[host_index];
         let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
 
-        // The replica has deleted all values whose deadlines are before this time.
+        // The replica has expired all values with deadlines up to this time. We only need to check
+        // that time if it has advanced since our last check.
         let expired_until = replica.map().expiry_clock();
+        let has_advanced = expired_until > host.observed.last_checked_expiry;
 
-        // The node may be ahead of the fastest other clock by the tolerated skew, plus some drift.
-        let reports = &host.observed.clock_reports.volatile;
-        let fastest_other_clock = self.true_wall_time().after(reports.fastest_clock_ahead_ms);
-        let latest_allowed = fastest_other_clock.after(self.run.plan.clock_bound_ms + DRIFT_MS_MAX);
-
-        // Blame the node only for an advance that it made while it knew another member's clock.
-        let has_advanced = expired_until > host.observed.expired_until;
-        let members = &host.disk.metadata.member_list.members;
-        let knows_other_clock = reports.has_recent_report_from_any(members, self.run.now_us);
-        if has_advanced && knows_other_clock && expired_until > latest_allowed {
+        // If the node's own clock is fast, its peers' clocks must keep it from expiring values
+        // early.
+        if has_advanced
+            && let Some(latest_allowed) = self.latest_expiry_allowed_by_peers(host_index)
+            && expired_until > latest_allowed
+        {
             return Err(NO_EARLY_CRDT_EXPIRY.broken(format!(
                 "{} has expired values with deadlines up to {expired_until:?}, but the other clocks \
                  allow at most {latest_allowed:?}",
                 NodeName(host_index)
             )));
         }
-        self.hosts[host_index].observed.expired_until = expired_until;
+        self.hosts[host_index].observed.last_checked_expiry = expired_until;
         Ok(())
+    }
+
+    /// Returns the time up to which a volatile replica may expire values, or None without a limit.
+    fn latest_expiry_allowed_by_peers(&self, host_index: u8) -> Option<UnixMillis> {
+        // Peers report their clocks in their messages. Without a recent report, the replica has
+        // only its own clock to go by, and there is no limit.
+        let host = &self.hosts[host_index];
+        let reports = &host.observed.clock_reports.volatile;
+        let members = &host.disk.metadata.member_list.members;
+        if !reports.has_recent_report_from_any(members, self.run.now_us) {
+            return None;
+        }
+
+        // The replica may be ahead of its fastest peer by the tolerated clock skew, plus some
+        // drift.
+        let fastest_peer_clock = reports.fastest_peer_clock(self.true_wall_time());
+        let tolerated_skew_ms = self.run.plan.clock_bound_ms;
+        Some(fastest_peer_clock.after(tolerated_skew_ms + DRIFT_MS_MAX))
     }
 }

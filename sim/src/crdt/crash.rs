@@ -10,10 +10,10 @@ use super::CrdtWorld;
 use super::host::DiskQueue;
 use crate::coverage::Situation;
 use crate::trace::{Crash, EventKind};
-use crate::world::crash_and_maybe_lose_power;
 
 impl CrdtWorld {
-    /// Crashes a node, and starts it again after `down_us` microseconds. Ignores a node that is down.
+    /// Crashes a node, and starts it again after `down_us` microseconds. Ignores a node that is
+    /// down.
     pub(super) fn crash_and_restart(&mut self, host_index: u8, crash_seed: u64, down_us: u64) {
         if self.hosts[host_index].is_up() {
             self.crash(host_index, crash_seed);
@@ -30,21 +30,15 @@ impl CrdtWorld {
             return;
         }
 
-        // Drop the scheduled events, the events that a pause has postponed, and the disk operations.
+        // End the process, and drop everything that it was still going to do.
         host.node = None;
         host.cancel_process_events();
         host.postponed_events = None;
         host.last_interrupted_us = self.run.now_us;
         let unfinished_operations = std::mem::take(&mut host.disk.queue);
 
-        // Close the disk. The seed decides whether the power fails, which can lose unsynced data.
-        if let Some(storage) = host.disk.storage.take() {
-            host.disk.files = Some(storage.into_disk());
-        }
-        let is_power_lost = match &mut host.disk.files {
-            Some(files) => crash_and_maybe_lose_power(files, crash_seed),
-            None => false,
-        };
+        // The seed decides whether the power fails too, in which case unsynced data may be lost.
+        let is_power_lost = host.disk.crash(crash_seed);
 
         // Clients that wait for the disk get no response.
         for operation_number in std::mem::take(&mut host.pending_writes).into_keys() {
@@ -52,31 +46,34 @@ impl CrdtWorld {
             self.clients.finish_with_unknown_outcome(operation_number);
         }
 
+        // The volatile replica lived only in memory, so all of its data is gone.
         self.record_data_loss(host_index, ReplicaKind::Volatile);
-        self.run.add_to_hash(crash_seed);
+
+        // Record the crash, both for the check that reruns are identical and for failure reports.
+        self.add_to_determinism_hash(crash_seed);
         self.trace_crash(host_index, is_power_lost, &unfinished_operations);
     }
 
     /// Adds a node's crash to the event trace, with the last log index that has survived on disk.
     fn trace_crash(&mut self, host_index: u8, is_power_lost: bool, unfinished: &DiskQueue) {
-        let Some(last_surviving_index) = self.last_log_index_on_disk(host_index) else {
-            let text = "ends, and its disk cannot be opened";
-            return self.run.record_unhashed_text(host_index, text);
+        // A log record is first queued in memory, then written, and finally synced. To show what
+        // the crash has lost, we trace the last log index in memory, written, and kept on the disk.
+        let Some(kept) = self.last_log_index_on_disk(host_index) else {
+            self.trace_crash_with_unreadable_disk(host_index);
+            return;
         };
-        let disk = &self.hosts[host_index].disk;
-        let last_unsynced_index =
-            unfinished.unsynced.map_or(0, |records| disk.log_index(records.last_record_number));
-        let last_queued_index =
-            unfinished.records.back().map_or(0, |(number, _)| disk.log_index(*number));
-        let last_written_index = last_unsynced_index.max(last_surviving_index);
 
-        // The trace shows how far the log had come at each of three stages.
-        let crash = Crash {
-            is_power_lost,
-            in_memory: last_queued_index,
-            written: last_written_index,
-            kept: last_surviving_index,
-        };
+        // An index of 0 means that there was no such record.
+        let disk = &self.hosts[host_index].disk;
+        let in_memory = unfinished.records.back().map_or(0, |(number, _)| disk.log_index(*number));
+        let unsynced =
+            unfinished.unsynced.map_or(0, |batch| disk.log_index(batch.last_record_number));
+
+        // The written records are those that the disk has kept, and those that were awaiting a
+        // sync.
+        let written = kept.max(unsynced);
+
+        let crash = Crash { is_power_lost, in_memory, written, kept };
         self.run.record(Some(host_index), EventKind::Crash(crash));
     }
 
@@ -90,6 +87,6 @@ impl CrdtWorld {
 
     /// Records that a replica has lost its data, so that the checks no longer expect its writes.
     pub(super) fn record_data_loss(&mut self, host_index: u8, replica_kind: ReplicaKind) {
-        self.write_logs[replica_kind].record_lost_state(host_index, &self.member_hosts);
+        self.write_checkers[replica_kind].record_lost_state(host_index, &self.member_hosts);
     }
 }

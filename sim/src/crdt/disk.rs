@@ -1,43 +1,47 @@
 //! Disk operations of a simulated CRDT node: write, sync and save a snapshot.
 //!
-//! The disk performs one operation at a time. The node saves its metadata first, and then all queued
-//! records in one batch. New records wait while a batch is being written and synced. An operation
-//! may fail, find the disk full, or be interrupted by a power failure.
+//! The disk performs one operation at a time. The node saves its metadata first, and then all
+//! queued records in one batch. New records wait while a batch is being written and synced. An
+//! operation may fail, find the disk full, or be interrupted by a power failure.
 //!
 //! After a failed operation, the node either ends or continues without its durable replica. In both
 //! cases, it tries to record the failure on the disk. The next start then uses the remaining data
 //! only to begin a new incarnation of the replica, which fetches missing data from other members.
 
 use bytes::Bytes;
-use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::Replica;
 use plimsoll::gossip::ReplicaKind;
-use plimsoll::storage::{Batch, SnapshotMeta, Storage, StorageError, StoredEntry};
+use plimsoll::storage::{
+    Batch, MemDisk, SnapshotMeta, Storage, StorageError, StorageOptions, StoredEntry,
+};
 
 use super::events::ProcessEvent;
-use super::host::{DiskQueue, UnsyncedBatch};
+use super::host::{DiskQueue, HostDisk, UnsyncedBatch};
 use super::metadata::ReplicaMetadata;
 use super::{CrdtWorld, REPLICA_KINDS};
+use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::Violation;
-use crate::trace::EventKind;
 use crate::world::{
-    DOWN_MIN_MS, HashedEvent, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR,
-    arm_disk_fault, write_delay_us,
+    DOWN_MIN_MS, RARE_OPERATION_FAULT_FACTOR, SNAPSHOT_DURATION_FACTOR, write_delay_us,
 };
 
-/// Multiplier for the fault rates of an ordinary disk write. Snapshots have a greater multiplier.
-const WRITE_FAULT_RATE_FACTOR: u32 = 1;
-/// Multiplier for the fault rates of a snapshot. Snapshots are rare, and would otherwise seldom fail.
+/// Multiplier that leaves the fault rates of a disk operation unchanged.
+const NORMAL_FAULT_RATE: u32 = 1;
+/// Multiplier for the fault rates of a snapshot. Snapshots are rare, and would otherwise seldom
+/// fail.
 const SNAPSHOT_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
+/// Placeholder for the term of a log entry, if the durable replica is not running.
+const NO_TERM: u64 = 0;
 /// Placeholder for the `kind` field of a stored log entry, which only Raft uses.
 const UNUSED_ENTRY_KIND: u8 = 0;
 /// Chance per million that the simulator keeps a snapshot as a backup.
-const BACKUP_PER_MILLION: u32 = 300_000;
+const BACKUP_CHANCE_PER_MILLION: u32 = 300_000;
 
 impl CrdtWorld {
-    /// Queues a disk write that raises a node's timestamp limit, if the node is about to reach the limit.
+    /// Queues a disk write that raises a node's timestamp limit, if the node is about to reach the
+    /// limit.
     ///
     /// A node uses only timestamps below the limit on its disk, so that a restart never reuses one.
     pub(super) fn queue_higher_timestamp_limit(&mut self, host_index: u8) {
@@ -48,7 +52,7 @@ impl CrdtWorld {
 
         let metadata = host.disk.queue_metadata();
         metadata.timestamp_limit = metadata.timestamp_limit.max(wanted_until);
-        self.highest_timestamp_limit = self.highest_timestamp_limit.max(wanted_until);
+        self.highest_reserved_timestamp = self.highest_reserved_timestamp.max(wanted_until);
     }
 
     /// Schedules the next disk write if data is queued and the disk is idle.
@@ -66,15 +70,19 @@ impl CrdtWorld {
 
     /// Writes a node's queued metadata to its disk, or else its queued log records.
     pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
+        // The simulator decides at random whether this write will fail.
         let operation_id = self.run.next_disk_operation(host_index);
-        let fault = self.run.draw_disk_fault(host_index, operation_id, WRITE_FAULT_RATE_FACTOR);
+        let fault = self.run.draw_disk_fault(host_index, operation_id, NORMAL_FAULT_RATE);
 
         // The storage is closed if the disk has failed earlier.
         let disk = &mut self.hosts[host_index].disk;
-        let Some(storage) = &mut disk.storage else { return Ok(()) };
-        if let Some(fault) = fault {
-            arm_disk_fault(storage.disk_mut(), fault);
+        if disk.storage.is_none() {
+            return Ok(());
         }
+        disk.inject_fault(fault);
+
+        // The disk does one thing at a time. Queued metadata goes first, and any queued log records
+        // then wait for the next write.
         match disk.queue.metadata.take() {
             Some(metadata) => self.save_metadata(host_index, metadata, fault),
             None => {
@@ -103,21 +111,14 @@ impl CrdtWorld {
         if has_member_list_changed {
             self.handle_new_member_list(host_index, metadata.member_list.epoch);
         }
-        self.trace_saved_metadata(host_index, &metadata);
+        self.trace_saved_metadata(host_index, metadata.timestamp_limit);
 
-        // The metadata is durable, so the node may now use the new member list, and reserve the
-        // timestamps up to the new limit for its writes.
-        self.call_node(host_index, |node, now| {
-            node.reserve(metadata.timestamp_limit);
-            node.set_list(&metadata.member_list, now);
-        })?;
-        for replica_kind in REPLICA_KINDS {
-            self.check_fully_replicated_writes(host_index, replica_kind)?;
-        }
-        Ok(())
+        // The node may act on the metadata only now that a crash can no longer undo it.
+        self.apply_saved_metadata(host_index, &metadata)
     }
 
-    /// Reacts to a node's new member list by delivering old messages that were held back for the node.
+    /// Reacts to a node's new member list by delivering old messages that were held back for the
+    /// node.
     fn handle_new_member_list(&mut self, host_index: u8, epoch: u64) {
         // Note for the coverage report that a replica has received a newer member list.
         self.run.coverage.count_situation(Situation::ListTaken);
@@ -128,10 +129,24 @@ impl CrdtWorld {
         self.deliver_held_messages(host_index, host_seed);
     }
 
-    fn trace_saved_metadata(&mut self, host_index: u8, metadata: &ReplicaMetadata) {
-        let trace_text = EventKind::Detail("has saved its clock range and member list");
-        let UnixMillis(fingerprint) = metadata.timestamp_limit;
-        self.run.record_and_hash(Some(host_index), trace_text, fingerprint);
+    fn apply_saved_metadata(
+        &mut self,
+        host_index: u8,
+        metadata: &ReplicaMetadata,
+    ) -> Result<(), Violation> {
+        self.call_node(host_index, |node, now| {
+            // Reserve all timestamps below the saved limit for the node's writes.
+            node.reserve(metadata.timestamp_limit);
+            // Switch the node to the saved member list.
+            node.set_list(&metadata.member_list, now);
+        })?;
+
+        // A write is fully replicated once all members have it. With different members, the node
+        // may consider different writes fully replicated, so we check that it is right.
+        for replica_kind in REPLICA_KINDS {
+            self.check_fully_replicated_writes(host_index, replica_kind)?;
+        }
+        Ok(())
     }
 
     /// Appends all queued records of the durable replica to the log, and schedules their sync.
@@ -139,118 +154,112 @@ impl CrdtWorld {
         &mut self,
         host_index: u8,
         sync_duration_us: u64,
-        fault: Option<Fault>,
+        injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
+        // Each queued record has a number, and describes a change to the durable replica.
         let host = &mut self.hosts[host_index];
-        let incarnation = host.replica(ReplicaKind::Durable).map_or(0, incarnation_number);
-        let disk = &mut host.disk;
-        let records = std::mem::take(&mut disk.queue.records);
-        let Some(&(last_record_number, _)) = records.back() else {
-            disk.queue.is_busy = false;
+        let Some(&(last_record_number, _)) = host.disk.queue.records.back() else {
+            host.disk.queue.is_busy = false;
             return Ok(());
         };
 
-        // The storage is a Raft log, so each record becomes a log entry. The replica's incarnation,
-        // which grows whenever the replica loses data, serves as the term.
-        let mut entries = Vec::with_capacity(records.len());
-        for (number, data) in records {
-            disk.queue.bytes_since_snapshot += data.len() as u64;
-            let index = disk.log_index(number);
-            entries.push(StoredEntry {
-                index,
-                term: incarnation,
-                kind: UNUSED_ENTRY_KIND,
-                context: Bytes::new(),
-                data,
-            });
-        }
+        // Append all records to the log in one batch. We reuse Raft's log, which needs a term.
+        let term = host.replica(ReplicaKind::Durable).map_or(NO_TERM, log_term);
+        let disk = &mut host.disk;
+        let entries = disk.take_records_as_log_entries(term);
         let storage = disk.storage.as_mut().expect("the storage is open");
         if let Err(error) = storage.write(&Batch { entries, ..Batch::default() }) {
-            return self.handle_storage_error(host_index, &error, fault);
+            return self.handle_storage_error(host_index, &error, injected_fault);
         }
-        disk.queue.unsynced = Some(UnsyncedBatch { last_record_number, fault });
 
-        let last_log_index = disk.log_index(last_record_number);
+        // Schedule the sync. An injected fault may strike only then, so we keep it with the batch.
+        disk.queue.unsynced = Some(UnsyncedBatch { last_record_number, fault: injected_fault });
         let sync_delay_us = sync_duration_us + disk.extra_delay_us;
         self.schedule_for_process(host_index, sync_delay_us, ProcessEvent::DiskSync);
 
-        let event = EventKind::disk_write(last_record_number, last_log_index);
-        self.run.record_and_hash(Some(host_index), event, last_record_number);
+        self.trace_disk_write(host_index, last_record_number);
         Ok(())
     }
 
     /// Syncs the written records and reports them to the node as durable.
     pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
+        // There is nothing to sync if the disk has failed since the batch was written.
         let disk = &mut self.hosts[host_index].disk;
         let Some(storage) = &mut disk.storage else { return Ok(()) };
         let Some(batch) = disk.queue.unsynced.take() else { return Ok(()) };
 
-        // Sync the batch. Then create the next file of the log in advance, as a spare.
+        // Sync the batch. Then preallocate a spare log file, if the log will need one soon.
         if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
             return self.handle_storage_error(host_index, &error, batch.fault);
         }
         disk.queue.is_busy = false;
+        let last_synced_record = batch.last_record_number;
+        self.trace_disk_sync(host_index, last_synced_record);
 
-        let last_durable = batch.last_record_number;
-        let synced = EventKind::Sync { number: last_durable };
-        self.run.record_and_hash(Some(host_index), synced, last_durable);
-        self.call_node(host_index, |node, now| node.handle_durable(last_durable, now))?;
-        self.acknowledge_durable_writes(host_index, last_durable)?;
+        // The records are durable now. Notify the node, and the clients that are waiting for them.
+        self.call_node(host_index, |node, now| node.handle_durable(last_synced_record, now))?;
+        self.acknowledge_durable_writes(host_index, last_synced_record)?;
         self.schedule_snapshot_if_due(host_index);
         Ok(())
     }
 
     /// Schedules a snapshot of the durable replica if its log has grown too large.
     fn schedule_snapshot_if_due(&mut self, host_index: u8) {
+        // A snapshot is due once the log has grown enough since the last one.
+        let threshold_bytes = self.snapshot_threshold_bytes();
         let disk = &mut self.hosts[host_index].disk;
-
-        // The limit applies to all records since the last snapshot together.
-        let snapshot_threshold_bytes = self.run.plan.record_bytes_max;
-        let is_due = disk.queue.bytes_since_snapshot > snapshot_threshold_bytes;
+        let is_due = disk.queue.bytes_since_snapshot > threshold_bytes;
         if !is_due || disk.queue.has_scheduled_snapshot {
             return;
         }
+
+        // Saving a snapshot takes several times as long as the slowest ordinary disk operation.
         disk.queue.has_scheduled_snapshot = true;
         let duration_us =
             SNAPSHOT_DURATION_FACTOR * self.run.plan.disk_us_max + disk.extra_delay_us;
         self.schedule_for_process(host_index, duration_us, ProcessEvent::SaveSnapshot);
     }
 
+    /// Returns the total size of log records above which a node takes a snapshot.
+    const fn snapshot_threshold_bytes(&self) -> u64 {
+        self.run.plan.record_bytes_max
+    }
+
     /// Saves a snapshot of the durable replica, and compacts the log.
     pub(super) fn save_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
+        // The simulator decides at random whether this snapshot will fail.
         let operation_id = self.run.next_disk_operation(host_index);
         let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_RATE_FACTOR);
 
         // The storage and the durable replica are gone if the disk has failed earlier.
         let host = &mut self.hosts[host_index];
-        let Some(storage) = &mut host.disk.storage else { return Ok(()) };
-        let node = host.node.as_ref().expect("the node is up");
-        let Some(replica) = node.replica(ReplicaKind::Durable) else { return Ok(()) };
-
-        // An injected fault makes one of the following disk accesses fail.
-        if let Some(fault) = fault {
-            arm_disk_fault(storage.disk_mut(), fault);
+        if host.disk.storage.is_none() {
+            return Ok(());
         }
-        let (meta, bytes) = encode_snapshot(replica, host.disk.log_index_offset);
-        let result = storage.save_snapshot(meta, &bytes).and_then(|()| storage.compact(meta.index));
-        if let Err(error) = result {
+        let Some(replica) = host.replica(ReplicaKind::Durable) else { return Ok(()) };
+        let (meta, bytes) = host.disk.encode_snapshot(replica);
+
+        host.disk.inject_fault(fault);
+        if let Err(error) = host.disk.save_snapshot_and_compact_log(meta, &bytes) {
             return self.handle_storage_error(host_index, &error, fault);
         }
-        host.disk.queue.has_scheduled_snapshot = false;
-        host.disk.queue.bytes_since_snapshot = 0;
 
-        // Keep some snapshots, so that a later fault can restore the node to an outdated state.
-        let should_keep_backup = self.run.rng_for(operation_id).chance(BACKUP_PER_MILLION);
-        if should_keep_backup {
-            host.disk.backup = Some(bytes);
-        }
+        self.maybe_keep_as_backup(host_index, operation_id, bytes);
         self.run.coverage.count_situation(Situation::SnapshotTaken);
-        let saved = EventKind::Snapshot { index: meta.index };
-        self.run.record_and_hash(Some(host_index), saved, meta.index);
+        self.trace_snapshot(host_index, meta.index);
         Ok(())
     }
 
-    /// Handles a failed disk operation: the node crashes, or continues with only its in-memory replica.
+    fn maybe_keep_as_backup(&mut self, host_index: u8, operation_id: Subject, snapshot: Bytes) {
+        // Keep some snapshots, so that a later fault can restore the node to an outdated state.
+        let mut rng = self.run.rng_for(operation_id);
+        if rng.chance(BACKUP_CHANCE_PER_MILLION) {
+            self.hosts[host_index].disk.backup = Some(snapshot);
+        }
+    }
+
+    /// Handles a failed disk operation: the node crashes, or continues with only its in-memory
+    /// replica.
     fn handle_storage_error(
         &mut self,
         host_index: u8,
@@ -261,43 +270,52 @@ impl CrdtWorld {
             self.hosts[host_index].disk.is_full = true;
         }
 
-        // Without power, the node has no chance to close its storage.
-        let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
-        if !is_power_failure {
-            self.run.coverage.count_situation(Situation::StorageStopped);
-            self.close_storage_and_mark_failure(host_index);
-        }
-
-        // Half of the injected faults (those with an odd seed) crash the node at once. An error
-        // without an injected fault, for example a full disk, has the seed 0.
+        // If the power has failed during the write, the node is gone before it can react.
         let crash_seed = crash_seed_of(fault);
-        let is_crash_chosen = crash_seed % 2 == 1;
-        let down_us = fault.map_or(0, |fault| fault.for_ms).max(DOWN_MIN_MS) * 1_000;
-        if is_power_failure || is_crash_chosen || self.run.is_healed {
-            self.crash_and_restart(host_index, crash_seed, down_us);
+        let outage_us = outage_duration_us(fault);
+        let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
+        if is_power_failure {
+            self.crash_and_restart(host_index, crash_seed, outage_us);
             return Ok(());
         }
 
-        // Otherwise the node runs without its durable replica for a while, and crashes later.
+        // After any other error, the node stops using its disk.
+        self.run.coverage.count_situation(Situation::StorageStopped);
+        self.close_storage_and_mark_failure(host_index);
+
+        // We test both possible reactions: the node exits at once, or it limps on without its disk.
+        // In the final, fault-free phase of the run, it always exits, so that it gets to recover.
+        if makes_node_exit(fault) || self.have_faults_ended() {
+            self.crash_and_restart(host_index, crash_seed, outage_us);
+            return Ok(());
+        }
+        self.run_without_disk_then_crash(host_index, outage_us, crash_seed)
+    }
+
+    fn run_without_disk_then_crash(
+        &mut self,
+        host_index: u8,
+        crash_after_us: u64,
+        crash_seed: u64,
+    ) -> Result<(), Violation> {
+        // The node keeps running with only its in-memory replica. It needs a restart to get the
+        // durable replica back, so we schedule a crash with a short downtime.
         self.stop_durable_replica(host_index);
         let crash = ProcessEvent::Crash { crash_seed, down_ms: DOWN_MIN_MS };
-        self.schedule_for_process(host_index, down_us, crash);
+        self.schedule_for_process(host_index, crash_after_us, crash);
         self.process_outputs(host_index)
     }
 
-    /// Closes a node's storage after a disk error, and tries to save a flag that data may be missing.
+    /// Closes a node's storage after a disk error, and tries to save a flag that data may be
+    /// missing.
     fn close_storage_and_mark_failure(&mut self, host_index: u8) {
+        // Closing the storage gives us back the simulated files that it was using.
         let disk = &mut self.hosts[host_index].disk;
         let Some(failed_storage) = disk.storage.take() else { return };
         let mut files = failed_storage.into_disk();
 
-        // Warn the next start that data may be missing. The failed storage rejects all writes, so
-        // this needs a newly opened storage.
-        if let Ok((mut storage, _)) = Storage::open(&mut files, self.run.plan.storage_options()) {
-            let metadata = ReplicaMetadata { may_lack_data: true, ..disk.metadata.clone() };
-            // Ignore errors: the disk may reject this write too.
-            _ = metadata.save(&mut storage);
-        }
+        // Leave a mark in the files, which warns the next start that data may be missing.
+        try_to_mark_failure(&mut files, &disk.metadata, self.run.plan.storage_options());
         disk.files = Some(files);
 
         // Discard the queued operations. The running process no longer uses the disk.
@@ -306,18 +324,60 @@ impl CrdtWorld {
 
     /// Stops the durable replica of a node whose disk has failed. The volatile replica continues.
     fn stop_durable_replica(&mut self, host_index: u8) {
-        self.run.coverage.count_situation(Situation::DurableReplicaStopped);
+        // A node has two replicas. The durable one can't work without the disk, so we stop it,
+        // while the volatile one keeps running in memory.
         let host = &mut self.hosts[host_index];
         let node = host.node.as_mut().expect("the node is up");
         node.stop(ReplicaKind::Durable);
 
-        // Clients that wait for the disk get no response.
+        // Clients whose writes were waiting for the disk never learn the outcome.
         for operation_number in std::mem::take(&mut host.pending_writes).into_keys() {
             self.clients.finish_with_unknown_outcome(operation_number);
         }
-        let text = "stops its durable replica after a disk failure";
-        let fingerprint = HashedEvent::ReplicaStop as u64;
-        self.run.record_text(Some(host_index), text, fingerprint);
+
+        self.run.coverage.count_situation(Situation::DurableReplicaStopped);
+        self.trace_durable_replica_stop(host_index);
+    }
+}
+
+impl HostDisk {
+    /// Empties the queue of records, and returns one log entry for each.
+    fn take_records_as_log_entries(&mut self, term: u64) -> Vec<StoredEntry> {
+        let records = std::mem::take(&mut self.queue.records);
+        let mut entries = Vec::with_capacity(records.len());
+        for (record_number, data) in records {
+            self.queue.bytes_since_snapshot += data.len() as u64;
+
+            // We reuse Raft's log, and leave the fields blank that only Raft needs.
+            entries.push(StoredEntry {
+                index: self.log_index(record_number),
+                term,
+                data,
+                kind: UNUSED_ENTRY_KIND,
+                context: Bytes::new(),
+            });
+        }
+        entries
+    }
+
+    /// Encodes a replica as a snapshot that continues the log on this disk.
+    fn encode_snapshot(&self, replica: &Replica) -> (SnapshotMeta, Bytes) {
+        encode_snapshot(replica, self.log_index_offset)
+    }
+
+    fn save_snapshot_and_compact_log(
+        &mut self,
+        meta: SnapshotMeta,
+        bytes: &Bytes,
+    ) -> Result<(), StorageError> {
+        let storage = self.storage.as_mut().expect("the storage is open");
+        storage.save_snapshot(meta, bytes)?;
+        storage.compact(meta.index)?;
+
+        // Start counting towards the next snapshot.
+        self.queue.has_scheduled_snapshot = false;
+        self.queue.bytes_since_snapshot = 0;
+        Ok(())
     }
 }
 
@@ -325,15 +385,36 @@ impl CrdtWorld {
 pub(super) fn encode_snapshot(replica: &Replica, log_index_offset: u64) -> (SnapshotMeta, Bytes) {
     let (last_record_number, bytes) = replica.snapshot();
     let index = log_index_offset + last_record_number;
-    (SnapshotMeta { index, term: incarnation_number(replica) }, bytes)
+    (SnapshotMeta { index, term: log_term(replica) }, bytes)
 }
 
-/// Returns a replica's incarnation number, which grows each time the replica loses data.
-///
-/// The log stores this number in place of a Raft term.
-fn incarnation_number(replica: &Replica) -> u64 {
-    // Like a Raft term, the incarnation only grows: it changes when the replica has lost data.
+/// Returns the number that the log stores in place of a Raft term.
+fn log_term(replica: &Replica) -> u64 {
+    // A replica's incarnation number grows whenever the replica loses data. Like a Raft term, it
+    // never decreases.
     replica.author().incarnation.0
+}
+
+/// Saves a flag in the metadata that the disk has failed, if the disk still allows that.
+fn try_to_mark_failure(files: &mut MemDisk, metadata: &ReplicaMetadata, options: StorageOptions) {
+    // A storage rejects all writes after its first error, so we have to open a new one. The disk
+    // may well fail again, and there is nothing more that we can do then.
+    let Ok((mut storage, _)) = Storage::open(files, options) else { return };
+    let marked_metadata = ReplicaMetadata { had_disk_failure: true, ..metadata.clone() };
+    _ = marked_metadata.save(&mut storage);
+}
+
+/// Returns true if a node exits at once after a disk error, instead of running without its disk.
+fn makes_node_exit(injected_fault: Option<Fault>) -> bool {
+    // An injected fault has a random seed, whose lowest bit serves as a coin toss. Any other error,
+    // such as a full disk, leaves the node running.
+    injected_fault.is_some_and(|fault| fault.crash_seed() % 2 == 1)
+}
+
+/// Returns how long a node cannot use its disk after a disk error, in microseconds.
+fn outage_duration_us(injected_fault: Option<Fault>) -> u64 {
+    let fault_duration_us = injected_fault.map_or(0, Fault::duration_us);
+    fault_duration_us.max(DOWN_MIN_MS * 1_000)
 }
 
 /// Returns the seed that decides which unsynced data survives a disk fault, or 0 without a fault.

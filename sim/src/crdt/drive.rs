@@ -1,7 +1,8 @@
 //! Passes inputs to the simulated CRDT nodes, and carries out their outputs.
 //!
-//! A `gossip::Node` does no IO: it returns the messages to send and the records to save. This module
-//! does what the production code must do for the node. Each wait becomes an event in simulated time.
+//! A `gossip::Node` does no IO: it returns the messages to send and the records to save. This
+//! module does what the production code must do for the node. Each wait becomes an event in
+//! simulated time.
 //!
 //! A paused node processes nothing, but its clocks continue. Its events wait until the pause ends.
 
@@ -13,8 +14,6 @@ use plimsoll::gossip::Node;
 use super::CrdtWorld;
 use super::events::{Event, ProcessEvent};
 use crate::invariants::Violation;
-use crate::trace::EventKind;
-use crate::world::HashedEvent;
 
 impl CrdtWorld {
     /// Calls `input` on a running node, then sends the node's messages and saves its records.
@@ -29,24 +28,37 @@ impl CrdtWorld {
         self.process_outputs(host_index)
     }
 
-    /// Sends a node's outgoing messages, queues its log records for the disk, and checks the invariants.
+    /// Carries out what a node has asked for, and checks the invariants.
     pub(super) fn process_outputs(&mut self, host_index: u8) -> Result<(), Violation> {
+        // A node does no IO of its own, so we do it for the node. First, send its messages.
         while let Some(transmit) = self.poll_node(host_index, Node::poll_transmit) {
             self.send(host_index, transmit);
         }
-        if !self.hosts[host_index].disk.queue.is_stopped_by_error {
-            while let Some(record) = self.poll_node(host_index, Node::poll_record) {
-                self.hosts[host_index].disk.queue.records.push_back(record);
-            }
-            // The node may stamp writes only up to a time limit on its disk, so raise the limit in time.
-            self.queue_higher_timestamp_limit(host_index);
+
+        // Then pass on the data that the node wants to save, unless its disk has failed.
+        if !self.hosts[host_index].disk.has_failed() {
+            self.queue_data_for_disk(host_index);
             self.schedule_disk_write(host_index);
         }
+
+        // The node's timers and its data may have changed too.
         self.schedule_tick(host_index);
         self.check_node(host_index)
     }
 
-    /// Takes a node's next outgoing message or log record. Returns None if the node is idle or down.
+    fn queue_data_for_disk(&mut self, host_index: u8) {
+        // The node describes each change to its durable replica in a log record.
+        while let Some(log_record) = self.poll_node(host_index, Node::poll_record) {
+            self.hosts[host_index].disk.queue.records.push_back(log_record);
+        }
+
+        // The node also keeps a limit on disk, and only uses timestamps below that limit. If its
+        // clock is getting close to the limit, it needs to save a higher one.
+        self.queue_higher_timestamp_limit(host_index);
+    }
+
+    /// Takes a node's next outgoing message or log record. Returns None if the node is idle or
+    /// down.
     fn poll_node<T>(
         &mut self,
         host_index: u8,
@@ -60,13 +72,9 @@ impl CrdtWorld {
     fn schedule_tick(&mut self, host_index: u8) {
         let now_us = self.run.now_us;
         let host = &mut self.hosts[host_index];
-        let Some(node) = &host.node else { return };
+        let Some(due_us) = host.next_timer_expiry_us(now_us) else { return };
 
-        // The node measures the wait with its own clock, which may run fast or slow.
-        let wait_ms = node.due_ms().saturating_sub(host.now(now_us).monotonic_ms).max(1);
-        let due_us = host.clock.timer_expiry_us(now_us, wait_ms * 1_000);
-
-        // Keep a pending tick that comes early enough.
+        // If a tick is already pending and comes early enough, we don't need another one.
         if let Some(pending_us) = host.next_tick.due_us
             && now_us < pending_us
             && pending_us <= due_us
@@ -74,7 +82,8 @@ impl CrdtWorld {
             return;
         }
 
-        // The new number cancels any pending tick, because only the tick with the latest number runs.
+        // Ticks are numbered, and only the one with the latest number runs. Taking a new number
+        // therefore cancels any pending tick.
         host.next_tick.due_us = Some(due_us);
         host.next_tick.number += 1;
         let tick = ProcessEvent::Tick { number: host.next_tick.number };
@@ -83,17 +92,17 @@ impl CrdtWorld {
 
     /// Runs the timers of a node that are due.
     pub(super) fn tick(&mut self, host_index: u8, tick_number: u64) -> Result<(), Violation> {
+        // Skip the tick if a newer one has replaced it. A paused node ticks when it resumes
+        // instead.
         let host = &mut self.hosts[host_index];
-        let was_rescheduled = tick_number != host.next_tick.number;
-        if was_rescheduled || host.is_paused() {
+        let was_replaced = tick_number != host.next_tick.number;
+        if was_replaced || host.is_paused() {
             return Ok(());
         }
         host.next_tick.due_us = None;
+        self.trace_tick(host_index);
 
-        // Add the tick to the trace, and its fixed code to the hash that compares two runs.
-        let fingerprint = HashedEvent::Tick as u64;
-        self.run.record_and_hash(Some(host_index), EventKind::Tick, fingerprint);
-
+        // Run the node's timers, and give up on writes that have waited too long for the disk.
         self.call_node(host_index, Node::tick)?;
         self.time_out_pending_writes(host_index);
         Ok(())
@@ -109,17 +118,19 @@ impl CrdtWorld {
 
     /// Ends the pause of a node, and handles its postponed events. Does nothing without a pause.
     pub(super) fn resume(&mut self, host_index: u8) -> Result<(), Violation> {
+        // Only a paused node has a queue of postponed events, and taking the queue ends the pause.
         let host = &mut self.hosts[host_index];
         let Some(postponed_events) = host.postponed_events.take() else { return Ok(()) };
-        let process_id = host.process_id;
+        let resumed_process = host.process_id;
         host.last_interrupted_us = self.run.now_us;
-        let fingerprint = HashedEvent::Resume as u64;
-        self.run.record_text(Some(host_index), "continues after a pause", fingerprint);
+        self.trace_end_of_pause(host_index);
 
         for event in postponed_events {
             self.handle(event)?;
         }
-        let has_crashed = self.hosts[host_index].process_id != process_id;
+
+        // One of the events may have crashed the node, which gives the host a new process id.
+        let has_crashed = self.hosts[host_index].process_id != resumed_process;
         if has_crashed {
             return Ok(());
         }

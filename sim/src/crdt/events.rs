@@ -77,6 +77,11 @@ pub(super) struct ProcessId {
 }
 
 impl ProcessId {
+    /// Returns the id of a host on which no process has run yet.
+    pub const fn first(host_index: u8) -> Self {
+        Self { host_index, generation: 0 }
+    }
+
     /// Returns the id that the node's next process will have.
     pub const fn next(self) -> Self {
         Self { generation: self.generation + 1, ..self }
@@ -89,7 +94,8 @@ impl CrdtWorld {
         self.queue.push(self.run.now_us + delay_us, event);
     }
 
-    /// Schedules an event for a node after `delay_us` microseconds. A crash of the node cancels the event.
+    /// Schedules an event for a node after `delay_us` microseconds. A crash of the node cancels the
+    /// event.
     pub(super) fn schedule_for_process(
         &mut self,
         host_index: u8,
@@ -110,7 +116,7 @@ impl CrdtWorld {
                 self.receive_request(host_index, operation, request)?;
             }
             Event::ClientTimeout { operation_number } => self.time_out(operation_number)?,
-            Event::ReceiveMemberList { host_index } => self.receive_member_list(host_index),
+            Event::ReceiveMemberList { host_index } => self.receive_newest_member_list(host_index),
             Event::StopRemovedMember { host_index } => self.stop_removed_member(host_index),
             Event::NextFaultSlot => self.begin_fault_slot(),
             Event::EndFault(fault) => self.end_fault(fault),
@@ -134,13 +140,14 @@ impl CrdtWorld {
             return Ok(());
         }
 
-        // Disk operations wait for the end of a pause. Ticks need not wait, because a node ticks
-        // when it resumes, and a crash hits a paused node too.
+        // A paused process cannot use its disk, so we postpone disk operations until it resumes.
         if host.is_paused() && event.is_disk_operation() {
             host.postpone(Event::Process(process_id, event));
             return Ok(());
         }
 
+        // No other event has to be postponed. In particular, `tick` skips a paused node, which
+        // catches up on its timers when it resumes.
         match event {
             ProcessEvent::Start => self.start(host_index),
             ProcessEvent::Tick { number } => self.tick(host_index, number),
@@ -149,8 +156,8 @@ impl CrdtWorld {
             ProcessEvent::SaveSnapshot => self.save_snapshot(host_index),
             ProcessEvent::Resume => self.resume(host_index),
             ProcessEvent::Crash { crash_seed, down_ms } => {
-                // No faults occur once the cluster is healed.
-                if !self.run.is_healed {
+                // A crash is a fault, so we skip it in the final, fault-free phase of the run.
+                if !self.have_faults_ended() {
                     self.run.coverage.count_fault(FaultKind::Crash);
                     self.crash_and_restart(host_index, crash_seed, down_ms * 1_000);
                 }

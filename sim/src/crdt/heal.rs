@@ -1,15 +1,14 @@
 //! End of a run: heals all faults and checks that the cluster recovers.
 //!
-//! Healing ends partitions, pauses and disk faults, and starts stopped nodes. All replicas must then
-//! converge. They can do so only once no timestamp is ahead of any clock by more than the clock
-//! bound. Waiting for that could take hours of virtual time in which nothing else happens. The
-//! simulator therefore sets all clocks to a time after every timestamp and every deadline.
+//! Healing ends partitions, pauses and disk faults, and starts stopped nodes. All replicas must
+//! then converge. They can do so only once no timestamp is ahead of any clock by more than the
+//! clock bound. Waiting for that could take hours of virtual time in which nothing else happens.
+//! The simulator therefore sets all clocks to a time after every timestamp and every deadline.
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{Replica, ReplicaRejection};
 use plimsoll::gossip::{Node, ReplicaKind};
 
-use super::checks::contents_hash;
 use super::events::Event;
 use super::messages::IMMEDIATELY_US;
 use super::requests::{self, Change, Operation};
@@ -19,11 +18,11 @@ use crate::invariants::{
     AVAILABLE_AFTER_HEALING, NO_INTERNAL_ERRORS, OPERATION_ENDS, SEEN_AFTER_HEALING, Violation,
 };
 use crate::names::{MemberName, NodeName};
-use crate::world::HashedEvent;
 
-/// Random seed for the crash that restarts a node with a failed disk when all faults end.
-const HEALING_CRASH_SEED: u64 = 0;
-/// Time from the end of all faults until each node receives the newest member list, in microseconds.
+/// Seed for a crash that is not a random fault, and so has no random seed of its own.
+const FIXED_CRASH_SEED: u64 = 0;
+/// Time from the end of all faults until each node receives the newest member list, in
+/// microseconds.
 const MEMBER_LIST_DELAY_AFTER_HEALING_US: u64 = 500_000;
 /// Time from the end of all faults until each node must accept writes again, in microseconds.
 const RECOVERY_TIME_US: u64 = 40_000_000;
@@ -33,17 +32,18 @@ const CONVERGENCE_TIME_US: u64 = 20_000_000;
 impl CrdtWorld {
     /// Ends all faults, and schedules the check that the cluster recovers.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
+        // The last phase of the run begins. From now on, the simulator injects no more faults.
         self.run.is_healed = true;
-        let fingerprint = HashedEvent::Repair as u64;
-        self.run.record_text(None, "all faults are repaired", fingerprint);
+        self.trace_end_of_all_faults();
 
-        // Deliver all messages that faults have held back.
+        // Repair the network, and deliver all messages that faults have held back.
         let mut delayed_packets = self.network.heal();
         delayed_packets.extend(self.held_messages.release_all());
         for packet in delayed_packets {
             self.schedule(IMMEDIATELY_US, Event::Deliver(packet));
         }
 
+        // Repair the clocks and the hosts, and give the cluster some time to recover.
         self.synchronize_clocks();
         for host_index in self.hosts.indexes() {
             self.heal_host(host_index)?;
@@ -54,36 +54,48 @@ impl CrdtWorld {
 
     /// Ends a node's faults: a member runs again with a working disk, and a removed node stops.
     fn heal_host(&mut self, host_index: u8) -> Result<(), Violation> {
+        // Repair the disk, and end any pause of the node.
         let disk = &mut self.hosts[host_index].disk;
         disk.set_full(false);
         disk.extra_delay_us = 0;
         self.resume(host_index)?;
 
-        // A node whose disk has failed must restart to get its durable replica back.
-        if self.hosts[host_index].disk.queue.is_stopped_by_error {
-            self.crash(host_index, HEALING_CRASH_SEED);
+        // A node uses a failed disk again only after a restart, so we take the node down for now.
+        if self.hosts[host_index].disk.has_failed() {
+            self.crash(host_index, FIXED_CRASH_SEED);
         }
-        if !self.member_hosts.contains(&host_index) {
+
+        if self.member_hosts.contains(&host_index) {
+            self.bring_member_back(host_index);
+        } else {
             self.stop_removed_member(host_index);
-            return Ok(());
         }
-        if !self.hosts[host_index].is_up() {
-            self.schedule_start(host_index, IMMEDIATELY_US);
-        }
-        self.schedule(MEMBER_LIST_DELAY_AFTER_HEALING_US, Event::ReceiveMemberList { host_index });
         Ok(())
     }
 
-    /// Sets all clocks to the same time, late enough that no timestamp or deadline is in the future.
+    fn bring_member_back(&mut self, host_index: u8) {
+        if !self.hosts[host_index].is_up() {
+            self.schedule_start(host_index, IMMEDIATELY_US);
+        }
+
+        // The member may have missed a change of the member list during the faults.
+        self.schedule(MEMBER_LIST_DELAY_AFTER_HEALING_US, Event::ReceiveMemberList { host_index });
+    }
+
+    /// Sets all clocks to the same time, late enough that no timestamp or deadline is in the
+    /// future.
     fn synchronize_clocks(&mut self) {
-        // Replicas reject timestamps far in the future, so skip ahead to the latest timestamp
-        // that any node has used or is allowed to use.
-        let mut target_time = self.true_wall_time().max(self.highest_timestamp_limit);
+        // A node with a fast clock may have written, or reserved for later writes, timestamps far
+        // in the future. Replicas reject such writes until their clocks catch up. Instead of
+        // waiting for that, we skip ahead to the latest time that is reserved or appears in any
+        // write.
+        let mut target_time = self.true_wall_time().max(self.highest_reserved_timestamp);
         for replica_kind in REPLICA_KINDS {
-            target_time = target_time.max(self.write_logs[replica_kind].latest_instant());
+            target_time = target_time.max(self.write_checkers[replica_kind].latest_instant());
         }
         let UnixMillis(target_ms) = target_time;
 
+        // Make each clock run at the right speed again, and step it to the target time.
         self.has_changed_clocks = true;
         for host_index in self.hosts.indexes() {
             let clock = &mut self.hosts[host_index].clock;
@@ -92,8 +104,7 @@ impl CrdtWorld {
             let UnixMillis(current_ms) = clock.now(self.run.now_us).wall;
             clock.step(target_ms.cast_signed() - current_ms.cast_signed());
         }
-        let fingerprint = target_ms;
-        self.run.record_text(None, "all clocks are set to the same time", fingerprint);
+        self.trace_clock_synchronization(target_time);
     }
 
     /// Checks that every member runs, sees all other members alive, and accepts writes.
@@ -107,7 +118,8 @@ impl CrdtWorld {
             }
         }
 
-        // Leave extra time for two clocks that are off by the tolerated skew in opposite directions.
+        // Leave extra time for two clocks that are off by the tolerated skew in opposite
+        // directions.
         let clock_skew_us = 2 * self.run.plan.clock_bound_ms * 1_000;
         self.schedule(CONVERGENCE_TIME_US + clock_skew_us, Event::End);
         Ok(())
@@ -115,15 +127,18 @@ impl CrdtWorld {
 
     /// Checks that a member runs, sees all other members alive, and has fetched their data.
     fn check_member_is_ready(&self, host_index: u8) -> Result<(), Violation> {
+        // All faults ended a while ago, so the member must be up and see all other members alive.
         let host = &self.hosts[host_index];
-
-        // A member that is not ready violates the invariant that all members serve after healing.
-        let violation = || AVAILABLE_AFTER_HEALING.broken(host.describe(self.run.now_us));
-        let node = host.node.as_ref().ok_or_else(violation)?;
+        let Some(node) = &host.node else {
+            return Err(failed_to_recover(host.describe(self.run.now_us)));
+        };
         self.check_sees_other_members(host_index, node)?;
+
+        // Both of its replicas must have joined the cluster, since only then do they serve clients.
         for replica_kind in REPLICA_KINDS {
-            if !node.replica(replica_kind).is_some_and(Replica::has_joined) {
-                return Err(violation());
+            let has_joined = node.replica(replica_kind).is_some_and(Replica::has_joined);
+            if !has_joined {
+                return Err(failed_to_recover(host.describe(self.run.now_us)));
             }
         }
         Ok(())
@@ -150,46 +165,49 @@ impl CrdtWorld {
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> Result<(), Violation> {
+        // All faults ended a while ago, so the replica must be running and accept a test write.
         let node_name = NodeName(host_index);
         let kind_name = replica_kind.as_str();
         if self.hosts[host_index].replica(replica_kind).is_none() {
             let details = format!("{node_name} has no {kind_name} replica");
-            return Err(AVAILABLE_AFTER_HEALING.broken(details));
+            return Err(failed_to_recover(details));
         }
 
+        // Put a small value under the first key, on behalf of the first client.
         let key = self.clients.keys(replica_kind)[0].clone();
         let number = self.clients.begin_operation(host_index, self.run.now_us);
         let operation = Operation { number, client_index: 0, replica_kind };
         let padding_bytes = 0;
         let put = Change::Put { value: requests::unique_value(number, padding_bytes), ttl: None };
 
-        // In runs with a limit of one tombstone, even a healthy replica can be at its limit.
+        // A replica that is at its limit of tombstones can reject a put too. Some runs allow only a
+        // single tombstone, so even a healthy replica can be at the limit, and we excuse that.
         let has_tiny_tombstone_limit = self.run.plan.tombstones_max == 1;
         match self.write(host_index, operation, &key, put)? {
             WriteDecision::Accepted => Ok(()),
             WriteDecision::Rejected(ReplicaRejection::Tombstones) if has_tiny_tombstone_limit => {
                 Ok(())
             }
-            WriteDecision::Rejected(reason) => Err(AVAILABLE_AFTER_HEALING.broken(format!(
+            WriteDecision::Rejected(reason) => Err(failed_to_recover(format!(
                 "the {kind_name} replica of {node_name} rejects a write: {reason:?}"
             ))),
         }
     }
 
-    /// Ends the simulation, and checks that no operation is pending and all members have the same data.
+    /// Ends the simulation, and checks that no operation is pending and all members have the same
+    /// data.
     pub(super) fn end_run(&mut self) -> Result<(), Violation> {
         self.run.is_over = true;
+
+        // The cluster has had time to settle. Every operation must have ended, and all members must
+        // have the same data.
         self.check_no_pending_operations()?;
         for replica_kind in REPLICA_KINDS {
             self.check_convergence(replica_kind)?;
         }
+        self.trace_end_of_run();
 
-        // All durable replicas are equal, so one of them is enough for the hash of the run.
-        let first_member = self.member_hosts.first().map(|host_index| &self.hosts[*host_index]);
-        let replica = first_member.and_then(|host| host.replica(ReplicaKind::Durable));
-        let data_hash = replica.map_or(0, contents_hash);
-        self.run.record_text(None, "end of the run", data_hash);
-
+        // The simulator never corrupts a message, so no node may have received a malformed one.
         self.check_no_malformed_messages()
     }
 
@@ -202,16 +220,17 @@ impl CrdtWorld {
         Err(OPERATION_ENDS.broken(format!("{count} operations have no outcome{descriptions}")))
     }
 
-    /// Checks that all members have the same entries in their volatile, or in their durable, replicas.
+    /// Checks that all members have the same entries in their volatile, or in their durable,
+    /// replicas.
     fn check_convergence(&self, replica_kind: ReplicaKind) -> Result<(), Violation> {
         let mut replicas = Vec::new();
         for host_index in &self.member_hosts {
             let Some(replica) = self.hosts[*host_index].replica(replica_kind) else {
-                return Err(AVAILABLE_AFTER_HEALING.broken("a replica is missing"));
+                return Err(failed_to_recover("a replica is missing"));
             };
             replicas.push((*host_index, replica));
         }
-        self.write_logs[replica_kind].check_end(&replicas)
+        self.write_checkers[replica_kind].check_end(&replicas)
     }
 
     fn check_no_malformed_messages(&self) -> Result<(), Violation> {
@@ -225,4 +244,10 @@ impl CrdtWorld {
         }
         Ok(())
     }
+}
+
+/// Reports that a member is not serving clients, although all faults have ended.
+#[track_caller]
+fn failed_to_recover(details: impl Into<String>) -> Violation {
+    AVAILABLE_AFTER_HEALING.broken(details)
 }

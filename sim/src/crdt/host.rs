@@ -4,8 +4,8 @@
 //! storage of Raft, and contains:
 //!
 //! - [`ReplicaMetadata`], saved as the identity of the storage.
-//! - Snapshots and records of the durable replica, saved as Raft snapshots and log entries. The term
-//!   of an entry is the incarnation of the replica. The index of an entry is the number of the
+//! - Snapshots and records of the durable replica, saved as Raft snapshots and log entries. The
+//!   term of an entry is the incarnation of the replica. The index of an entry is the number of the
 //!   record plus the index at which the incarnation began.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,7 +13,7 @@ use std::ops::{Index, IndexMut, Range};
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{MemberId, MemberList, Replica, Status};
+use plimsoll::crdt::{Author, MemberId, MemberList, Replica};
 use plimsoll::gossip::{Node, ReplicaKind};
 use plimsoll::storage::{MemDisk, Storage};
 
@@ -26,11 +26,11 @@ use super::situations::ReplicaProgress;
 use super::writes::AcceptedWrite;
 use crate::faults::Fault;
 use crate::names::{MemberName, member_names};
-use crate::world::{HostClock, raft_id};
+use crate::world::{HostClock, arm_disk_fault, crash_and_maybe_lose_power, raft_id};
 
 /// Number of events that can wait for a paused node. Further messages are lost.
 const POSTPONED_EVENTS_MAX: usize = 2_000;
-const FIRST_MEMBER_GENERATION: u64 = 1;
+const FIRST_MEMBER_NUMBER: u64 = 1;
 
 /// All simulated computers, by host index.
 #[derive(Debug)]
@@ -71,8 +71,8 @@ impl IndexMut<u8> for Hosts {
 /// Simulated computer with its node, its clock and its disk.
 #[derive(Debug)]
 pub(super) struct Host {
-    /// Number of cluster members that have lived on this computer, including the current one.
-    member_generation: u64,
+    /// Position of the current member among all cluster members that have run on this computer.
+    member_number: u64,
     /// Running node, or None while the node is down.
     pub node: Option<Node>,
     /// Id of the node's current process. Scheduled events with another process id are ignored.
@@ -92,11 +92,11 @@ pub(super) struct Host {
     pub clock: HostClock,
     /// Latest time that the wall clock has shown.
     pub highest_clock_reading: UnixMillis,
-    /// For each replica, the highest wall clock reading since the replica last had no write in progress.
+    /// For each replica, the highest wall clock reading since it last had no write in progress.
     ///
     /// A replica compares the timestamp of a write with the clock on arrival, but may accept the
     /// write later. The simulator checks that the timestamp is not far ahead of this reading.
-    pub highest_clock_reading_since_write_arrival: PerReplica<UnixMillis>,
+    pub highest_clock_reading_since_idle: PerReplica<UnixMillis>,
     pub observed: ObservedNode,
 }
 
@@ -113,8 +113,8 @@ pub(super) struct NextTick {
 pub(super) struct ObservedNode {
     /// Record of when each replica last received the clock times of other members.
     pub clock_reports: PerReplica<ClockReports>,
-    /// Time up to which the replica in memory has deleted expired values.
-    pub expired_until: UnixMillis,
+    /// Time up to which the volatile replica had expired values at the last check.
+    pub last_checked_expiry: UnixMillis,
     pub progress: PerReplica<ReplicaProgress>,
     /// Peers that the node considers failed.
     pub failed_peers: NodeSet,
@@ -176,26 +176,31 @@ impl Host {
     /// Creates a host with an empty disk, a correct clock and no running node.
     fn new(host_index: u8) -> Self {
         Self {
-            member_generation: FIRST_MEMBER_GENERATION,
+            // Over time, a host can run several cluster members, one after the other.
+            member_number: FIRST_MEMBER_NUMBER,
+
+            // No node has been started yet.
             node: None,
-            process_id: ProcessId { host_index, generation: 0 },
+            process_id: ProcessId::first(host_index),
             start_count: 0,
             postponed_events: None,
             last_interrupted_us: 0,
             next_tick: NextTick::default(),
-            disk: HostDisk { files: Some(MemDisk::new()), ..HostDisk::default() },
+            disk: HostDisk::empty(),
             pending_writes: BTreeMap::new(),
             first_member_list: None,
+            observed: ObservedNode::default(),
+
+            // Faults can set the clock back, so we also track the highest times that it has shown.
             clock: HostClock::accurate(),
             highest_clock_reading: UnixMillis(0),
-            highest_clock_reading_since_write_arrival: PerReplica::default(),
-            observed: ObservedNode::default(),
+            highest_clock_reading_since_idle: PerReplica::default(),
         }
     }
 
     /// Returns the member id of the node that runs on this simulated computer.
     pub const fn member_id(&self) -> MemberId {
-        let id = raft_id(self.process_id.host_index, self.member_generation);
+        let id = raft_id(self.process_id.host_index, self.member_number);
         MemberId(id.0)
     }
 
@@ -206,6 +211,37 @@ impl Host {
 
     pub const fn is_paused(&self) -> bool {
         self.postponed_events.is_some()
+    }
+
+    /// Returns the node of a host that is known to be up.
+    pub const fn running_node(&self) -> &Node {
+        self.node.as_ref().expect("the node is up")
+    }
+
+    /// Returns a replica that is known to be running.
+    pub fn running_replica(&self, kind: ReplicaKind) -> &Replica {
+        self.replica(kind).expect("the replica is running")
+    }
+
+    /// Returns the id of a running replica, which also marks it as the author of its writes.
+    pub fn running_replica_id(&self, kind: ReplicaKind) -> Author {
+        self.running_replica(kind).author()
+    }
+
+    /// Returns the counters that a replica had when the simulator last checked it.
+    pub fn progress_mut(&mut self, kind: ReplicaKind) -> &mut ReplicaProgress {
+        &mut self.observed.progress[kind]
+    }
+
+    /// Returns the simulated time at which the node's next timer expires, or None if it is down.
+    pub fn next_timer_expiry_us(&self, now_us: u64) -> Option<u64> {
+        // The node sets its timers by its own monotonic clock. We wait for at least 1 ms, so that
+        // simulated time always advances.
+        let timer_due_ms = self.node.as_ref()?.due_ms();
+        let wait_ms = timer_due_ms.saturating_sub(self.now(now_us).monotonic_ms).max(1);
+
+        // That clock may run fast or slow, so it has to convert the wait to simulated time.
+        Some(self.clock.timer_expiry_us(now_us, wait_ms * 1_000))
     }
 
     /// Queues an event until the node's pause ends. Drops a network message if the queue is full.
@@ -233,7 +269,8 @@ impl Host {
         self.node.as_ref()?.replica(kind)
     }
 
-    /// Returns true if a replica runs, and is neither fetching writes from a peer nor waiting for the disk.
+    /// Returns true if a replica runs, and is neither fetching writes from a peer nor waiting for
+    /// the disk.
     pub fn is_replica_idle(&self, kind: ReplicaKind) -> bool {
         let Some(replica) = self.replica(kind) else { return false };
         let is_fetching_writes = replica.exchange_server().is_some();
@@ -244,7 +281,7 @@ impl Host {
     /// Turns this simulated computer into a new cluster member, with an empty disk and a new id.
     pub fn become_new_member(&mut self) {
         self.disk.erase();
-        self.member_generation += 1;
+        self.member_number += 1;
         // The new member must never be restored from the data of its predecessor.
         self.disk.backup = None;
         self.first_member_list = None;
@@ -273,14 +310,55 @@ impl Host {
 }
 
 impl HostDisk {
+    fn empty() -> Self {
+        Self { files: Some(MemDisk::new()), ..Self::default() }
+    }
+
+    /// Returns true if the running node has stopped using the disk after an error.
+    pub const fn has_failed(&self) -> bool {
+        self.queue.is_stopped_by_error
+    }
+
+    /// Returns true if new metadata is waiting to be saved.
+    pub const fn has_queued_metadata(&self) -> bool {
+        self.queue.metadata.is_some()
+    }
+
+    /// Makes one of the next accesses of the open storage fail, if a fault is given.
+    pub fn inject_fault(&mut self, fault: Option<Fault>) {
+        if let Some(fault) = fault
+            && let Some(storage) = &mut self.storage
+        {
+            arm_disk_fault(storage.disk_mut(), fault);
+        }
+    }
+
+    /// Closes the storage without a sync. Returns true if the power fails too.
+    pub fn crash(&mut self, crash_seed: u64) -> bool {
+        // An open storage owns the simulated files, so we take them back first.
+        if let Some(storage) = self.storage.take() {
+            self.files = Some(storage.into_disk());
+        }
+        match &mut self.files {
+            Some(files) => crash_and_maybe_lose_power(files, crash_seed),
+            None => false,
+        }
+    }
+
     /// Returns the log index under which the record with this number is saved.
     pub const fn log_index(&self, record_number: u64) -> u64 {
         self.log_index_offset + record_number
     }
 
-    /// Queues a disk write of the node's metadata, and returns the queued copy for the caller to change.
+    /// Queues a disk write of the node's metadata, and returns the queued copy for the caller to
+    /// change.
     pub fn queue_metadata(&mut self) -> &mut ReplicaMetadata {
         self.queue.metadata.get_or_insert_with(|| self.metadata.clone())
+    }
+
+    /// Queues a disk write that saves a new member list.
+    pub fn queue_member_list(&mut self, member_list: MemberList) {
+        self.queue_metadata().member_list = member_list;
     }
 
     /// Simulates a full disk, or ends that fault.
@@ -312,19 +390,20 @@ fn describe_replica(node: &Node, kind: ReplicaKind) -> String {
     let Some(replica) = node.replica(kind) else {
         return "stopped after a disk failure".to_owned();
     };
+
+    // The replica stores each entry in a CRDT register, and numbers its member lists by epoch.
     let status = replica.status();
-    let Status { registers: entry_count, tombstones: tombstone_count, .. } = status;
     let mut text = if status.has_joined {
-        format!("entries: {entry_count}, tombstones: {tombstone_count}")
+        format!("entries: {}, tombstones: {}", status.registers, status.tombstones)
     } else {
         "has not joined".to_owned()
     };
-    let member_list_version = status.epoch;
-    text += &format!(", member list {member_list_version}");
+    text += &format!(", member list {}", status.epoch);
 
-    let awaited_members = &status.blocking;
-    if !awaited_members.is_empty() {
-        let names = member_names(awaited_members.iter().map(|member| member.0));
+    // A tombstone can be dropped only once all members have seen the delete, so a member that we
+    // have not heard from is blocking the cleanup.
+    if !status.blocking.is_empty() {
+        let names = member_names(status.blocking.iter().map(|MemberId(id)| *id));
         text += &format!(", keeps tombstones until it hears from {names}");
     }
     text

@@ -2,7 +2,8 @@
 //!
 //! Simulated time is divided into *slots* of 100 ms, and at most one fault begins in each. CRDT
 //! replicas need no majority, so there are no limits: all disks may be lost at once, all clocks may
-//! be wrong, and partitions may last long. The invariants take into account which writes can survive.
+//! be wrong, and partitions may last long. The invariants take into account which writes can
+//! survive.
 
 use plimsoll::gossip::ReplicaKind;
 
@@ -11,13 +12,12 @@ use super::held_messages::HoldPeriod;
 use super::members::MemberListDelays;
 use super::messages::IMMEDIATELY_US;
 use super::node_set::NodeSet;
-use super::random_faults::{KEEP_BACKUP_FLAG, NEW_MEMBER_FLAG, draw_crdt_cluster_fault};
+use super::random_faults::{draw_crdt_cluster_fault, returns_as_new_member, takes_backup};
 use super::rounds::has_shifting_partitions;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
-use crate::trace::EventKind;
 use crate::world::SLOT_US;
 
 /// A clock's initial error is at most the tolerated clock skew divided by this number.
@@ -26,26 +26,32 @@ const INITIAL_CLOCK_ERROR_DIVISOR: u64 = 16;
 const RESTART_JITTER_US: u64 = 500_000;
 
 impl CrdtWorld {
+    pub(super) fn schedule_next_chance_of_fault(&mut self) {
+        self.schedule(SLOT_US, Event::NextFaultSlot);
+    }
+
     /// Begins the next 100 ms time slot of the simulation, and may inject one fault.
     pub(super) fn begin_fault_slot(&mut self) {
-        if self.run.is_healed {
+        if self.have_faults_ended() {
             return;
         }
 
-        // Simulated time is divided into numbered slots, and at most one fault begins in each.
-        self.schedule(SLOT_US, Event::NextFaultSlot);
+        // Simulated time is divided into numbered slots, and each is a chance for one fault to
+        // begin.
+        self.schedule_next_chance_of_fault();
         self.run.slots += 1;
-
         let slot_id = Subject::Slot { n: self.run.slots };
         let Some(fault) = self.choose_slot_fault(slot_id) else { return };
-        let has_effect = self.try_inject(fault);
-        if !has_effect {
-            // A replay of the run needs only the faults that had an effect.
+
+        // The fault may be impossible right now, such as a crash of a node that is already down.
+        let was_injected = self.try_inject(fault);
+        if was_injected {
+            self.run.coverage.count_fault(fault.kind);
+            self.trace_injected_fault(fault);
+        } else {
+            // The run records each chosen fault for later replays, which must skip this one.
             self.run.choices.skip(slot_id);
-            return;
         }
-        self.run.coverage.count_fault(fault.kind);
-        self.run.record_and_hash(None, EventKind::Fault(fault), fault.fingerprint());
     }
 
     fn choose_slot_fault(&mut self, slot_id: Subject) -> Option<Fault> {
@@ -56,7 +62,8 @@ impl CrdtWorld {
         self.run.draw_fault(slot_id, |rates, rng| draw_crdt_cluster_fault(rates, host_count, rng))
     }
 
-    /// Injects a fault. Returns false if the fault is impossible now, such as a crash of a stopped node.
+    /// Injects a fault. Returns false if the fault is impossible now, such as a crash of a stopped
+    /// node.
     fn try_inject(&mut self, fault: Fault) -> bool {
         let host_index = fault.node;
         if host_index >= self.hosts.count() {
@@ -64,11 +71,14 @@ impl CrdtWorld {
         }
         let duration_us = fault.duration_us();
         let host = &mut self.hosts[host_index];
+        let is_network_fault = fault.kind.has_links();
         match fault.kind {
-            kind if kind.has_links() => {
+            // Partitions, clogged links and slow links are all handled by the network.
+            _ if is_network_fault => {
                 self.network.begin_fault(fault);
                 self.schedule(duration_us, Event::EndFault(fault));
             }
+            // The node's messages become stragglers, which arrive after their receivers restart.
             FaultKind::Straggle => self.hold_back_messages(fault),
             FaultKind::Pause if host.is_up() && !host.is_paused() => {
                 self.pause(host_index, duration_us);
@@ -76,6 +86,7 @@ impl CrdtWorld {
             FaultKind::Crash if host.is_up() => self.crash_once_or_twice(fault),
             FaultKind::CrashAll => self.crash_all(fault),
             FaultKind::LostDisk if host.is_up() => self.lose_disk(fault),
+            // The node is set back to an older state of its data.
             FaultKind::SetBack if host.is_up() && host.disk.backup.is_some() => {
                 self.restart_from_backup(fault);
             }
@@ -94,16 +105,19 @@ impl CrdtWorld {
             }
             FaultKind::Add if self.can_add_member(host_index) => self.add_member(host_index),
             FaultKind::Remove if self.can_remove_member(host_index) => {
-                self.remove_member(host_index, list_delays_of_removal(fault));
+                // The fault also decides when each node learns of the removal.
+                self.remove_member(host_index, notification_delays(fault));
             }
+            // The fault is impossible right now, or does not apply to CRDT nodes.
             _ => return false,
         }
         true
     }
 
-    /// Ends a disk fault or a network fault. Does nothing if the simulator has already ended all faults.
+    /// Ends a disk fault or a network fault.
     pub(super) fn end_fault(&mut self, fault: Fault) {
-        if self.run.is_healed {
+        // Near the end of a run, the simulator ends all faults at once, including this one.
+        if self.have_faults_ended() {
             return;
         }
         self.run.record_end_of_fault(fault);
@@ -132,16 +146,18 @@ impl CrdtWorld {
 
     /// Crashes and restarts a node. Some faults crash the node again soon after the restart.
     fn crash_once_or_twice(&mut self, fault: Fault) {
-        let host_index = fault.node;
+        let Fault { node: host_index, for_ms: down_ms, .. } = fault;
+        let down_us = down_ms * 1_000;
         let crash_seed = fault.crash_seed();
-        self.crash_and_restart(host_index, crash_seed, fault.duration_us());
+        self.crash_and_restart(host_index, crash_seed, down_us);
 
-        // Some bugs appear only if a node crashes again soon after its restart.
+        // Some bugs appear only if a node crashes again soon after its restart. The second crash is
+        // meant for the restarted process, which doesn't exist yet and will get the next process
+        // id.
         if let Some(uptime_us) = fault.second_crash_delay_us() {
             let restarted_process = self.hosts[host_index].process_id.next();
-            let delay_us = fault.duration_us() + uptime_us;
-            let crash = ProcessEvent::Crash { crash_seed, down_ms: fault.for_ms };
-            self.schedule(delay_us, Event::Process(restarted_process, crash));
+            let second_crash = ProcessEvent::Crash { crash_seed, down_ms };
+            self.schedule(down_us + uptime_us, Event::Process(restarted_process, second_crash));
         }
     }
 
@@ -164,30 +180,32 @@ impl CrdtWorld {
     /// Restarts a node with an empty disk, as the same member or as a new one.
     fn lose_disk(&mut self, fault: Fault) {
         let host_index = fault.node;
-        let crash_seed = fault.crash_seed();
-
-        // The crash seed is random, so two of its bits serve as coin tosses for the variant of the fault.
-        let should_keep_backup = crash_seed & KEEP_BACKUP_FLAG != 0;
-        let should_become_new_member =
-            crash_seed & NEW_MEMBER_FLAG != 0 && self.member_hosts.contains(&host_index);
-
-        // Take a backup before the loss, from which a later fault can restore the node.
         let host = &mut self.hosts[host_index];
         let old_id = host.member_id();
-        if should_keep_backup && let Some(replica) = host.replica(ReplicaKind::Durable) {
+
+        // Sometimes we take a backup first, from which a later fault can restore the node.
+        if takes_backup(fault)
+            && let Some(replica) = host.replica(ReplicaKind::Durable)
+        {
             let (_, snapshot) = replica.snapshot();
             host.disk.backup = Some(snapshot);
         }
-        self.crash(host_index, crash_seed);
+
+        // Crash the node. The checkers must no longer expect it to have its data.
+        self.crash(host_index, fault.crash_seed());
         self.record_data_loss(host_index, ReplicaKind::Durable);
 
-        // Without its disk, the member may reuse timestamps. The checks must allow that.
+        // The checkers also require that a member's timestamps keep growing. Only the disk
+        // remembered how far they had come, so the checkers must forget the member's last timestamp
+        // too.
         for replica_kind in REPLICA_KINDS {
-            self.write_logs[replica_kind].forget_last_stamp(old_id);
+            self.write_checkers[replica_kind].forget_last_stamp(old_id);
         }
 
+        // The node comes back with an empty disk, either as a new member or under its old id.
         let host = &mut self.hosts[host_index];
-        if should_become_new_member {
+        let is_member = self.member_hosts.contains(&host_index);
+        if is_member && returns_as_new_member(fault) {
             host.become_new_member();
             let new_id = host.member_id();
             self.replace_member(old_id, new_id);
@@ -211,7 +229,7 @@ impl CrdtWorld {
     /// Undoes the jump of a wall clock.
     pub(super) fn correct_clock(&mut self, host_index: u8, by_ms: i64) {
         // Healing the cluster has already corrected all clocks.
-        if !self.run.is_healed {
+        if !self.have_faults_ended() {
             self.hosts[host_index].clock.step(by_ms);
         }
     }
@@ -229,7 +247,7 @@ impl CrdtWorld {
 }
 
 /// Returns the delays after which the nodes learn that a fault has removed a member.
-const fn list_delays_of_removal(removal: Fault) -> MemberListDelays {
+const fn notification_delays(removal: Fault) -> MemberListDelays {
     let late_ms = removal.for_ms;
     if late_ms == 0 {
         return MemberListDelays::Random;

@@ -22,7 +22,8 @@ use crate::rng::Rng;
 pub(super) const MEMBERS_MIN: usize = 2;
 /// Shortest delay until a node receives a new member list, in microseconds.
 const SHORTEST_LIST_DELAY_US: u64 = 1_000;
-/// Possible delays until a node receives a new member list, in microseconds. Each node gets a random one.
+/// Possible delays until a node receives a new member list, in microseconds. Each node gets a
+/// random one.
 const LIST_DELAYS_US: [u64; 5] = [SHORTEST_LIST_DELAY_US, 30_000, 500_000, 3_000_000, 10_000_000];
 /// Delay before the next attempt to send the new member list to a paused node, in microseconds.
 const LIST_RETRY_US: u64 = 500_000;
@@ -45,35 +46,43 @@ pub(super) enum MemberListDelays {
 impl CrdtWorld {
     /// Creates the next member list, and schedules its arrival at each node.
     pub(super) fn set_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
+        // Replace the member list. Its epoch is a version number, which grows with each change.
         let epoch = self.member_list.epoch + 1;
         self.member_hosts = members.iter().copied().map(host_of_member).collect();
         self.member_list = MemberList { epoch, members };
 
-        // The checks must no longer expect writes that only a removed member had.
+        // The write checkers verify that replicas return the writes they should have. If only a
+        // removed member had a write, that write is now lost, and the checkers must forget it.
         for replica_kind in REPLICA_KINDS {
-            self.write_logs[replica_kind].forget_lost_writes(&self.member_hosts);
+            self.write_checkers[replica_kind].forget_lost_writes(&self.member_hosts);
         }
 
+        // Each host receives the new member list after its own delay, so the hosts may disagree
+        // about the members for a while, as they would in a real cluster.
         for host_index in self.hosts.indexes() {
-            let delay_us = self.member_list_delay_us(host_index, delays);
+            let delay_us = self.member_list_arrival_delay_us(host_index, delays);
             self.schedule(delay_us, Event::ReceiveMemberList { host_index });
         }
-        let fingerprint = epoch;
-        self.run.record_text(None, "the list of members changes", fingerprint);
+        self.trace_member_list_change(epoch);
     }
 
     /// Returns the delay until a node receives the newest member list, in microseconds.
-    fn member_list_delay_us(&self, host_index: u8, delays: MemberListDelays) -> u64 {
+    fn member_list_arrival_delay_us(&self, host_index: u8, delays: MemberListDelays) -> u64 {
+        // A new member list reaches each host after its own delay.
         match delays {
-            MemberListDelays::Fixed { early_nodes, .. } if early_nodes.contains(host_index) => {
-                SHORTEST_LIST_DELAY_US
+            MemberListDelays::Fixed { early_nodes, late_ms } => {
+                if early_nodes.contains(host_index) {
+                    SHORTEST_LIST_DELAY_US
+                } else {
+                    late_ms * 1_000
+                }
             }
-            MemberListDelays::Fixed { late_ms, .. } => late_ms * 1_000,
             MemberListDelays::Random => {
-                // Each call gets the same sequence of random numbers for this list. The host with
-                // index n uses the number at position n.
+                // The generator is seeded by the member list, so it starts out the same for all
+                // hosts. To give each its own delay, host 0 uses the first random number, host 1
+                // the second, and so on.
                 let mut rng = self.rng_for_member_list(self.member_list.epoch);
-                for _ in 0..host_index {
+                for _earlier_host in 0..host_index {
                     rng.next();
                 }
                 rng.pick(&LIST_DELAYS_US)
@@ -81,32 +90,36 @@ impl CrdtWorld {
         }
     }
 
-    /// Returns the random number generator for one membership change, given the new list's version `epoch`.
+    /// Returns the random number generator for one membership change, given the new list's version
+    /// `epoch`.
     pub(super) fn rng_for_member_list(&self, epoch: u64) -> Rng {
         let membership_change_id = Subject::Joint { n: u32::try_from(epoch).expect("fits in u32") };
         self.run.rng_for(membership_change_id)
     }
 
     /// Passes the newest member list to a node, which first saves the list on its disk.
-    ///
-    /// A node that is down receives the list after its next start.
-    pub(super) fn receive_member_list(&mut self, host_index: u8) {
+    pub(super) fn receive_newest_member_list(&mut self, host_index: u8) {
+        // A node that is down, or whose disk has failed, gets the list after its next start.
+        let newest_list = &self.member_list;
         let host = &mut self.hosts[host_index];
-        let has_newest_list = host.disk.metadata.member_list == self.member_list;
-        if has_newest_list || !host.is_up() || host.disk.queue.is_stopped_by_error {
+        let is_up_to_date = host.disk.metadata.member_list == *newest_list;
+        if is_up_to_date || !host.is_up() || host.disk.has_failed() {
             return;
         }
+
+        // A paused node can't receive anything, so we try again later.
         if host.is_paused() {
             self.schedule(LIST_RETRY_US, Event::ReceiveMemberList { host_index });
             return;
         }
 
-        // The node uses the list only once the list is durable, so that a restart cannot undo it.
-        host.disk.queue_metadata().member_list = self.member_list.clone();
+        // The node saves the list before it uses it, so that a restart cannot undo the change.
+        host.disk.queue_member_list(newest_list.clone());
         self.schedule_disk_write(host_index);
     }
 
-    /// Returns true if a simulated computer is free for a new member: it has no member and runs no process.
+    /// Returns true if a simulated computer is free for a new member: it has no member and runs no
+    /// process.
     pub(super) fn can_add_member(&self, host_index: u8) -> bool {
         // The process of a removed member keeps running for a while.
         !self.member_hosts.contains(&host_index) && !self.hosts[host_index].is_up()
@@ -146,7 +159,8 @@ impl CrdtWorld {
         self.change_members(members, MemberListDelays::Random);
     }
 
-    /// Changes the members of a running cluster. Notes for the coverage report if the network is partitioned.
+    /// Changes the members of a running cluster. Notes for the coverage report if the network is
+    /// partitioned.
     fn change_members(&mut self, members: BTreeSet<MemberId>, delays: MemberListDelays) {
         let is_partitioned = self.network.has_cuts();
         if is_partitioned {
@@ -155,7 +169,8 @@ impl CrdtWorld {
         self.set_members(members, delays);
     }
 
-    /// Stops a removed member and erases its disk. Does nothing if a new member has taken over its computer.
+    /// Stops a removed member and erases its disk. Does nothing if a new member has taken over its
+    /// computer.
     pub(super) fn stop_removed_member(&mut self, host_index: u8) {
         if self.member_hosts.contains(&host_index) {
             return;

@@ -9,15 +9,13 @@ use plimsoll::gossip::{ReplicaKind, Transmit};
 
 use super::CrdtWorld;
 use super::events::{Event, ProcessEvent};
-use super::packet::{EXCHANGE_RESPONSE, PUSHED_WRITES, Packet};
+use super::packet::Packet;
 use super::random_faults::draw_crdt_message_fault;
 use crate::choices::Subject;
 use crate::faults::Fault;
 use crate::invariants::{NO_INTERNAL_ERRORS, UNJOINED_REPLICA_IGNORES_PUSHES, Violation};
 use crate::names::NodeName;
-use crate::rng::mix;
 use crate::trace::CrdtMessage;
-use crate::trace::EventKind;
 
 /// Time after the end of all faults within which every delayed message arrives, in microseconds.
 const ARRIVAL_AFTER_HEALING_US_MAX: u64 = 24_000_000;
@@ -27,16 +25,18 @@ pub(super) const IMMEDIATELY_US: u64 = 1;
 impl CrdtWorld {
     /// Sends a message of the node `from`. Faults may drop, duplicate or delay the message.
     pub(super) fn send(&mut self, from: u8, outgoing: Transmit) {
-        // A packet contains the bytes of the message, and a summary for the trace.
+        // Wrap the message in a packet, which also has a summary of the message for the trace.
         let Some(packet) = self.create_packet(from, outgoing) else { return };
-        let summary = packet.message;
+        let summary = packet.summary;
         let to = packet.receiver();
         let message_id =
             Subject::Message { from, to, n: self.network.next_message_number(from, to) };
         let is_link_cut = self.network.is_cut(from, to);
 
-        // Record the message for the coverage report and for the trace.
-        self.track_exchange_request(&packet);
+        // The coverage report keeps track of the requests in which replicas fetch missing writes.
+        if packet.is_exchange_request() {
+            self.track_fetch_of_missing_writes(&packet);
+        }
         self.trace_sent_message(summary, is_link_cut);
 
         // A fault may hold the message until the receiver restarts, even if the link is cut.
@@ -57,44 +57,37 @@ impl CrdtWorld {
         }
     }
 
-    /// Wraps an outgoing message in a packet. Returns None if the receiver is unknown or is the sender.
+    /// Wraps an outgoing message in a packet. Returns None if the receiver is unknown or is the
+    /// sender.
     fn create_packet(&self, from: u8, transmit: Transmit) -> Option<Packet> {
         let clock_error_ms = self.hosts[from].clock.error_ms(self.run.now_us);
-        let clock_ahead_ms = clock_error_ms.max(0).unsigned_abs();
-        let packet = Packet::new(from, transmit, self.run.now_us, clock_ahead_ms)?;
+        let clock_lead_ms = clock_error_ms.max(0).unsigned_abs();
+        let packet = Packet::new(from, transmit, self.run.now_us, clock_lead_ms)?;
         let is_for_other_host = packet.receiver() != from && packet.receiver() < self.hosts.count();
         is_for_other_host.then_some(packet)
-    }
-
-    fn trace_sent_message(&mut self, message: CrdtMessage, is_lost: bool) {
-        let (sender, _) = message.link;
-        let sent = if is_lost { EventKind::SayLost(message) } else { EventKind::Say(message) };
-        self.run.record_and_hash(Some(sender), sent, mix(message.fingerprint()));
     }
 
     /// Decides at random whether a message is lost, duplicated or delayed, and returns that fault.
     ///
     /// In rare cases, this method also schedules a crash of the sender.
     fn inject_message_fault(&mut self, message_id: Subject, message: CrdtMessage) -> Option<Fault> {
-        if self.run.is_healed {
+        if self.have_faults_ended() {
             return None;
         }
 
-        // Even the most delayed message must arrive soon after all faults have ended.
-        let faults_end_us = self.run.plan.duration_ms * 1_000;
-        let latest_arrival_us = faults_end_us + ARRIVAL_AFTER_HEALING_US_MAX;
-        let delay_max_us = latest_arrival_us - self.run.now_us;
+        // Most messages have no fault. A replay looks the fault up by the message's id, and a new
+        // run picks it at random.
+        let delay_max_us = self.longest_allowed_message_delay_us();
         let fault = self.run.draw_fault(message_id, |rates, rng| {
             draw_crdt_message_fault(rates, delay_max_us, rng)
         })?;
-
-        let (sender, _) = message.link;
         self.run.coverage.count_fault(fault.kind);
-        let trace_event = EventKind::Disturbed(message, fault);
-        self.run.record_and_hash(Some(sender), trace_event, fault.kind as u64);
+        self.trace_message_fault(message, fault);
 
-        // The fault can also ask for a crash of the sender, right after the message has left.
+        // Some faults also crash the sender right after the message has left. The duration of the
+        // fault is then the sender's downtime.
         if fault.crashes_sender() {
+            let (sender, _) = message.link;
             let crash =
                 ProcessEvent::Crash { crash_seed: fault.crash_seed(), down_ms: fault.for_ms };
             self.schedule_for_process(sender, IMMEDIATELY_US, crash);
@@ -102,12 +95,18 @@ impl CrdtWorld {
         Some(fault)
     }
 
-    /// Delivers a message to its receiver.
-    ///
-    /// The message is lost if the receiver is down, or if a new member has replaced the receiver.
+    const fn longest_allowed_message_delay_us(&self) -> u64 {
+        // Even the most delayed message must arrive soon after all faults have ended, so that the
+        // cluster can recover.
+        let faults_end_us = self.run.plan.duration_ms * 1_000;
+        let latest_arrival_us = faults_end_us + ARRIVAL_AFTER_HEALING_US_MAX;
+        latest_arrival_us - self.run.now_us
+    }
+
+    /// Handles the arrival of a message at its receiver.
     pub(super) fn deliver(&mut self, packet: Packet) -> Result<(), Violation> {
-        let receiver = packet.receiver();
-        let host = &mut self.hosts[receiver];
+        // The message is lost if the receiver is down, or if a new member has taken over its host.
+        let host = &mut self.hosts[packet.receiver()];
         if !host.is_up() || !packet.is_addressed_to(host.member_id()) {
             return Ok(());
         }
@@ -116,68 +115,81 @@ impl CrdtWorld {
             return Ok(());
         }
 
-        // Later checks need to know that the receiver has learned the time of the sender's clock.
+        // Replicas include a report of their clock in each message. We record it, so that we can
+        // check later how the receiver judges the time.
         self.record_clock_report(&packet);
 
-        let fingerprint = mix(packet.message.fingerprint());
-        self.run.record_and_hash(Some(receiver), EventKind::Hear(packet.message), fingerprint);
+        // Record the message for the trace and for the coverage report, and then deliver it.
+        self.trace_received_message(packet.summary);
         self.count_member_list_mismatch(&packet);
-        self.pass_to_receiver_and_check(&packet)
+        self.deliver_and_check(&packet)
     }
 
-    /// Passes a message to its running receiver, and checks the invariants that a message can break.
-    fn pass_to_receiver_and_check(&mut self, packet: &Packet) -> Result<(), Violation> {
+    /// Passes a message to its running receiver, and checks the invariants that a message can
+    /// break.
+    fn deliver_and_check(&mut self, packet: &Packet) -> Result<(), Violation> {
         let receiver = packet.receiver();
         let replica_kind = packet.replica_kind();
         let progress_before = self.hosts[receiver].observed.progress[replica_kind];
 
-        // Check pushed writes only in the volatile replica: the durable one changes only after a sync.
-        if packet.message.kind == PUSHED_WRITES && replica_kind == ReplicaKind::Volatile {
-            self.pass_and_check_pushed_writes(packet)?;
+        // A push carries new writes that the receiver didn't ask for, and we check what it does
+        // with them. This only works for a volatile replica, which applies writes at once. A
+        // durable replica applies them later, after a disk sync.
+        if packet.is_push() && replica_kind == ReplicaKind::Volatile {
+            self.deliver_and_check_push(packet)?;
         } else {
-            self.pass_to_receiver(packet)?;
+            self.deliver_to_receiver(packet)?;
         }
 
-        if packet.lists_received_writes() {
+        // If the sender has reported which writes it has, the receiver may conclude that some
+        // writes have now reached all members. We check that it is right.
+        if packet.reports_senders_writes() {
             self.check_fully_replicated_writes(receiver, replica_kind)?;
         }
 
-        // Note for the coverage report what the receiver did with data that it had requested.
-        if packet.message.kind == EXCHANGE_RESPONSE {
+        // In an exchange, a replica fetches missing writes from a peer. The coverage report counts
+        // the rare effects that a response can have.
+        if packet.is_exchange_response() {
             self.count_exchange_situations(packet, progress_before);
         }
         Ok(())
     }
 
-    /// Passes unrequested writes to an in-memory replica. Checks that a replica that is still joining the
-    /// cluster ignores them.
-    fn pass_and_check_pushed_writes(&mut self, packet: &Packet) -> Result<(), Violation> {
-        let receiver = packet.receiver();
-        let Some(replica) = self.unjoined_volatile_replica(receiver) else {
-            return self.pass_to_receiver(packet);
+    /// Delivers a push to a volatile replica, and checks that a joining replica ignores it.
+    fn deliver_and_check_push(&mut self, push: &Packet) -> Result<(), Violation> {
+        // A push carries new writes that a peer sends without being asked. A replica must ignore
+        // pushes while it is still joining the cluster. If the receiver isn't joining, there is
+        // nothing to check, and we simply deliver the push.
+        let receiver = push.receiver();
+        let Some(replica) = self.joining_volatile_replica(receiver) else {
+            return self.deliver_to_receiver(push);
         };
 
-        // Until a replica has joined the cluster, it must ignore writes that it has not requested.
+        // Remember which writes the replica has, and then deliver the push.
         let writes_before = replica.received_writes().clone();
-        self.pass_to_receiver(packet)?;
-        let is_unchanged = self
-            .unjoined_volatile_replica(receiver)
-            .is_some_and(|replica| *replica.received_writes() == writes_before);
-        if is_unchanged {
+        self.deliver_to_receiver(push)?;
+
+        // If the replica ignored the push, it is still joining and still has the same writes.
+        if let Some(replica) = self.joining_volatile_replica(receiver)
+            && *replica.received_writes() == writes_before
+        {
             return Ok(());
         }
+
+        // Otherwise, the push changed the replica's writes or made it finish joining. An ignored
+        // push can do neither, so both break the rule.
         let name = NodeName(receiver);
-        let details = format!("{name} has not joined, but accepted the {}", packet.message);
+        let details = format!("{name} has not joined, but accepted the {}", push.summary);
         Err(UNJOINED_REPLICA_IGNORES_PUSHES.broken(details))
     }
 
     /// Returns a node's in-memory replica if it runs but has not finished joining the cluster.
-    fn unjoined_volatile_replica(&self, host_index: u8) -> Option<&Replica> {
+    fn joining_volatile_replica(&self, host_index: u8) -> Option<&Replica> {
         let replica = self.hosts[host_index].replica(ReplicaKind::Volatile);
         replica.filter(|replica| !replica.has_joined())
     }
 
-    fn pass_to_receiver(&mut self, packet: &Packet) -> Result<(), Violation> {
+    fn deliver_to_receiver(&mut self, packet: &Packet) -> Result<(), Violation> {
         let receiver = packet.receiver();
         let mut result = Ok(());
         self.call_node(receiver, |node, now| result = node.handle(packet.bytes.clone(), now))?;
@@ -185,7 +197,7 @@ impl CrdtWorld {
         // A node may reject only malformed messages, and the simulator never damages a message.
         result.map_err(|error| {
             let name = NodeName(receiver);
-            NO_INTERNAL_ERRORS.broken(format!("{name} rejects the {}: {error}", packet.message))
+            NO_INTERNAL_ERRORS.broken(format!("{name} rejects the {}: {error}", packet.summary))
         })
     }
 }

@@ -16,13 +16,14 @@ pub(super) struct ReplicaMetadata {
     /// A restarted node uses only timestamps above this limit, so that no timestamp is used twice.
     pub timestamp_limit: UnixMillis,
     /// True if a disk operation has failed, so that the disk may lack some writes.
-    pub may_lack_data: bool,
+    pub had_disk_failure: bool,
     /// Newest member list that the node has saved.
     pub member_list: MemberList,
 }
 
 impl ReplicaMetadata {
-    /// Saves the metadata to disk. It takes the place of the node identity in the reused Raft storage.
+    /// Saves the metadata to disk. It takes the place of the node identity in the reused Raft
+    /// storage.
     pub fn save<D: Disk>(&self, storage: &mut Storage<D>) -> Result<(), StorageError> {
         storage.save_identity(&self.encode())
     }
@@ -31,7 +32,7 @@ impl ReplicaMetadata {
         let mut writer = Writer::new();
         // `unsigned` and `count` write varints, and `fixed` writes 8 bytes.
         writer.unsigned(self.timestamp_limit.0);
-        writer.byte(u8::from(self.may_lack_data));
+        writer.byte(u8::from(self.had_disk_failure));
         writer.unsigned(self.member_list.epoch);
         writer.count(self.member_list.members.len());
         for MemberId(id) in &self.member_list.members {
@@ -41,9 +42,12 @@ impl ReplicaMetadata {
     }
 
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        // Each read takes a label, which names the field if it cannot be decoded.
         let mut reader = Reader::new(bytes);
+
+        // The node has reserved all time up to the timestamp limit for its writes.
         let timestamp_limit = UnixMillis(reader.unsigned("the end of the reserved time")?);
-        let may_lack_data = reader.byte("the disk failure flag")? == 1;
+        let had_disk_failure = reader.byte("the disk failure flag")? == 1;
 
         let epoch = reader.unsigned("the epoch of the member list")?;
         let mut member_list = MemberList { epoch, members: BTreeSet::new() };
@@ -53,7 +57,7 @@ impl ReplicaMetadata {
             member_list.members.insert(MemberId(reader.fixed("a member")?));
         }
         reader.finish("the end of the metadata")?;
-        Ok(Self { timestamp_limit, may_lack_data, member_list })
+        Ok(Self { timestamp_limit, had_disk_failure, member_list })
     }
 }
 
@@ -65,7 +69,7 @@ mod tests {
     fn simulated_replica_metadata_round_trips() {
         let metadata = ReplicaMetadata {
             timestamp_limit: UnixMillis(77),
-            may_lack_data: true,
+            had_disk_failure: true,
             member_list: MemberList { epoch: 4, members: [MemberId(3), MemberId(258)].into() },
         };
         assert_eq!(ReplicaMetadata::decode(metadata.encode()), Ok(metadata));

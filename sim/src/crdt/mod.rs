@@ -6,9 +6,9 @@
 //! the membership. The invariants are in [`crate::invariants`].
 //!
 //! A run is a queue of events, and simulated time jumps from one event to the next. Clients send
-//! operations while faults occur. At the end, the simulator *heals* the cluster: all faults end, and
-//! the replicas must converge. Each random choice depends only on the seed of the run and on the id
-//! of the affected event (a `Subject`), so that a replay repeats the choice.
+//! operations while faults occur. At the end, the simulator *heals* the cluster: all faults end,
+//! and the replicas must converge. Each random choice depends only on the seed of the run and on
+//! the id of the affected event (a `Subject`), so that a replay repeats the choice.
 //!
 //! Terms:
 //! - A *host* is a simulated computer with its node, its clock and its disk.
@@ -17,8 +17,8 @@
 //!   serve clients.
 //! - An *exchange* is a series of requests and answers in which one replica fetches missing writes
 //!   from another. A *push* sends new writes without a request.
-//! - An *incarnation* is a number of a replica that grows when the replica starts without all of its
-//!   data.
+//! - An *incarnation* is a number of a replica that grows when the replica starts without all of
+//!   its data.
 //! - A node saves a *timestamp limit* on disk, and stamps its writes only with earlier times.
 //!   After a restart, it continues above the limit, and so never uses a timestamp twice.
 //!
@@ -30,6 +30,7 @@
 //! - `inject` applies the faults that `random_faults` draws. `shifting_partitions`, `rounds`,
 //!   `scripted_faults` and `held_messages` produce orders of faults that are rare at random.
 //! - `checks` and `clocks` check a node after each event, and `situations` counts rare situations.
+//! - `tracing` records the events for failure reports and for the determinism check.
 //! - `heal` ends all faults and makes the final checks.
 
 mod checks;
@@ -56,6 +57,7 @@ mod scripted_faults;
 mod shifting_partitions;
 mod situations;
 mod start;
+mod tracing;
 mod writes;
 
 use std::collections::BTreeSet;
@@ -69,7 +71,7 @@ use crate::invariants::{Violation, WriteLog};
 use crate::names::NodeName;
 use crate::scenario::Plan;
 use crate::trace::{Filter, Payload};
-use crate::world::{FaultSource, Network, Queue, Run, SLOT_US, Simulated, Summary};
+use crate::world::{FaultSource, Network, Queue, Run, Simulated, Summary};
 use clients::Clients;
 use events::Event;
 use held_messages::HeldMessages;
@@ -102,12 +104,12 @@ pub struct CrdtWorld {
     /// Indexes of the simulated nodes that are on the newest member list.
     member_hosts: BTreeSet<u8>,
     clients: Clients,
-    /// Writes that clients have made. The simulator compares the replicas with these writes.
-    write_logs: PerReplica<WriteLog>,
+    /// Checkers that record the writes of clients, and compare the replicas with these writes.
+    write_checkers: PerReplica<WriteLog>,
     /// Latest time that any wall clock has shown.
     highest_clock_reading: UnixMillis,
     /// Highest timestamp that any node has tried to reserve on disk for its future writes.
-    highest_timestamp_limit: UnixMillis,
+    highest_reserved_timestamp: UnixMillis,
     /// True once the simulator has changed the time or the speed of any clock.
     ///
     /// Correcting the clock does not reset this flag, because other nodes remember the wrong time.
@@ -122,7 +124,7 @@ impl CrdtWorld {
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
         // A spare host has no node until a fault adds a member.
         let host_count = u8::try_from(plan.nodes + plan.spares).expect("at most 255 hosts");
-        let empty_write_log = || WriteLog::new(usize::from(host_count), plan.clock_bound_ms);
+        let new_checker = || WriteLog::new(usize::from(host_count), plan.clock_bound_ms);
 
         let mut world = Self {
             queue: Queue::default(),
@@ -133,15 +135,18 @@ impl CrdtWorld {
             member_list: MemberList::default(),
             member_hosts: BTreeSet::new(),
             clients: Clients::new(&plan),
-            write_logs: PerReplica { volatile: empty_write_log(), durable: empty_write_log() },
+            write_checkers: PerReplica { volatile: new_checker(), durable: new_checker() },
             run: Run::new(plan, fault_source, print_filter),
             highest_clock_reading: UnixMillis(0),
-            highest_timestamp_limit: UnixMillis(0),
+            highest_reserved_timestamp: UnixMillis(0),
             has_changed_clocks: false,
         };
+
+        // Schedule the first events. Nodes and clients start, faults occur for the planned
+        // duration, and then the cluster is healed: all faults end.
         world.schedule_first_members();
         world.schedule_clients();
-        world.schedule(SLOT_US, Event::NextFaultSlot);
+        world.schedule_next_chance_of_fault();
         world.schedule(world.run.plan.duration_ms * 1_000, Event::Heal);
         world
     }
@@ -168,6 +173,11 @@ impl CrdtWorld {
             let offset_us = u64::from(client_index) * CLIENT_START_INTERVAL_US;
             self.schedule(FIRST_CLIENT_START_US + offset_us, Event::ClientBurst { client_index });
         }
+    }
+
+    /// Returns true in the last phase of the run, in which the cluster recovers without faults.
+    const fn have_faults_ended(&self) -> bool {
+        self.run.is_healed
     }
 
     /// Processes the next event. Returns false after the last one.

@@ -24,22 +24,24 @@ const HINT_TYPE: u8 = 2;
 /// Second byte of a message for the durable replica.
 const DURABLE_REPLICA: u8 = 1;
 /// Number of bytes before the contents of a message between two replicas.
-const HEADER_BYTES: usize = 2;
+const PREFIX_BYTES: usize = 2;
 /// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
+/// Header fields in the trace summary of a message that has no header.
+const NO_HEADER_FIELDS: [u64; 4] = [0; 4];
 
 // Kinds of messages, as traces show them.
-pub(super) const PUSHED_WRITES: &str = "push";
+const PUSHED_WRITES: &str = "push";
 const DIGEST: &str = "digest";
 const SUMMARY: &str = "summary";
-pub(super) const EXCHANGE_REQUEST: &str = "ask";
-pub(super) const EXCHANGE_RESPONSE: &str = "answer";
+const EXCHANGE_REQUEST: &str = "ask";
+const EXCHANGE_RESPONSE: &str = "answer";
 
 /// Message on the simulated network, with decoded details for traces and checks.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
     /// Summary of the message for the trace.
-    pub message: CrdtMessage,
+    pub summary: CrdtMessage,
     /// Header of a message between two replicas; all zero for other messages.
     pub header: ReplicaHeader,
     receiver_id: MemberId,
@@ -47,12 +49,13 @@ pub(super) struct Packet {
     /// Time at which the message was sent, in microseconds.
     pub sent_us: u64,
     /// Time by which the sender's wall clock was ahead of the true time, in milliseconds.
-    pub sender_clock_ahead_ms: u64,
+    pub sender_clock_lead_ms: u64,
     /// Replica that sent the message, or None if the message does not name a replica.
     pub author: Option<Author>,
     /// True if the message answers a request for data, and its sender has joined the cluster.
     pub is_response_from_joined_replica: bool,
-    /// True if the message requests hashes from the receiver's hash trie, to find the entries that differ.
+    /// True if the message requests hashes from the receiver's hash trie, to find the entries that
+    /// differ.
     pub requests_key_hashes: bool,
     /// True if the message contains an entry so large that nodes send it only on request.
     pub has_large_entry: bool,
@@ -64,7 +67,7 @@ impl Packet {
         sender: u8,
         transmit: Transmit,
         sent_us: u64,
-        sender_clock_ahead_ms: u64,
+        sender_clock_lead_ms: u64,
     ) -> Option<Self> {
         let Transmit { to: receiver_id, address, bytes } = transmit;
         let receiver = match receiver_id {
@@ -72,43 +75,44 @@ impl Packet {
             UNKNOWN_MEMBER => address.as_deref().and_then(host_at_address)?,
             _ => host_of_member(receiver_id),
         };
-        let is_envelope = bytes.first() == Some(&ENVELOPE_TYPE);
 
-        // Only a message between replicas (an envelope) has an author, a header and any of the flags.
+        // Start with what we know about any message, and leave the details empty.
         let mut packet = Self {
-            message: summarize_for_trace(sender, receiver, &bytes),
-            header: ReplicaHeader::default(),
+            summary: summarize_for_trace(sender, receiver, &bytes),
             receiver_id,
             bytes,
             sent_us,
-            sender_clock_ahead_ms,
+            sender_clock_lead_ms,
             author: None,
+            header: ReplicaHeader::default(),
             is_response_from_joined_replica: false,
             requests_key_hashes: false,
             has_large_entry: false,
         };
-        if is_envelope && let Ok(envelope) = Envelope::decode(packet.bytes.slice(HEADER_BYTES..)) {
-            packet.fill_in_from_envelope(&envelope);
+
+        // A message from one replica to another comes in an envelope, which provides the details.
+        if let Some(envelope) = decode_envelope(&packet.bytes) {
+            packet.copy_details_from_envelope(&envelope);
         }
         Some(packet)
     }
 
     /// Sets the fields of the packet that depend on the decoded message.
-    fn fill_in_from_envelope(&mut self, envelope: &Envelope) {
+    fn copy_details_from_envelope(&mut self, envelope: &Envelope) {
+        // The simulator looks into the messages between replicas, to describe them in the trace.
         self.author = Some(envelope.from);
-        self.message.kind = body_name(&envelope.body);
         self.header = ReplicaHeader::from_envelope(envelope);
-        self.header.copy_to_trace_summary(&mut self.message);
+        self.summary.kind = body_name(&envelope.body);
+        self.header.copy_to_trace_summary(&mut self.summary);
 
+        // A replica that lacks writes asks a peer, and the peer answers. We flag a few special
+        // cases of both messages, which the coverage report counts.
         match &envelope.body {
-            Body::Ask(request) => {
-                // Replicas find differing keys by comparing the nodes of a tree of key hashes.
-                self.requests_key_hashes = matches!(request.question, ExchangeQuery::Nodes(_));
-            }
-            Body::Answer(response) => {
-                // Each response contains a report (`image`) on the state of its sender.
-                self.is_response_from_joined_replica = response.image.has_joined;
-                self.has_large_entry = contains_large_entry(&response.reply);
+            Body::Ask(ask) => self.requests_key_hashes = asks_for_key_hashes(&ask.question),
+            Body::Answer(answer) => {
+                let sender_state = &answer.image;
+                self.is_response_from_joined_replica = sender_state.has_joined;
+                self.has_large_entry = contains_large_entry(&answer.reply);
             }
             Body::Push(_) | Body::Digest(_) | Body::Summary(_) | Body::WantDigest => {}
         }
@@ -116,47 +120,81 @@ impl Packet {
 
     /// Returns the index of the sending node.
     pub const fn sender(&self) -> u8 {
-        self.message.link.0
+        self.summary.link.0
     }
 
     /// Returns the index of the receiving node.
     pub const fn receiver(&self) -> u8 {
-        self.message.link.1
+        self.summary.link.1
     }
 
-    /// Returns true if the message is addressed to `member`, or to a network address without a member id.
+    /// Returns true if the message is addressed to `member`, or to a network address without a
+    /// member id.
     pub fn is_addressed_to(&self, member: MemberId) -> bool {
         self.receiver_id == member || self.receiver_id == UNKNOWN_MEMBER
     }
 
     /// Returns whether the message is for the volatile or for the durable replica.
     pub const fn replica_kind(&self) -> ReplicaKind {
-        if self.message.is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile }
+        if self.summary.is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile }
+    }
+
+    /// Returns true if the message carries new writes that the receiver has not requested.
+    pub fn is_push(&self) -> bool {
+        self.summary.kind == PUSHED_WRITES
+    }
+
+    /// Returns true if the sender is fetching missing writes from the receiver.
+    pub fn is_exchange_request(&self) -> bool {
+        self.summary.kind == EXCHANGE_REQUEST
+    }
+
+    /// Returns true if the message responds to a replica that is fetching missing writes.
+    pub fn is_exchange_response(&self) -> bool {
+        self.summary.kind == EXCHANGE_RESPONSE
     }
 
     /// Returns true if the message reports which writes its sender has received.
-    pub fn lists_received_writes(&self) -> bool {
-        [DIGEST, SUMMARY, EXCHANGE_RESPONSE].contains(&self.message.kind)
+    pub fn reports_senders_writes(&self) -> bool {
+        [DIGEST, SUMMARY, EXCHANGE_RESPONSE].contains(&self.summary.kind)
     }
 }
 
 /// Summarizes an encoded message for the trace, from its first two bytes.
 fn summarize_for_trace(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
+    // The first byte is the message type. Nodes send no empty messages, so any default will do.
     let message_type = bytes.first().copied().unwrap_or(FAILURE_DETECTOR_TYPE);
     let kind = match message_type {
         // SWIM is the protocol of the failure detector.
         FAILURE_DETECTOR_TYPE => "swim",
+        // An envelope wraps a message from one replica to another.
         ENVELOPE_TYPE => "envelope",
-        // A hint announces recent writes, and a pull (the only other type) requests such writes.
+        // A hint announces recent writes.
         HINT_TYPE => "hint",
+        // The only other type is a pull, which requests the writes that a hint has announced.
         _ => "pull",
     };
+
+    // Unless the message is for the failure detector, its second byte selects the replica.
     let is_for_replica = message_type != FAILURE_DETECTOR_TYPE;
     let is_durable = is_for_replica && bytes.get(1) == Some(&DURABLE_REPLICA);
 
-    // The header numbers that a trace shows stay 0 until the whole message is decoded.
-    let numbers = [0; 4];
-    CrdtMessage { link: (sender, receiver), kind, is_durable, numbers, bytes: bytes.len() }
+    // Only an envelope has header fields, and the caller fills those in once it has decoded them.
+    let link = (sender, receiver);
+    CrdtMessage { link, kind, is_durable, numbers: NO_HEADER_FIELDS, bytes: bytes.len() }
+}
+
+/// Decodes a message from one replica to another. Returns None for any other message.
+fn decode_envelope(bytes: &Bytes) -> Option<Envelope> {
+    if bytes.first() != Some(&ENVELOPE_TYPE) {
+        return None;
+    }
+    Envelope::decode(bytes.slice(PREFIX_BYTES..)).ok()
+}
+
+const fn asks_for_key_hashes(question: &ExchangeQuery) -> bool {
+    // Replicas find the keys in which they differ by comparing the nodes of a tree of key hashes.
+    matches!(question, ExchangeQuery::Nodes(_))
 }
 
 const fn body_name(body: &Body) -> &'static str {
@@ -183,19 +221,27 @@ pub(super) struct ReplicaHeader {
 
 impl ReplicaHeader {
     fn from_envelope(envelope: &Envelope) -> Self {
-        // An exchange fetches missing writes in steps, each with one request and its response.
-        let (exchange_number, step_in_exchange) = match &envelope.body {
-            Body::Ask(request) => (request.exchange.number, request.step),
-            Body::Answer(response) => (response.exchange.number, response.step),
-            // No other message belongs to an exchange.
-            _ => (0, 0),
-        };
-        Self {
+        // Every message between replicas has these header fields.
+        let mut header = ReplicaHeader {
             sender_incarnation: envelope.from.incarnation.0,
             member_list_epoch: envelope.epoch,
-            exchange_number,
-            step_in_exchange,
+            ..ReplicaHeader::default()
+        };
+
+        // In an exchange, a replica fetches missing writes from a peer. At each step, the replica
+        // asks and the peer answers. Other messages belong to no exchange, and keep the defaults.
+        match &envelope.body {
+            Body::Ask(ask) => {
+                header.exchange_number = ask.exchange.number;
+                header.step_in_exchange = ask.step;
+            }
+            Body::Answer(answer) => {
+                header.exchange_number = answer.exchange.number;
+                header.step_in_exchange = answer.step;
+            }
+            _ => {}
         }
+        header
     }
 
     const fn copy_to_trace_summary(self, summary: &mut CrdtMessage) {

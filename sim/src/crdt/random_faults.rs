@@ -11,9 +11,10 @@ use crate::world;
 pub(super) const RESTART_KINDS: [FaultKind; 4] =
     [FaultKind::Crash, FaultKind::Crash, FaultKind::LostDisk, FaultKind::SetBack];
 /// Bit in the random seed of a disk loss. If it is set, the node returns with a new member id.
-pub(super) const NEW_MEMBER_FLAG: u64 = 0b01;
-/// Bit in the random seed of a disk loss. If it is set, the simulator takes a backup before the loss.
-pub(super) const KEEP_BACKUP_FLAG: u64 = 0b10;
+const NEW_MEMBER_FLAG: u64 = 0b01;
+/// Bit in the random seed of a disk loss. If it is set, the simulator takes a backup before the
+/// loss.
+const KEEP_BACKUP_FLAG: u64 = 0b10;
 
 /// Multiplier that leaves the fault rates of a run unchanged.
 const NORMAL_RATE_FACTOR: u32 = 1;
@@ -51,15 +52,21 @@ pub(super) fn draw_crdt_cluster_fault(
     host_count: u8,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // Start from a fault for a Raft cluster, and make it more severe: CRDT nodes need no majority.
-    let mut fault = draw_raft_cluster_fault(rates, host_count, rng)?;
+    // We pick a random fault as we would for a Raft cluster, and then make it more severe. Unlike
+    // Raft, CRDT nodes need no majority, so they must survive worse.
+    let fault = draw_raft_cluster_fault(rates, host_count, rng)?;
+
+    // A clock step may become larger, and may be corrected later.
     if fault.kind == FaultKind::ClockStep {
-        return Some(vary_clock_jump(fault, rng));
+        return Some(randomize_clock_step(fault, rng));
     }
+
+    // An outage, such as a partition or a pause, sometimes lasts several times as long.
     let is_long_outage = OUTAGE_KINDS.contains(&fault.kind) && rng.chance(LONG_OUTAGE_PER_MILLION);
     if is_long_outage {
-        let duration_ms = &mut fault.for_ms;
-        *duration_ms *= rng.between(LONG_OUTAGE_FACTOR_MIN, LONG_OUTAGE_FACTOR_MAX);
+        let usual_duration_ms = fault.for_ms;
+        let factor = rng.between(LONG_OUTAGE_FACTOR_MIN, LONG_OUTAGE_FACTOR_MAX);
+        return Some(fault.lasting(usual_duration_ms * factor));
     }
     Some(fault)
 }
@@ -75,7 +82,7 @@ pub(super) fn draw_raft_cluster_fault(
 }
 
 /// Enlarges a clock jump at random, and in most cases adds a correction after a few seconds.
-pub(super) fn vary_clock_jump(jump: Fault, rng: &mut Rng) -> Fault {
+pub(super) fn randomize_clock_step(jump: Fault, rng: &mut Rng) -> Fault {
     let factor = rng.pick(&CLOCK_JUMP_FACTORS);
     let jump = jump.with_clock_jump_ms(jump.clock_jump_ms() * factor);
     if !rng.chance(CLOCK_CORRECTION_PER_MILLION) {
@@ -94,11 +101,13 @@ pub(super) fn draw_crdt_message_fault(
     delay_max_us: u64,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // Start from a fault for a Raft message: a drop, a duplicate, or a delay that reorders messages.
+    // The basic fault drops the message, duplicates it, or reorders it behind later messages.
     let mut fault = world::draw_message_fault(rates, NORMAL_RATE_FACTOR, rng)?;
 
-    // Make a few late messages arrive very late.
-    let is_very_late = fault.kind != FaultKind::Drop && rng.chance(LONG_DELAY_PER_MILLION);
+    // A duplicate or a reordered message arrives with a delay, which we sometimes make very long.
+    // The factor is drawn in any case: skipping a draw would change the runs of existing seeds.
+    let has_delay = fault.kind != FaultKind::Drop;
+    let is_very_late = has_delay && rng.chance(LONG_DELAY_PER_MILLION);
     let delay_factor = rng.pick(&LONG_DELAY_FACTORS);
     if is_very_late {
         let long_delay_us = (fault.delay_us() * delay_factor).min(delay_max_us);
@@ -112,4 +121,21 @@ pub(super) fn draw_crdt_message_fault(
         fault = fault.with_sender_crash(crash_seed, down_ms);
     }
     Some(fault)
+}
+
+/// Returns true if the simulator takes a backup before this loss of a disk.
+pub(super) const fn takes_backup(disk_loss: Fault) -> bool {
+    // The crash seed is random, so one of its bits serves as a coin toss.
+    disk_loss.crash_seed() & KEEP_BACKUP_FLAG != 0
+}
+
+/// Returns true if the node gets a new member id after this loss of its disk.
+pub(super) const fn returns_as_new_member(disk_loss: Fault) -> bool {
+    // The crash seed is random, so one of its bits serves as a coin toss.
+    disk_loss.crash_seed() & NEW_MEMBER_FLAG != 0
+}
+
+/// Returns a random crash seed with which a node keeps its member id, even if it loses its disk.
+pub(super) const fn draw_crash_seed_keeping_member_id(rng: &mut Rng) -> u64 {
+    rng.next() & !NEW_MEMBER_FLAG
 }

@@ -19,42 +19,44 @@ use crate::names::NodeName;
 
 impl CrdtWorld {
     /// Reads a key for a client, and checks the result.
-    pub(super) fn get(
+    pub(super) fn get_and_check(
         &mut self,
         host_index: u8,
         operation: Operation,
         key: &QualifiedKey,
     ) -> Result<(), Violation> {
+        // Read the key for a simulated client. The replica may reject the read, for example because
+        // it is still joining the cluster.
         let now = self.read_clock(host_index);
-        let host = &self.hosts[host_index];
-        let Some(replica) = host.replica(operation.replica_kind) else { return Ok(()) };
+        let replica = self.hosts[host_index].running_replica(operation.replica_kind);
         let entry = match replica.get(key, now.wall) {
             Ok(entry) => entry.cloned(),
             Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
         self.finish_read(host_index, operation);
+
+        // The client has no use for the value. We only check that it is the right one.
         self.check_read(host_index, operation, key, entry.as_ref())
     }
 
     /// Lists all keys for a client, and checks the result for each key.
-    pub(super) fn list(&mut self, host_index: u8, operation: Operation) -> Result<(), Violation> {
+    pub(super) fn list_and_check(
+        &mut self,
+        host_index: u8,
+        operation: Operation,
+    ) -> Result<(), Violation> {
+        // List all entries for a simulated client, only to check that they are the right ones.
         let now = self.read_clock(host_index);
-        let host = &self.hosts[host_index];
-        let Some(replica) = host.replica(operation.replica_kind) else { return Ok(()) };
+        let replica = self.hosts[host_index].running_replica(operation.replica_kind);
         let result = replica.range(Bound::Unbounded, now.wall);
         let entries = match result.map(|entries| entries.cloned().collect::<Vec<_>>()) {
             Ok(entries) => entries,
             Err(rejection) => return self.handle_rejection(host_index, operation, rejection),
         };
-        if !entries.is_sorted_by(|first, second| first.key_bytes() < second.key_bytes()) {
-            return Err(READS_WHAT_WAS_WRITTEN.broken(format!(
-                "{} returned a list that is not in the order of its keys",
-                NodeName(host_index)
-            )));
-        }
+        check_sorted_by_key(host_index, &entries)?;
         self.finish_read(host_index, operation);
 
-        // Check each key like a single read. A key that is not on the list has no value.
+        // Check each key that clients use like a single read. An unlisted key was read as absent.
         let entries_by_key: BTreeMap<_, _> =
             entries.into_iter().map(|entry| (entry.key(), entry)).collect();
         let all_keys = self.clients.keys(operation.replica_kind).to_vec();
@@ -78,31 +80,47 @@ impl CrdtWorld {
         key: &QualifiedKey,
         entry: Option<&Entry>,
     ) -> Result<(), Violation> {
-        let replica_kind = operation.replica_kind;
-        let now = self.read_clock(host_index).wall;
-        let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return Ok(()) };
+        // The read must return the newest write of the key that the replica has received.
+        let result = entry.map(visible_value);
+        self.check_read_is_newest(host_index, operation.replica_kind, key, result.as_ref())?;
 
-        // Remember the newest write of this key that the client has seen at this replica.
-        let replica_id = replica.author();
-        let seen_stamps = self.clients.seen_stamps(operation, host_index, replica_id);
+        // A client must never go back in time while it stays at one replica. We look up the newest
+        // timestamp that it had seen for the key before, and then record the one that it sees now.
+        let replica_id = self.hosts[host_index].running_replica_id(operation.replica_kind);
+        let seen_stamps = self.clients.newest_seen_stamps(operation, host_index, replica_id);
         let previously_seen = seen_stamps.get(key).copied();
         if let Some(entry) = entry {
             record_seen_stamp(seen_stamps, key, entry.stamp());
         }
 
-        // The result must be the replica's newest write, unless that value has expired. The check
-        // fails on any other result, and reports whether expiry was the reason for an empty result.
-        let result = entry.map(visible_value);
-        let clocks = self.clock_readings_for_expiry(host_index, replica_kind, replica, now);
-        let write_log = &self.write_logs[replica_kind];
-        let is_empty_due_to_expiry =
-            write_log.check_newest((host_index, replica), key, result.as_ref(), clocks)?;
-        if is_empty_due_to_expiry {
+        // The result must match a real write, and must not be older than the previously seen one.
+        // The highest reading of any clock tells the checker whether a value may have expired
+        // since.
+        let write_checker = &self.write_checkers[operation.replica_kind];
+        write_checker.check_read(key, result.as_ref(), previously_seen, self.highest_clock_reading)
+    }
+
+    fn check_read_is_newest(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+        key: &QualifiedKey,
+        result: Option<&VisibleValue>,
+    ) -> Result<(), Violation> {
+        // A read must return the replica's newest write of the key. It returns nothing if that
+        // value has expired, so the checker needs to know the time too.
+        let now = self.read_clock(host_index).wall;
+        let replica = self.hosts[host_index].running_replica(replica_kind);
+        let clock_readings = self.clock_readings_for_expiry(host_index, replica_kind, replica, now);
+        let write_checker = &self.write_checkers[replica_kind];
+        let was_value_expired =
+            write_checker.check_newest((host_index, replica), key, result, clock_readings)?;
+
+        // The read was correct. The coverage report counts reads of expired values.
+        if was_value_expired {
             self.run.coverage.count_situation(Situation::ExpiredRead);
         }
-
-        // The result must match a recorded write, and must not go back in time for this client.
-        write_log.check_read(key, result.as_ref(), previously_seen, self.highest_clock_reading)
+        Ok(())
     }
 
     /// Returns the clock readings that decide whether a read may treat a value as expired.
@@ -113,16 +131,22 @@ impl CrdtWorld {
         replica: &Replica,
         now: UnixMillis,
     ) -> ClockReadings {
-        // An expired value stays expired, even if a fault sets the clock back afterwards.
+        // The current time alone doesn't determine whether a value has expired, because a fault can
+        // set the clock back. If the clock goes from 900 back to 500, a value with the deadline 800
+        // stays expired. So we also need the time up to which the replica may have expired values.
         let expired_until = match replica_kind {
-            // A volatile replica knows up to which time it has expired values.
+            // A volatile replica keeps track of that time itself.
             ReplicaKind::Volatile => now.max(replica.map().expiry_clock()),
-            // A durable replica knows that only after its next sync, so assume the worst case.
+            // A durable replica's own record lags behind until the next disk sync. We use an upper
+            // bound instead: the highest time that the host's clock has ever shown.
             ReplicaKind::Durable => self.hosts[host_index].highest_clock_reading,
         };
 
-        // A node with a faster clock may already have removed a value from all replicas.
-        ClockReadings { now, expired_until, highest_on_any_node: self.highest_clock_reading }
+        // Another node with a faster clock may also have expired the value, and removed it from all
+        // replicas. That depends on the highest time that any node's clock has shown.
+        let highest_on_any_node = self.highest_clock_reading;
+
+        ClockReadings { now, expired_until, highest_on_any_node }
     }
 }
 
@@ -132,4 +156,16 @@ fn visible_value(entry: &Entry) -> VisibleValue {
         stamp: entry.stamp(),
         deadline: entry.deadline(),
     }
+}
+
+fn check_sorted_by_key(host_index: u8, entries: &[Entry]) -> Result<(), Violation> {
+    if entries.is_sorted_by(|first, second| first.key_bytes() < second.key_bytes()) {
+        return Ok(());
+    }
+
+    // A list in the wrong order breaks the invariant that reads return what was written.
+    Err(READS_WHAT_WAS_WRITTEN.broken(format!(
+        "{} returned a list that is not in the order of its keys",
+        NodeName(host_index)
+    )))
 }

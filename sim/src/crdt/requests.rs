@@ -117,9 +117,11 @@ fn random_padding_bytes(plan: &Plan, rng: &mut Rng) -> usize {
         LARGE_PER_THOUSAND
     };
     let padding_bytes = match rng.below(1_000) {
-        // One value in a thousand has the greatest size, less the operation number that it begins with.
+        // One value in a thousand is about as large as a value can be. Each value is an operation
+        // number followed by the padding, so we leave room for the number.
         0 => VALUE_BYTES_MAX - OPERATION_NUMBER_BYTES_MAX,
-        // Some values are so large that nodes send them only on request.
+        // Gossip pushes values to peers only up to a maximum size, and peers must request larger
+        // ones. To test such requests, some values exceed that maximum.
         roll if roll <= large_per_thousand => {
             let excess_bytes = rng.below(LARGE_VALUE_EXCESS_BYTES_MAX);
             GOSSIP_PUSHED_BYTES_MAX + usize::try_from(excess_bytes).expect("fits in usize")

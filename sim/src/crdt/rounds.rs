@@ -1,8 +1,8 @@
 //! Time structure of runs with shifting partitions.
 //!
-//! A *round* is the time between two changes of the network partitions. It lasts a few seconds, long
-//! enough for replicas to drop tombstones, and consists of *slots* of 100 ms. At most one fault
-//! begins in each slot. Four rounds form a *cycle*:
+//! A *round* is the time between two changes of the network partitions. It lasts a few seconds,
+//! long enough for replicas to drop tombstones, and consists of *slots* of 100 ms. At most one
+//! fault begins in each slot. Four rounds form a *cycle*:
 //!
 //! 0. All members are connected, and their replicas converge.
 //! 1. Each member can reach only one other member, so that the pairs receive different writes.
@@ -12,7 +12,8 @@
 use crate::scenario::Plan;
 use crate::world::SLOT_US;
 
-/// Number of rounds after which the network pattern repeats: one without partitions, then three with.
+/// Number of rounds after which the network pattern repeats: one without partitions, then three
+/// with.
 ///
 /// A round is the few seconds between two changes of the partitions.
 pub(super) const ROUNDS_PER_CYCLE: usize = 4;
@@ -55,7 +56,18 @@ impl RoundTime {
         self.round % ROUNDS_PER_CYCLE
     }
 
-    /// Returns the number of rounds since the network was partitioned, or None if it is not partitioned now.
+    /// Returns true if the network is partitioned in this round.
+    pub const fn is_partitioned(self) -> bool {
+        self.rounds_since_partitions_began().is_some()
+    }
+
+    /// Returns true in the first slot after a round in which all members were connected.
+    pub fn is_end_of_connected_period(self) -> bool {
+        self.rounds_since_partitions_began() == Some(0) && self.slot == 0
+    }
+
+    /// Returns the number of rounds since the network was partitioned, or None if it is not
+    /// partitioned now.
     pub const fn rounds_since_partitions_began(self) -> Option<usize> {
         self.round_in_cycle().checked_sub(1)
     }

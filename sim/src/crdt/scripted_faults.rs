@@ -5,21 +5,21 @@
 //! three successive rounds: which member is isolated, which members restart, whose messages arrive
 //! late, and which member is removed. After the script's last round, all members are connected.
 //!
-//! Everything else remains random: which member plays which role in the script, the exact times, the
-//! clients' writes, and further faults of links, disks and clocks. The schedule of a run lists each
-//! step as a separate fault.
+//! Everything else remains random: which member plays which role in the script, the exact times,
+//! the clients' writes, and further faults of links, disks and clocks. The schedule of a run lists
+//! each step as a separate fault.
 
 use std::collections::BTreeSet;
 
 use super::node_set::NodeSet;
-use super::random_faults::{NEW_MEMBER_FLAG, RESTART_KINDS};
+use super::random_faults::{RESTART_KINDS, draw_crash_seed_keeping_member_id};
 use super::rounds::RoundTime;
 use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
 use Role::{A, B, C};
 
 /// Smallest cluster in which a predefined sequence of faults (a script) can run.
-pub(super) const SCRIPT_MEMBERS: usize = 3;
+pub(super) const SCRIPT_MEMBERS_MIN: usize = 3;
 /// Chance per million that the simulator follows a fault script instead of drawing random faults.
 const SCRIPT_PER_MILLION: u32 = 500_000;
 /// Delay until the last nodes learn of a member's removal, in rounds of a few seconds each.
@@ -55,12 +55,20 @@ struct ScriptedRound {
     removal: Option<Removal>,
 }
 
+impl ScriptedRound {
+    fn member_restarting_in(&self, slot: u64) -> Option<Role> {
+        // The listed members restart one after the other, in consecutive time slots.
+        let position = usize::try_from(slot - FIRST_RESTART_SLOT).expect("fits in usize");
+        self.restarting.get(position).copied()
+    }
+}
+
 /// Scripted removal of a member from the cluster.
 #[derive(Debug)]
 struct Removal {
     removed: Role,
     /// Members that learn of the removal immediately. The remaining members learn of it much later.
-    informed: &'static [Role],
+    informed_at_once: &'static [Role],
 }
 
 /// Returns a step of a fault script whose only fault is to disconnect one member from all others.
@@ -70,20 +78,20 @@ const fn isolate(role: Role) -> ScriptedRound {
 
 /// Predefined sequences of faults. Each begins after a round in which all members are connected.
 const SCRIPTS: &[&[ScriptedRound]] = &[
-    // B restarts and learns from A, which was isolated. Then A restarts, learns from C, and receives
-    // messages that B sent before its restart.
+    // B restarts and learns from A, which was isolated. Then A restarts, learns from C, and
+    // receives messages that B sent before its restart.
     &[
         ScriptedRound { replayed_sender: Some(B), ..isolate(A) },
         ScriptedRound { restarting: &[B], ..isolate(C) },
         ScriptedRound { restarting: &[A], ..isolate(B) },
     ],
-    // A and B restart at once and find each other. A restarts again and learns from C, which is then
-    // removed.
+    // A and B restart at once and find each other. A restarts again and learns from C, which is
+    // then removed.
     &[
         ScriptedRound { restarting: &[A, B], ..isolate(C) },
         ScriptedRound {
             restarting: &[A],
-            removal: Some(Removal { removed: C, informed: &[B] }),
+            removal: Some(Removal { removed: C, informed_at_once: &[B] }),
             ..isolate(B)
         },
     ],
@@ -92,14 +100,17 @@ const SCRIPTS: &[&[ScriptedRound]] = &[
     &[
         ScriptedRound {
             replayed_sender: Some(C),
-            removal: Some(Removal { removed: A, informed: &[B] }),
+            removal: Some(Removal { removed: A, informed_at_once: &[B] }),
             ..isolate(A)
         },
         ScriptedRound { restarting: &[C], ..isolate(B) },
     ],
     // C is removed and does not learn of the removal. All remaining members restart at once.
     &[
-        ScriptedRound { removal: Some(Removal { removed: C, informed: &[A, B] }), ..isolate(C) },
+        ScriptedRound {
+            removal: Some(Removal { removed: C, informed_at_once: &[A, B] }),
+            ..isolate(C)
+        },
         ScriptedRound { restarting: &[A, B], ..isolate(C) },
     ],
 ];
@@ -108,7 +119,8 @@ const SCRIPTS: &[&[ScriptedRound]] = &[
 #[derive(Debug)]
 pub(super) struct Script {
     rounds: &'static [ScriptedRound],
-    /// Node indexes of all members in random order. The first three play the script's roles A, B and C.
+    /// Node indexes of all members in random order. The first three play the script's roles A, B
+    /// and C.
     shuffled_members: Vec<u8>,
 }
 
@@ -117,7 +129,7 @@ impl Script {
     ///
     /// Returns None in half of all cases, and always if the cluster has too few members.
     pub fn draw(member_hosts: &BTreeSet<u8>, rng: &mut Rng) -> Option<Self> {
-        let use_script = member_hosts.len() >= SCRIPT_MEMBERS && rng.chance(SCRIPT_PER_MILLION);
+        let use_script = member_hosts.len() >= SCRIPT_MEMBERS_MIN && rng.chance(SCRIPT_PER_MILLION);
         if !use_script {
             return None;
         }
@@ -127,26 +139,25 @@ impl Script {
 
     /// Returns the fault that the script prescribes for this point in time, or None.
     pub fn fault_at(&self, time: RoundTime, rng: &mut Rng) -> Option<Fault> {
-        // The script lists the faults of each round, from the first round with a partition.
+        // A script lists the faults for a few rounds of several seconds each. It begins when the
+        // network becomes partitioned, and has no faults for any time before or after its rounds.
         let round_index = time.rounds_since_partitions_began()?;
         let round = self.rounds.get(round_index)?;
         let round_ms = time.round_ms();
 
-        // A round is divided into time slots, and at most one fault begins in each slot.
-        let is_middle_of_round = time.slot == time.slots_per_round / 2;
+        // A round is divided into time slots, each with at most one fault:
+        //
+        // | isolation | message replay | restart | restart | ... | removal (in the middle) | ... |
+        let removal_slot = time.slots_per_round / 2;
         match time.slot {
             ISOLATION_SLOT => Some(self.isolation_fault(round.isolated, round_ms)),
             MESSAGE_REPLAY_SLOT => {
-                round.replayed_sender.map(|sender| self.message_replay_fault(sender, round_ms))
+                Some(self.message_replay_fault(round.replayed_sender?, round_ms))
             }
-            _ if is_middle_of_round => {
-                round.removal.as_ref().map(|removal| self.removal_fault(removal, round_ms))
+            slot if slot == removal_slot => {
+                Some(self.removal_fault(round.removal.as_ref()?, round_ms))
             }
-            // The listed members restart one after the other, in consecutive slots.
-            slot => {
-                let position = usize::try_from(slot - FIRST_RESTART_SLOT).expect("fits in usize");
-                round.restarting.get(position).map(|member| self.restart_fault(*member, round, rng))
-            }
+            slot => Some(self.restart_fault(round.member_restarting_in(slot)?, round, rng)),
         }
     }
 
@@ -168,17 +179,22 @@ impl Script {
         Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms).with_held_copies()
     }
 
-    /// Returns a fault that removes a member, while some nodes learn of the removal only much later.
+    /// Returns a fault that removes a member, while some nodes learn of the removal only much
+    /// later.
     fn removal_fault(&self, removal: &Removal, round_ms: u64) -> Fault {
-        // The script names members by their roles, which are assigned to random hosts.
+        // The removal refers to members by placeholder roles (A, B or C), so we look up their
+        // hosts.
         let removed_host = self.host_with_role(removal.removed);
-        let informed_at_once: NodeSet =
-            removal.informed.iter().map(|role| self.host_with_role(*role)).collect();
-        let others_informed_after_ms = LATE_MEMBER_LIST_ROUNDS * round_ms;
+        let hosts_informed_at_once: NodeSet =
+            removal.informed_at_once.iter().map(|role| self.host_with_role(*role)).collect();
+
+        // Only the informed nodes learn of the removal at once. All others learn of it when the
+        // fault ends, a few rounds later. Until then, the nodes disagree about who is a member.
+        let fault_duration_ms = LATE_MEMBER_LIST_ROUNDS * round_ms;
         Fault::new(FaultKind::Remove)
             .at(removed_host)
-            .with_informed_nodes(informed_at_once.bits)
-            .lasting(others_informed_after_ms)
+            .with_informed_nodes(hosts_informed_at_once.bits)
+            .lasting(fault_duration_ms)
     }
 
     /// Returns a fault that restarts the member with this role.
@@ -188,9 +204,9 @@ impl Script {
         let down_ms = if must_overlap { OVERLAPPING_DOWNTIME_MS } else { rng.pick(&DOWNTIMES_MS) };
         let kind = rng.pick(&RESTART_KINDS);
 
-        // One bit of the crash seed decides whether a node that loses its disk returns as a new
-        // member. Clear that bit, because the script needs the same member back.
-        let crash_seed = rng.next() & !NEW_MEMBER_FLAG;
+        // Some kinds of restart lose the disk, after which a node may normally return as a new
+        // member. Later faults may be aimed at this same member, so it must keep its id.
+        let crash_seed = draw_crash_seed_keeping_member_id(rng);
         Fault::new(kind).at(self.host_with_role(role)).with_crash_seed(crash_seed).lasting(down_ms)
     }
 }

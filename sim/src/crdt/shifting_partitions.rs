@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::CrdtWorld;
 use super::members::MEMBERS_MIN;
 use super::node_set::NodeSet;
-use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, vary_clock_jump};
+use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, randomize_clock_step};
 use super::rounds::{ROUNDS_PER_CYCLE, RoundTime, partition_duration_ms};
-use super::scripted_faults::{SCRIPT_MEMBERS, Script};
+use super::scripted_faults::{SCRIPT_MEMBERS_MIN, Script};
 use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
@@ -32,7 +32,7 @@ const BACKGROUND_KINDS: [FaultKind; 5] = [
     FaultKind::ClockDrift,
 ];
 /// Chance per million that a node restarts, for each of the four rounds of the partition pattern.
-const RESTART_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 0, 900_000, 500_000];
+const RESTART_CHANCE_BY_ROUND: [u32; ROUNDS_PER_CYCLE] = [0, 0, 900_000, 500_000];
 /// Chance per million that a node's messages arrive late, for each of the four rounds of
 /// the partition pattern.
 const LATE_MESSAGES_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 600_000, 200_000, 200_000];
@@ -40,7 +40,8 @@ const LATE_MESSAGES_PER_MILLION: [u32; ROUNDS_PER_CYCLE] = [0, 600_000, 200_000,
 const DOWNTIMES_MS: [u64; 4] = [20, 50, 50, 300];
 /// Shortest time for which the messages of a node are held back, in milliseconds.
 const LATE_MESSAGES_MS_MIN: u64 = 300;
-/// Chance per million that a member is added or removed between two changes of the network partitions.
+/// Chance per million that a member is added or removed between two changes of the network
+/// partitions.
 const MEMBERSHIP_CHANGE_PER_MILLION: u32 = 250_000;
 /// Chance per million that a membership change removes a member instead of adding one.
 const REMOVAL_PER_MILLION: u32 = 500_000;
@@ -59,12 +60,11 @@ impl CrdtWorld {
         &mut self,
         slot_id: Subject,
     ) -> Option<Fault> {
-        // The partitions change once per round. A round consists of time slots, each for one fault.
+        // This run alternates between a period with a connected network and a period with changing
+        // partitions. Whenever a connected period ends, we decide whether the coming faults are
+        // random, or follow a script (a predefined sequence of faults).
         let time = RoundTime::new(&self.run.plan, self.run.slots);
-
-        // When the partitions begin, decide whether the next rounds follow a predefined script.
-        let do_partitions_begin = time.rounds_since_partitions_began() == Some(0) && time.slot == 0;
-        if do_partitions_begin {
+        if time.is_end_of_connected_period() {
             self.fault_script = self.draw_script(time.round);
         }
 
@@ -76,11 +76,14 @@ impl CrdtWorld {
             member_hosts: &self.member_hosts,
             host_count: self.hosts.count(),
         };
-        // A new run draws the fault. A replay looks the fault up by the id of the time slot.
+
+        // The slot id identifies the current moment of the run. A new run asks the chooser for a
+        // fault and records it under that id, and a replay looks up the recorded fault instead.
         self.run.choices.choose_fault(slot_id, |rng| chooser.draw(rng))
     }
 
-    /// Picks a predefined sequence of faults that begins in `first_round`, or None to use random faults.
+    /// Picks a predefined sequence of faults that begins in `first_round`, or None to use random
+    /// faults.
     fn draw_script(&self, first_round: usize) -> Option<Script> {
         // Mix the round into the seed, so that a run does not draw the same script each time.
         let salt = SCRIPT_SALT ^ first_round as u64;
@@ -108,30 +111,34 @@ impl FaultChooser<'_> {
 
     /// Picks the partition, restart, message delay or membership change that begins now, or None.
     fn draw_round_fault(&self, rng: &mut Rng) -> Option<Fault> {
-        // A run consists of rounds of a few seconds, most of them with a network partition. In
-        // those rounds, a script (a predefined sequence of faults) may replace the random faults.
-        let is_partitioned = self.time.rounds_since_partitions_began().is_some();
+        // While the network is partitioned, we may be following a script: a predefined sequence of
+        // faults, which replaces the random ones.
+        let is_partitioned = self.time.is_partitioned();
         if is_partitioned && let Some(script) = self.script {
             return script.fault_at(self.time, rng);
         }
 
-        // While all members are connected, grow a cluster that is too small for any script.
-        let needs_member = !is_partitioned && self.member_hosts.len() < SCRIPT_MEMBERS;
-        if needs_member && self.time.slot == MEMBERSHIP_CHANGE_SLOT {
+        // Scripts need a minimum number of members. If the cluster has shrunk below that, we add a
+        // member while the network is connected, at the usual moment for membership changes.
+        let has_too_few_members = self.member_hosts.len() < SCRIPT_MEMBERS_MIN;
+        if !is_partitioned && has_too_few_members && self.time.slot == MEMBERSHIP_CHANGE_SLOT {
             return self.draw_addition(rng);
         }
 
-        // A round is divided into time slots. Each kind of fault may begin only in its own slot.
+        self.draw_unscripted_fault(rng)
+    }
+
+    fn draw_unscripted_fault(&self, rng: &mut Rng) -> Option<Fault> {
         let members: Vec<_> = self.member_hosts.iter().copied().collect();
         let random_member = rng.pick(&members);
+
+        // A round lasts a few seconds, and is divided into time slots. Each of the first slots is
+        // reserved for one kind of fault.
         match self.time.slot {
-            PARTITION_SLOT if is_partitioned => {
+            PARTITION_SLOT if self.time.is_partitioned() => {
                 let cut_links = links_to_cut(&members, self.time.round);
-                Some(
-                    Fault::new(FaultKind::Partition)
-                        .with_links(cut_links)
-                        .lasting(self.partition_duration_ms),
-                )
+                let partition = Fault::new(FaultKind::Partition).with_links(cut_links);
+                Some(partition.lasting(self.partition_duration_ms))
             }
             RESTART_SLOT => self.draw_restart(&members, random_member, rng),
             LATE_MESSAGES_SLOT => self.draw_late_messages(random_member, rng),
@@ -140,39 +147,34 @@ impl FaultChooser<'_> {
         }
     }
 
-    /// Picks a random fault that leaves the partitions unchanged: a pause, slow link, disk or clock fault.
+    /// Picks a random fault that leaves the partitions unchanged: a pause, slow link, disk or clock
+    /// fault.
     fn draw_background_fault(&self, rng: &mut Rng) -> Option<Fault> {
         let fault = draw_raft_cluster_fault(self.rates, self.host_count, rng)?;
         match fault.kind {
-            FaultKind::ClockStep => Some(vary_clock_jump(fault, rng)),
+            FaultKind::ClockStep => Some(randomize_clock_step(fault, rng)),
             kind if BACKGROUND_KINDS.contains(&kind) => Some(fault),
             _ => None,
         }
     }
 
-    /// May pick a member to restart, among those that the new partitions connect to a different peer.
+    /// May pick a member to restart, among those that the new partitions connect to a different
+    /// peer.
     fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
-        let should_restart = rng.chance(RESTART_PER_MILLION[self.time.round_in_cycle()]);
+        // The partitions change in a cycle of rounds, and each round has its own chance of a
+        // restart.
+        let should_restart = rng.chance(RESTART_CHANCE_BY_ROUND[self.time.round_in_cycle()]);
         if !should_restart {
             return None;
         }
+
+        // Pick how the member restarts (for example with an empty disk), and for how long it is
+        // down.
         let kind = rng.pick(&RESTART_KINDS);
         let down_ms = rng.pick(&DOWNTIMES_MS);
-
-        // The partitions let each member reach only one partner. Restart a member with a new
-        // partner, so that it fetches its data from a node that may have missed deletes.
-        let candidates = members_with_new_partners(members, self.time.round);
-
-        // Choose between the first two candidates by whether a random host index is even or odd.
-        let is_odd = random_member % 2 == 1;
-        let restarting = match candidates[..] {
-            [] => return None,
-            [_, second, ..] if is_odd => second,
-            [first, ..] => first,
-        };
-
+        let member = pick_member_to_restart(members, self.time.round, random_member)?;
         let crash_seed = rng.next();
-        Some(Fault::new(kind).at(restarting).with_crash_seed(crash_seed).lasting(down_ms))
+        Some(Fault::new(kind).at(member).with_crash_seed(crash_seed).lasting(down_ms))
     }
 
     /// Decides at random whether to delay a node's messages until their receivers restart.
@@ -186,7 +188,8 @@ impl FaultChooser<'_> {
         Some(Fault::new(FaultKind::Straggle).at(sender).lasting(duration_ms))
     }
 
-    /// Decides at random whether to remove `member`, add a new member, or do neither. Returns that fault.
+    /// Decides at random whether to remove `member`, add a new member, or do neither. Returns that
+    /// fault.
     fn draw_membership_change(&self, member: u8, rng: &mut Rng) -> Option<Fault> {
         let should_change = rng.chance(MEMBERSHIP_CHANGE_PER_MILLION);
         if !should_change {
@@ -200,7 +203,8 @@ impl FaultChooser<'_> {
         self.draw_addition(rng)
     }
 
-    /// Returns a fault that adds a member on a random spare computer, or None if there is no spare one.
+    /// Returns a fault that adds a member on a random spare computer, or None if there is no spare
+    /// one.
     fn draw_addition(&self, rng: &mut Rng) -> Option<Fault> {
         let is_spare = |host_index: &u8| !self.member_hosts.contains(host_index);
         let spare_hosts: Vec<_> = (0..self.host_count).filter(is_spare).collect();
@@ -211,9 +215,27 @@ impl FaultChooser<'_> {
     }
 }
 
+/// Picks a member whose partner has just changed, or None if there is no such member.
+fn pick_member_to_restart(members: &[u8], round: usize, random_member: u8) -> Option<u8> {
+    // In each round, the partitions let a member reach only one other member, its partner. We want
+    // a member that has just changed partners. After its restart, it fetches its data from the new
+    // partner, which may have missed deletes that the member had seen at the old one.
+    let candidates = members_with_new_partners(members, round);
+
+    // Toss a coin between the first two candidates. We derive the coin from the random member,
+    // because drawing another random number would change the runs of existing seeds.
+    let prefers_second = random_member % 2 == 1;
+    match candidates[..] {
+        [] => None,
+        [_, second, ..] if prefers_second => Some(second),
+        [first, ..] => Some(first),
+    }
+}
+
 /// Returns the members that have a partner both in this round and in the previous round.
 ///
-/// A partner is the only peer that the network partitions let a member reach. It changes each round.
+/// A partner is the only peer that the network partitions let a member reach. It changes each
+/// round.
 fn members_with_new_partners(members: &[u8], round: usize) -> Vec<u8> {
     // If the number of members is odd, one member has no partner in each round.
     let previous = partners(members, round - 1);
@@ -270,19 +292,23 @@ mod tests {
 
     #[test]
     fn every_pair_of_members_is_connected_in_turn() {
+        // As in a round-robin tournament, each round splits the members into pairs, and a member
+        // can reach only its partner.
         for members in [vec![0, 1, 2], vec![0, 2, 3, 5], vec![1, 4], vec![0, 1, 2, 3, 4]] {
-            // With an odd number of members, each member also spends one round alone.
+            // A member needs one round for each other member. If the number of members is odd, it
+            // also sits out one round without a partner.
             let other_member_count = members.len() - 1;
-            let round_count = other_member_count + members.len() % 2;
+            let is_odd = members.len() % 2 == 1;
+            let round_count = if is_odd { other_member_count + 1 } else { other_member_count };
 
             for member in &members {
-                let mut met_members = BTreeSet::new();
+                let mut all_partners = BTreeSet::new();
                 for round in 0..round_count {
-                    let reachable = reachable_members(*member, &members, round);
-                    assert!(reachable.len() <= 1, "at most one partner in a round");
-                    met_members.extend(reachable);
+                    let partners = reachable_members(*member, &members, round);
+                    assert!(partners.len() <= 1, "at most one partner in a round");
+                    all_partners.extend(partners);
                 }
-                assert_eq!(met_members.len(), other_member_count, "each other member once");
+                assert_eq!(all_partners.len(), other_member_count, "each other member once");
             }
         }
     }

@@ -8,14 +8,15 @@ use plimsoll::gossip::ReplicaKind;
 
 use super::CrdtWorld;
 use super::node_set::NodeSet;
-use super::packet::{EXCHANGE_REQUEST, Packet, ReplicaHeader, host_of_member};
+use super::packet::{Packet, ReplicaHeader, host_of_member};
 use crate::coverage::Situation;
 use crate::invariants::ReplicaChanges;
 
 /// Version number of the member list with which a cluster begins.
 const FIRST_MEMBER_LIST_EPOCH: u64 = 1;
 
-/// Counters of a replica at the simulator's last check. The next check compares them to detect changes.
+/// Counters of a replica at the simulator's last check. The next check compares them to detect
+/// changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaProgress {
     has_joined: bool,
@@ -36,7 +37,8 @@ impl ReplicaProgress {
 }
 
 impl CrdtWorld {
-    /// Notes for the coverage report if the sender and the receiver of a message use different member lists.
+    /// Notes for the coverage report if the sender and the receiver of a message use different
+    /// member lists.
     pub(super) fn count_member_list_mismatch(&mut self, packet: &Packet) {
         let ReplicaHeader { sender_incarnation, member_list_epoch: sender_epoch, .. } =
             packet.header;
@@ -47,23 +49,23 @@ impl CrdtWorld {
         }
     }
 
-    /// Notes an outgoing request for missing data, for the coverage report. Ignores other messages.
-    pub(super) fn track_exchange_request(&mut self, packet: &Packet) {
-        // In an exchange, a replica fetches the writes that it lacks from another replica.
-        if packet.message.kind != EXCHANGE_REQUEST {
-            return;
-        }
+    /// Records an outgoing exchange request for the coverage report.
+    pub(super) fn track_fetch_of_missing_writes(&mut self, request: &Packet) {
+        // A replica fetches missing writes from a peer in an exchange, a series of requests and
+        // responses. We remember the number of the sender's current exchange, so that we notice
+        // when it begins a new one.
+        let sender = &mut self.hosts[request.sender()];
+        let progress = sender.progress_mut(request.replica_kind());
+        progress.exchange_number = request.header.exchange_number;
 
-        // Remember the number of the exchange, to notice later if the replica begins a new one.
-        let progress = &mut self.hosts[packet.sender()].observed.progress[packet.replica_kind()];
-        progress.exchange_number = packet.header.exchange_number;
-
-        if packet.requests_key_hashes {
+        // The coverage report counts how often replicas compare key hashes to find what is missing.
+        if request.requests_key_hashes {
             self.run.coverage.count_situation(Situation::KeyHashesCompared);
         }
     }
 
-    /// Notes for the coverage report which rare cases occurred when a replica received requested data.
+    /// Notes for the coverage report which rare cases occurred when a replica received requested
+    /// data.
     ///
     /// `before` contains the counters of the replica before it handled the answer.
     pub(super) fn count_exchange_situations(&mut self, answer: &Packet, before: ReplicaProgress) {
@@ -72,27 +74,31 @@ impl CrdtWorld {
         let after = self.hosts[answer.receiver()].observed.progress[answer.replica_kind()];
         let coverage = &mut self.run.coverage;
 
-        // A new replica joins (begins to serve clients) once it has copied enough data.
+        // A new replica joins (begins to serve clients) once it has copied enough data. There are
+        // two ways to get there.
         let has_just_joined = after.has_joined && !before.has_joined;
         if has_just_joined && answer.is_response_from_joined_replica {
-            // The data of one peer is enough if that peer has already joined.
+            // It joined through one peer, which was enough because that peer had already joined.
             coverage.count_situation(Situation::JoinedThroughOne);
         } else if has_just_joined {
-            // Otherwise the replica has needed the data of every peer.
+            // The peer had not joined yet, so the replica had to copy the data of everyone.
             coverage.count_situation(Situation::JoinedWithEveryone);
         }
 
-        // The answer may show that the peer has already dropped the tombstone of a deleted key.
+        // The answer can make the replica drop a tombstone, if the peer has already dropped its
+        // own.
         let has_dropped_tombstone = after.dropped_tombstones > before.dropped_tombstones;
         if has_dropped_tombstone {
             coverage.count_situation(Situation::DroppedInExchange);
         }
 
-        // The answer may force the replica to begin again. Ignore a replica that is still joining,
-        // for which a new exchange with the next peer is normal.
+        // The answer can force the replica to restart its exchange, under a higher number. We
+        // ignore a replica that is still joining, for which a new exchange with the next peer is
+        // normal.
         let had_exchange = before.exchange_number > 0;
         let has_begun_new_exchange = after.exchange_number > before.exchange_number;
-        if before.has_joined && had_exchange && has_begun_new_exchange {
+        let has_restarted_exchange = had_exchange && has_begun_new_exchange;
+        if before.has_joined && has_restarted_exchange {
             coverage.count_situation(Situation::ExchangeBegunAnew);
         }
         if answer.has_large_entry {
@@ -100,8 +106,8 @@ impl CrdtWorld {
         }
     }
 
-    /// Notes for the coverage report if a replica has just dropped a tombstone, or rejected a write with a
-    /// future timestamp.
+    /// Notes for the coverage report if a replica has just dropped a tombstone, or rejected a write
+    /// with a future timestamp.
     pub(super) fn count_replica_situations(
         &mut self,
         host_index: u8,
@@ -109,29 +115,37 @@ impl CrdtWorld {
         changes: ReplicaChanges,
         status: &Status,
     ) {
-        // Count the rare situations that the run has reached, for the coverage report.
+        // The coverage report counts the rare situations that the run has reached. We detect some
+        // of them by comparing the replica's counters with their values at the last check.
         let host = &mut self.hosts[host_index];
-        let progress = &mut host.observed.progress[replica_kind];
+        let progress = host.progress_mut(replica_kind);
         let before = *progress;
         progress.update(status);
 
-        // A replica rejects a write whose timestamp is too far in the future.
+        // Count if the replica has refused a write whose timestamp was too far in the future.
         if progress.rejected_future_writes > before.rejected_future_writes {
             self.run.coverage.count_situation(Situation::FutureRefused);
         }
+        if changes.has_dropped_tombstone {
+            self.count_garbage_collection(host_index, status);
+        }
+    }
 
-        // The remaining situations concern the garbage collection of tombstones.
-        if !changes.has_dropped_tombstone {
-            return;
-        }
-        self.run.coverage.count_situation(Situation::Collected);
-        let has_restarted = host.start_count > 1;
+    fn count_garbage_collection(&mut self, host_index: u8, status: &Status) {
+        // The replica has collected a tombstone as garbage, which we count for the coverage report.
+        let coverage = &mut self.run.coverage;
+        coverage.count_situation(Situation::Collected);
+
+        // We also count whether collection still works after a restart of the node.
+        let has_restarted = self.hosts[host_index].start_count > 1;
         if has_restarted {
-            self.run.coverage.count_situation(Situation::CollectedAfterRestart);
+            coverage.count_situation(Situation::CollectedAfterRestart);
         }
+
+        // The same goes for a new member list. Each list has a higher epoch than the one before.
         let has_new_member_list = status.epoch > FIRST_MEMBER_LIST_EPOCH;
         if has_new_member_list {
-            self.run.coverage.count_situation(Situation::CollectedInNewList);
+            coverage.count_situation(Situation::CollectedInNewList);
         }
     }
 
@@ -145,6 +159,8 @@ impl CrdtWorld {
             .map(|status| host_of_member(status.peer.id))
             .collect();
 
+        // A peer has recovered if the node considered it failed at our last check, but now sees it
+        // again. The coverage report counts how often that happens.
         let failed_before = std::mem::replace(&mut host.observed.failed_peers, failed_now);
         let recovered_peers = failed_before.without(failed_now);
         if !recovered_peers.is_empty() {

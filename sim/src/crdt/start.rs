@@ -20,14 +20,13 @@ use super::packet::address;
 use super::{CrdtWorld, PerReplica};
 use crate::choices::Subject;
 use crate::coverage::Situation;
+use crate::faults::Fault;
 use crate::invariants::{Violation, disk_does_not_open, start_violation};
 use crate::names::NodeName;
-use crate::trace::EventKind;
-use crate::world::{
-    HashedEvent, RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open,
-};
+use crate::world::{RARE_OPERATION_FAULT_FACTOR, arm_disk_fault, disk_after_failed_open};
 
-/// Multiplier for the disk fault rates while a node starts. Starts are rare, and would otherwise seldom fail.
+/// Multiplier for the disk fault rates while a node starts. Starts are rare, and would otherwise
+/// seldom fail.
 const START_FAULT_RATE_FACTOR: u32 = RARE_OPERATION_FAULT_FACTOR;
 /// Time until a failed start is repeated, in microseconds.
 const START_RETRY_US: u64 = 500_000;
@@ -35,7 +34,8 @@ const START_RETRY_US: u64 = 500_000;
 const LIST_DELAY_US_MIN: u64 = 10_000;
 /// Longest time until a started node receives the newest member list, in microseconds.
 const LIST_DELAY_US_MAX: u64 = 3_000_000;
-/// Placeholder for a replica's previous incarnation number, if the replica starts without saved data.
+/// Placeholder for a replica's previous incarnation number, if the replica starts without saved
+/// data.
 const NO_INCARNATION: Incarnation = Incarnation(0);
 
 /// Log of the durable replica, as a starting node finds it on disk.
@@ -69,35 +69,39 @@ impl CrdtWorld {
 
     /// Starts a node from its disk. Does nothing if the node is already up.
     pub(super) fn start(&mut self, host_index: u8) -> Result<(), Violation> {
+        // There is nothing to do if the node is already up. The same goes if the disk's files are
+        // taken, because only the open storage of a running node takes them.
         let host = &mut self.hosts[host_index];
         if host.is_up() {
             return Ok(());
         }
-
-        // The files are absent only while an open storage owns them.
         let Some(mut files) = host.disk.files.take() else { return Ok(()) };
-        let capacity_bytes = if host.disk.is_full { Some(0) } else { None };
-        files.set_capacity(capacity_bytes);
         host.start_count += 1;
 
-        // A fault may interrupt the opening of the storage. The id of this start seeds that choice.
-        let start_id = self.current_start_id(host_index);
-        let fault = self.run.draw_disk_fault(host_index, start_id, START_FAULT_RATE_FACTOR);
-        if let Some(fault) = fault {
-            arm_disk_fault(&mut files, fault);
-        }
+        // The disk may be full, and the simulator may inject a fault that makes a disk access fail.
+        let capacity_bytes = if host.disk.is_full { Some(0) } else { None };
+        files.set_capacity(capacity_bytes);
+        let fault = self.maybe_inject_start_fault(host_index, &mut files);
 
-        // A failed open does not return the files, so keep a copy.
-        let copy_before_open = files.clone();
+        // Open the storage. A failed open does not return the files, so we keep a copy.
+        let files_before_open = files.clone();
         match Storage::open(files, self.run.plan.storage_options()) {
             Ok((storage, recovered)) => self.start_from_storage(host_index, storage, recovered),
-            Err(error) => {
-                self.handle_open_error(host_index, &error, copy_before_open, crash_seed_of(fault))
-            }
+            Err(error) => self.handle_open_error(host_index, &error, files_before_open, fault),
         }
     }
 
-    /// Returns the id of a node's current start attempt, from which the attempt's random choices are derived.
+    /// Decides at random whether an access to `files` fails during this start. Returns that fault.
+    fn maybe_inject_start_fault(&mut self, host_index: u8, files: &mut MemDisk) -> Option<Fault> {
+        // The random choice is tied to the id of this start attempt, so that a replay repeats it.
+        let start_id = self.current_start_id(host_index);
+        let fault = self.run.draw_disk_fault(host_index, start_id, START_FAULT_RATE_FACTOR)?;
+        arm_disk_fault(files, fault);
+        Some(fault)
+    }
+
+    /// Returns the id of a node's current start attempt, from which the attempt's random choices
+    /// are derived.
     fn current_start_id(&self, host_index: u8) -> Subject {
         let start_count = self.hosts[host_index].start_count;
         Subject::Start { node: host_index, n: u32::try_from(start_count).expect("fits in u32") }
@@ -108,40 +112,42 @@ impl CrdtWorld {
         &mut self,
         host_index: u8,
         error: &StorageError,
-        copy_before_open: MemDisk,
-        crash_seed: u64,
+        files_before_open: MemDisk,
+        injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // Only a failed or full disk may prevent a start. Data that a crash has damaged is a bug.
+        // It's fine for the open to fail on a failed or full disk. Any other error means that the
+        // storage could not recover its own data after a crash, which is a bug.
         let is_disk_failed_or_full =
             matches!(error, StorageError::Disk(_) | StorageError::Full(_) | StorageError::Failed);
         if !is_disk_failed_or_full {
             return Err(disk_does_not_open(host_index, error));
         }
 
-        // An interrupted open may leave partial writes, which the next start must cope with.
+        // The failed open may have left partial writes, which the next start must cope with. We
+        // only have the files from before the open, so we repeat the open on them and then simulate
+        // a crash. The crash seed decides which of the unsynced writes survive.
         let options = self.run.plan.storage_options();
-        let files_with_partial_writes =
-            disk_after_failed_open(copy_before_open, options, crash_seed);
-        self.retry_start(host_index, files_with_partial_writes);
+        let crash_seed = crash_seed_of(injected_fault);
+        let files_after_open = disk_after_failed_open(files_before_open, options, crash_seed);
+        self.retry_start(host_index, files_after_open);
         Ok(())
     }
 
     /// Schedules another attempt to start a node whose disk has failed or was full.
     fn retry_start(&mut self, host_index: u8, files: MemDisk) {
+        // The failed start had taken the files from the disk. Put them back for the next attempt.
         let host = &mut self.hosts[host_index];
         host.disk.files = Some(files);
+
+        // The coverage report counts starts that were refused because the disk was full.
         if host.disk.is_full {
             self.run.coverage.count_situation(Situation::StartRefusedFull);
         }
 
-        // The retry replaces any other scheduled start.
+        // Try again later. The retry replaces any other start that is already scheduled.
         host.cancel_process_events();
         self.schedule_start(host_index, START_RETRY_US);
-
-        // Add the failure to the trace, and its fixed code to the hash that compares two runs.
-        let trace_text = EventKind::Detail("cannot start, because its disk fails or is full");
-        let fingerprint = HashedEvent::FailedStart as u64;
-        self.run.record_and_hash(Some(host_index), trace_text, fingerprint);
+        self.trace_failed_start(host_index);
     }
 
     /// Starts a node with the data in its opened storage. Retries later if the disk fails.
@@ -151,32 +157,26 @@ impl CrdtWorld {
         mut storage: Storage<MemDisk>,
         mut recovered: Recovered,
     ) -> Result<(), Violation> {
-        // The storage is made for Raft. A CRDT node saves its metadata as the Raft identity.
-        let metadata_bytes = recovered.identity.take();
-        let mut metadata = self.recover_metadata(host_index, metadata_bytes)?;
+        // Rebuild the replicas from what the storage has recovered. The source of their data may be
+        // an intact disk, but also an empty disk, a disk that had failed, or a backup.
+        let mut metadata = self.recover_metadata(host_index, &mut recovered)?;
         let mut log = self.recover_log(host_index, recovered)?;
         let source = self.data_source(host_index, &metadata, &log);
-        let replicas = self.create_replicas(host_index, &metadata, source, log.saved_state);
+        let replicas = self.create_replicas(host_index, &metadata, source, log.saved_state.take());
 
-        // Without an intact disk, the replica begins a new log, after the last old log index.
-        let log_result = if source == DataSource::IntactDisk {
-            Ok(())
-        } else {
-            log.index_offset = log.last_index + 1;
-            begin_log(&mut storage, &replicas.durable, log.index_offset)
-        };
-
-        // The new replica will fetch any missing data from its peers, so clear the disk's warning.
-        metadata.may_lack_data = false;
-        let save_result = log_result.and_then(|()| metadata.save(&mut storage));
-        if save_result.is_err() {
+        // Save the state with which the node starts. If the disk fails, the start has failed too:
+        // we discard whatever was not synced, and try again later.
+        if save_start_state(&mut storage, source, &replicas.durable, &mut log, &mut metadata)
+            .is_err()
+        {
             let mut files = storage.into_disk();
             files.lose_unsynced();
             self.retry_start(host_index, files);
             return Ok(());
         }
-
         self.record_data_source(host_index, source);
+
+        // Hand the open storage over to the host, and run the node.
         let disk = &mut self.hosts[host_index].disk;
         disk.metadata = metadata;
         disk.log_index_offset = log.index_offset;
@@ -189,45 +189,52 @@ impl CrdtWorld {
     fn recover_metadata(
         &mut self,
         host_index: u8,
-        saved_bytes: Option<Bytes>,
+        recovered: &mut Recovered,
     ) -> Result<ReplicaMetadata, Violation> {
-        let mut metadata = match saved_bytes {
+        // We reuse Raft's storage, and keep our metadata where Raft keeps the node's identity.
+        let mut metadata = match recovered.identity.take() {
             Some(bytes) => {
                 ReplicaMetadata::decode(bytes).map_err(|error| damaged_disk(host_index, &error))?
             }
             None => ReplicaMetadata::default(),
         };
 
-        // A new node receives the current member list before its first start. Saved lists have
-        // epochs from 1, so epoch 0 means that the disk has no list.
+        // If the disk has no member list yet, the node starts with the cluster's current list. Real
+        // lists are numbered from epoch 1.
         let has_member_list = metadata.member_list.epoch > 0;
         if !has_member_list {
             metadata.member_list = self.member_list.clone();
         }
 
-        // To test the simulator's checks, a build can switch on a deliberate bug, in which each
-        // restart goes back to the node's first member list.
+        self.apply_deliberate_bug_if_active(host_index, &mut metadata);
+        Ok(metadata)
+    }
+
+    fn apply_deliberate_bug_if_active(&mut self, host_index: u8, metadata: &mut ReplicaMetadata) {
+        // To prove that the simulator finds bugs, a special build can switch on a deliberate one:
+        // each restart goes back to the member list of the node's first start, which we remember.
         let host = &mut self.hosts[host_index];
         let first_list = host.first_member_list.get_or_insert(metadata.member_list.clone());
         if is_old_member_list_bug_active() {
             metadata.member_list = first_list.clone();
         }
-        Ok(metadata)
     }
 
     /// Rebuilds the state of the durable replica from its snapshot and the later log entries.
     fn recover_log(&self, host_index: u8, recovered: Recovered) -> Result<RecoveredLog, Violation> {
+        // Every log begins with a snapshot, so a disk without one is empty.
         let Some((snapshot_meta, snapshot)) = recovered.snapshot else {
             return Ok(RecoveredLog::default());
         };
         let mut state =
             self.decode_snapshot(&snapshot).map_err(|error| damaged_disk(host_index, &error))?;
 
-        // The replica numbers its records, and the log saves each at a fixed offset from that number.
-        // The snapshot contains both the number and the log index of its last record.
+        // The replica's record numbers differ from the log indexes by a fixed offset, which the
+        // snapshot reveals. If it ends with record 5 at log index 105, the offset is 100.
         let last_record_number = state.last_record_number();
         let index_offset = snapshot_meta.index - last_record_number;
 
+        // Replay the log entries that were written after the snapshot.
         let mut last_index = snapshot_meta.index;
         for entry in recovered.entries {
             last_index = entry.index;
@@ -248,7 +255,7 @@ impl CrdtWorld {
     ) -> DataSource {
         if self.hosts[host_index].disk.should_restore_backup {
             DataSource::Backup
-        } else if metadata.may_lack_data {
+        } else if metadata.had_disk_failure {
             DataSource::FailedDisk
         } else if log.saved_state.is_some() {
             DataSource::IntactDisk
@@ -265,27 +272,41 @@ impl CrdtWorld {
         source: DataSource,
         saved_state: Option<SavedState>,
     ) -> PerReplica<Replica> {
-        // The volatile replica always starts without saved state.
+        // The volatile replica lives in memory, so it always begins from scratch.
         let options = self.start_options(host_index, metadata, ReplicaKind::Volatile);
         let no_saved_state = None;
         let volatile = Replica::begin(options, no_saved_state, NO_INCARNATION);
 
-        // The durable replica resumes if no data is missing. Otherwise it begins a new life (an
-        // incarnation), in which it first fetches the missing data from other members.
+        // The durable replica starts from whatever data the host still has.
         let options = self.start_options(host_index, metadata, ReplicaKind::Durable);
+        let durable = self.create_durable_replica(host_index, options, source, saved_state);
+        PerReplica { volatile, durable }
+    }
+
+    fn create_durable_replica(
+        &self,
+        host_index: u8,
+        options: StartOptions,
+        source: DataSource,
+        state_on_disk: Option<SavedState>,
+    ) -> Replica {
+        // A replica that has all of its data simply resumes. Any other has to begin a new life (an
+        // incarnation), in which it first fetches the missing data from other members.
         let last_incarnation =
-            saved_state.as_ref().map_or(NO_INCARNATION, |state| state.author().incarnation);
-        let durable = match (source, saved_state) {
-            (DataSource::IntactDisk, Some(state)) => Replica::resume(options, state),
+            state_on_disk.as_ref().map_or(NO_INCARNATION, |state| state.author().incarnation);
+        match (source, state_on_disk) {
+            (DataSource::IntactDisk, Some(state_on_disk)) => {
+                Replica::resume(options, state_on_disk)
+            }
+            // A backup replaces the state on disk, and may lack the newest writes.
             (DataSource::Backup, _) => {
                 let backup = self.hosts[host_index].disk.backup.as_ref();
-                let old_state = backup.and_then(|bytes| self.decode_snapshot(bytes).ok());
-                Replica::begin(options, old_state, last_incarnation)
+                let state_in_backup = backup.and_then(|bytes| self.decode_snapshot(bytes).ok());
+                Replica::begin(options, state_in_backup, last_incarnation)
             }
             // The disk is empty, or has failed and may lack the newest writes.
-            (_, partial_state) => Replica::begin(options, partial_state, last_incarnation),
-        };
-        PerReplica { volatile, durable }
+            (_, state_on_disk) => Replica::begin(options, state_on_disk, last_incarnation),
+        }
     }
 
     fn start_options(
@@ -298,10 +319,11 @@ impl CrdtWorld {
         let plan = &self.run.plan;
         StartOptions {
             member: host.member_id(),
-            // The start count becomes the replica's incarnation number if the replica has lost data.
+            // Each start needs a higher number, so that peers can tell it from earlier starts.
             number: host.start_count,
             members: metadata.member_list.clone(),
-            // Earlier processes may have used (reserved) all timestamps up to this limit.
+            // The node had reserved the timestamps up to this limit, and may have used them before
+            // the restart. The replica continues above the limit, so that it never repeats one.
             reserved: metadata.timestamp_limit,
             is_durable: replica_kind == ReplicaKind::Durable,
             options: Options {
@@ -314,16 +336,20 @@ impl CrdtWorld {
 
     /// Records where a started replica got its data, for the coverage report and for the checks.
     fn record_data_source(&mut self, host_index: u8, source: DataSource) {
+        // The coverage report counts how often a durable replica starts from each source of data.
         match source {
             DataSource::IntactDisk => self.run.coverage.count_situation(Situation::ReplicaResumed),
+            // Restoring a backup discards all newer writes, even acknowledged ones. The checkers
+            // must no longer expect the durable replica to have them.
             DataSource::Backup => {
                 self.run.coverage.count_situation(Situation::StartedFromOldSnapshot);
-                // The backup lacks newer writes, which the replica may have acknowledged.
                 self.record_data_loss(host_index, ReplicaKind::Durable);
             }
+            // A failed disk still has all synced writes, so no acknowledged write is lost.
             DataSource::FailedDisk => {
-                self.run.coverage.count_situation(Situation::StartedFromFailedDisk)
+                self.run.coverage.count_situation(Situation::StartedFromFailedDisk);
             }
+            // The disk is new, or its loss was already recorded when it was erased.
             DataSource::EmptyDisk => {}
         }
     }
@@ -344,29 +370,29 @@ impl CrdtWorld {
         host.observed = ObservedNode::default();
         host.next_tick.due_us = None;
 
-        let start_id = self.current_start_id(host_index);
-        let node_seed = self.run.rng_for(start_id).next();
+        // Create the node. Its random seed depends on which start this is, so that each restart
+        // behaves differently, but a replay of the run behaves the same.
+        let this_start = self.current_start_id(host_index);
+        let node_seed = self.run.rng_for(this_start).next();
         self.hosts[host_index].node = Some(self.create_node(host_index, replicas, node_seed));
         self.trace_start(host_index, node_seed, last_log_index);
 
-        // Test that the node ignores messages that were meant for its previous process. Invert the
-        // seed, so that the random delays of these messages are independent of the node's choices.
-        self.held_messages.stop_holding(host_index);
-        let delivery_seed = !node_seed;
-        self.deliver_held_messages(host_index, delivery_seed);
-
-        self.schedule_member_list_after_start(host_index, start_id);
+        // The node may now receive messages that were meant for its previous process, and it has
+        // to catch up on the member list.
+        self.release_messages_after_restart(host_index, node_seed);
+        self.schedule_member_list_after_start(host_index, this_start);
         self.process_outputs(host_index)
     }
 
-    fn trace_start(&mut self, host_index: u8, node_seed: u64, last_log_index: u64) {
-        // The trace shows how often the node has started, and the last log index on its disk.
-        let start_count = self.hosts[host_index].start_count;
-        let trace_event = EventKind::node_start(start_count, last_log_index);
+    fn release_messages_after_restart(&mut self, host_index: u8, node_seed: u64) {
+        // A fault can hold messages back until their receiver restarts, to see whether old messages
+        // confuse the new process. If this node's own messages were being held, that ends now.
+        self.held_messages.stop_holding(host_index);
 
-        // XOR combines both values into one input for the hash that compares two runs.
-        let fingerprint = node_seed ^ last_log_index;
-        self.run.record_and_hash(Some(host_index), trace_event, fingerprint);
+        // Deliver messages that were held for this node, with random delays. Inverting the bits
+        // gives us a seed that differs from the one that the node uses for its own choices.
+        let delivery_seed = !node_seed;
+        self.deliver_held_messages(host_index, delivery_seed);
     }
 
     fn schedule_member_list_after_start(&mut self, host_index: u8, start_id: Subject) {
@@ -383,12 +409,17 @@ impl CrdtWorld {
     ) -> Node {
         let now = self.read_clock(host_index);
         let host = &self.hosts[host_index];
-        let peer =
-            Peer::new(host.member_id(), host.start_count, &address(host_index), Bytes::new());
-        let mut node = Node::new(peer, rng_seed);
 
-        // The node discovers the other members by contacting the addresses of all hosts.
+        // A node can publish metadata about itself to its peers, but simulated nodes have none.
+        let published_metadata = Bytes::new();
+        let identity =
+            Peer::new(host.member_id(), host.start_count, &address(host_index), published_metadata);
+        let mut node = Node::new(identity, rng_seed);
+
+        // The node discovers its peers by contacting seed addresses. We give it those of all hosts.
         node.set_seeds(self.hosts.indexes().map(|index| address(index).into()));
+
+        // Start both replicas, and set the member list to the one that the node has saved on disk.
         node.start(ReplicaKind::Volatile, replicas.volatile, now);
         node.start(ReplicaKind::Durable, replicas.durable, now);
         node.set_list(&host.disk.metadata.member_list, now);
@@ -413,15 +444,38 @@ fn damaged_disk(host_index: u8, error: &dyn Display) -> Violation {
     ))
 }
 
+/// Saves the log and the metadata with which a node starts, and updates both to match the disk.
+fn save_start_state(
+    storage: &mut Storage<MemDisk>,
+    source: DataSource,
+    durable_replica: &Replica,
+    log: &mut RecoveredLog,
+    metadata: &mut ReplicaMetadata,
+) -> Result<(), StorageError> {
+    // Only a replica with an intact disk continues its old log. Any other begins a new log, whose
+    // indexes are offset so that they come after those of the old log.
+    if source != DataSource::IntactDisk {
+        log.index_offset = log.last_index + 1;
+        begin_log(storage, durable_replica, log.index_offset)?;
+    }
+
+    // If the disk had failed, the new log now records that the replica must fetch missing data
+    // from its peers. The failure has been dealt with, so we clear the flag.
+    metadata.had_disk_failure = false;
+    metadata.save(storage)
+}
+
 /// Replaces the log on disk with a new log that contains only a snapshot of the replica.
 ///
-/// `first_log_index` must be greater than all indexes of the old log.
+/// `log_index_offset` must be greater than all indexes of the old log.
 fn begin_log(
     storage: &mut Storage<MemDisk>,
     replica: &Replica,
-    first_log_index: u64,
+    log_index_offset: u64,
 ) -> Result<(), StorageError> {
-    let (meta, bytes) = encode_snapshot(replica, first_log_index);
+    // The new log begins with a snapshot of the replica. The offset shifts the snapshot's index
+    // past all indexes of the old log, because log indexes must never go back.
+    let (meta, bytes) = encode_snapshot(replica, log_index_offset);
     storage.save_snapshot(meta, &bytes)?;
 
     // Reset the log: drop all entries, and continue directly after the snapshot.

@@ -4,14 +4,13 @@
 //! to the volatile replica is acknowledged at once. A write to the durable replica is acknowledged
 //! once its record is synced, because only then can a crash no longer undo it.
 
-use plimsoll::crdt::{ReplicaRejection, Stamp, WriteId, WriteResult};
+use plimsoll::crdt::{Author, ReplicaRejection, Stamp, WriteId, WriteResult};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 
 use super::CrdtWorld;
 use super::requests::{Change, Operation, record_seen_stamp};
 use crate::invariants::{Violation, check_deadline};
-use crate::trace::EventKind;
 
 /// Whether a replica has accepted or rejected a client's write.
 pub(super) enum WriteDecision {
@@ -26,10 +25,35 @@ pub(super) struct AcceptedWrite {
     key: QualifiedKey,
     stamp: Stamp,
     id: WriteId,
-    /// Number of the log record to sync before the write is acknowledged, or None for an in-memory write.
+    /// Number of the log record to sync before the write is acknowledged, or None for an in-memory
+    /// write.
     record_number: Option<u64>,
     /// Time on the node's monotonic clock at which the write times out, in milliseconds.
     timeout_at_ms: u64,
+}
+
+impl AcceptedWrite {
+    fn new(
+        operation: Operation,
+        key: &QualifiedKey,
+        written: &WriteResult,
+        timeout_at_ms: u64,
+    ) -> Self {
+        Self {
+            operation,
+            key: key.clone(),
+            stamp: written.stamp,
+            // "Dot" is the CRDT term for the unique id of a write.
+            id: written.dot,
+            record_number: written.record,
+            timeout_at_ms,
+        }
+    }
+
+    /// Returns the id of the replica that has accepted the write.
+    const fn replica_id(&self) -> Author {
+        self.id.author
+    }
 }
 
 impl CrdtWorld {
@@ -57,17 +81,13 @@ impl CrdtWorld {
         };
         self.record_write(host_index, replica_kind, key, &change, &written)?;
 
-        let write = AcceptedWrite {
-            operation,
-            key: key.clone(),
-            stamp: written.stamp,
-            id: write_id(&written),
-            record_number: written.record,
-            timeout_at_ms: now.monotonic_ms + self.operation_timeout_ms(),
-        };
+        // The client gets its response once the write is safe, unless that takes too long.
+        let timeout_at_ms = now.monotonic_ms + self.operation_timeout_ms();
+        let write = AcceptedWrite::new(operation, key, &written, timeout_at_ms);
         self.acknowledge_when_durable(host_index, write)?;
 
-        // The expiry time of a value is predictable only if the node trusts its own clock.
+        // A value with a TTL gets a deadline at which it expires. That must be the current time
+        // plus the TTL, but we can only be sure of it if the node trusts its own clock.
         if let Change::Put { ttl, .. } = change
             && self.trusts_own_clock(host_index)
         {
@@ -86,21 +106,15 @@ impl CrdtWorld {
         change: &Change,
         written: &WriteResult,
     ) -> Result<(), Violation> {
-        // The trace has one event for both puts and deletes.
-        let wall_ms = written.stamp.time.wall.0;
-        let counter = write_id(written).counter;
-        let is_durable = replica_kind == ReplicaKind::Durable;
-        let trace_event = EventKind::Put { is_durable, wall: wall_ms, counter };
+        self.trace_accepted_write(host_index, replica_kind, written);
 
-        // XOR combines both values into one input for the hash that compares two runs.
-        let fingerprint = wall_ms ^ counter;
-        self.run.record_and_hash(Some(host_index), trace_event, fingerprint);
-
-        let value = match change {
+        // The checker remembers every write, to compare it with what the replicas contain later.
+        let new_value = match change {
             Change::Put { value, .. } => Some(value.clone()),
             Change::Delete => None,
         };
-        self.write_logs[replica_kind].record_write(host_index, key, value, written, self.run.time())
+        let write_checker = &mut self.write_checkers[replica_kind];
+        write_checker.record_write(host_index, key, new_value, written, self.run.time())
     }
 
     /// Acknowledges a write at once if it stays in memory, and otherwise after the next disk sync.
@@ -109,15 +123,16 @@ impl CrdtWorld {
         host_index: u8,
         write: AcceptedWrite,
     ) -> Result<(), Violation> {
-        // A write with a log record waits for the disk sync. Processing the node's outputs passes
-        // the record to the disk.
-        let has_log_record = write.record_number.is_some();
-        if has_log_record {
+        // A write to the durable replica has a log record. We keep the write pending, and
+        // acknowledge it later, when the disk has synced the record.
+        let must_wait_for_disk = write.record_number.is_some();
+        if must_wait_for_disk {
             self.hosts[host_index].pending_writes.insert(write.operation.number, write);
             return self.process_outputs(host_index);
         }
 
-        // Any other write stays in memory. Send the node's messages, and respond at once.
+        // A write to the volatile replica stays in memory, so we acknowledge it at once. As in the
+        // case above, we process the node's outputs: the messages to send and any data to save.
         self.process_outputs(host_index)?;
         self.acknowledge(host_index, &write)
     }
@@ -141,16 +156,16 @@ impl CrdtWorld {
 
     /// Reports the success of a write to its client.
     fn acknowledge(&mut self, host_index: u8, write: &AcceptedWrite) -> Result<(), Violation> {
+        // Respond to the client. From now on, the checker expects the replica to keep the write.
         let operation = write.operation;
-        let fingerprint = operation.number;
-        self.run.record_and_hash(Some(host_index), operation.success_event(), fingerprint);
+        self.trace_acknowledgement(host_index, operation);
         self.clients.finish(operation.number);
-        self.write_logs[operation.replica_kind].acknowledge(host_index, write.id)?;
+        self.write_checkers[operation.replica_kind].acknowledge(host_index, write.id)?;
 
-        // Later reads of this client must not return an older write, as long as the client uses the
-        // same replica on the same host.
-        let replica_id = write.id.author;
-        let seen_stamps = self.clients.seen_stamps(operation, host_index, replica_id);
+        // A client must read its own writes while it stays at the same replica. We record the
+        // write's timestamp (its stamp) as seen, so that reading an older value is caught later.
+        let seen_stamps =
+            self.clients.newest_seen_stamps(operation, host_index, write.replica_id());
         record_seen_stamp(seen_stamps, &write.key, write.stamp);
         Ok(())
     }
@@ -158,7 +173,7 @@ impl CrdtWorld {
     /// Times out the writes that have waited too long for the disk. Their outcome is unknown.
     pub(super) fn time_out_pending_writes(&mut self, host_index: u8) {
         // Once all faults are healed, no write times out: each must become durable.
-        if self.run.is_healed {
+        if self.have_faults_ended() {
             return;
         }
         let host = &mut self.hosts[host_index];
@@ -168,9 +183,4 @@ impl CrdtWorld {
             self.clients.finish_with_unknown_outcome(operation_number);
         }
     }
-}
-
-const fn write_id(written: &WriteResult) -> WriteId {
-    // "Dot" is the CRDT term for the unique id of a write.
-    written.dot
 }

@@ -1,0 +1,164 @@
+//! Records the events of a CRDT cluster.
+//!
+//! Each event goes into the *trace*, which failure reports print. A number that characterizes the
+//! event also goes into the *determinism hash*: two runs with the same seed must end with the same
+//! hash.
+
+use plimsoll::clock::UnixMillis;
+use plimsoll::crdt::WriteResult;
+use plimsoll::gossip::ReplicaKind;
+
+use super::CrdtWorld;
+use super::checks::contents_hash;
+use super::requests::Operation;
+use crate::faults::Fault;
+use crate::rng::mix;
+use crate::trace::{CrdtMessage, EventKind};
+use crate::world::HashedEvent;
+
+impl CrdtWorld {
+    /// Adds an event of one host to the trace, and `hash_input` to the determinism hash.
+    fn trace_on_host(&mut self, host_index: u8, event: EventKind, hash_input: u64) {
+        self.run.record_and_hash(Some(host_index), event, hash_input);
+    }
+
+    /// Adds an event of the whole cluster to the trace, and `hash_input` to the determinism hash.
+    fn trace_on_cluster(&mut self, text: &'static str, hash_input: u64) {
+        let no_single_host = None;
+        self.run.record_text(no_single_host, text, hash_input);
+    }
+
+    pub(super) fn add_to_determinism_hash(&mut self, hash_input: u64) {
+        self.run.add_to_hash(hash_input);
+    }
+
+    pub(super) fn trace_start(&mut self, host_index: u8, node_seed: u64, last_log_index: u64) {
+        let event = EventKind::node_start(self.hosts[host_index].start_count, last_log_index);
+
+        // The run hashes its events, to check that a rerun with the same seed is identical.
+        let hash_input = node_seed ^ last_log_index;
+        self.trace_on_host(host_index, event, hash_input);
+    }
+
+    pub(super) fn trace_failed_start(&mut self, host_index: u8) {
+        let event = EventKind::Detail("cannot start, because its disk fails or is full");
+        self.trace_on_host(host_index, event, HashedEvent::FailedStart as u64);
+    }
+
+    pub(super) fn trace_tick(&mut self, host_index: u8) {
+        self.trace_on_host(host_index, EventKind::Tick, HashedEvent::Tick as u64);
+    }
+
+    pub(super) fn trace_end_of_pause(&mut self, host_index: u8) {
+        let text = "continues after a pause";
+        self.run.record_text(Some(host_index), text, HashedEvent::Resume as u64);
+    }
+
+    pub(super) fn trace_crash_with_unreadable_disk(&mut self, host_index: u8) {
+        self.run.record_unhashed_text(host_index, "ends, and its disk cannot be opened");
+    }
+
+    pub(super) fn trace_durable_replica_stop(&mut self, host_index: u8) {
+        let text = "stops its durable replica after a disk failure";
+        self.run.record_text(Some(host_index), text, HashedEvent::ReplicaStop as u64);
+    }
+
+    pub(super) fn trace_saved_metadata(&mut self, host_index: u8, timestamp_limit: UnixMillis) {
+        let event = EventKind::Detail("has saved its clock range and member list");
+        self.trace_on_host(host_index, event, timestamp_limit.0);
+    }
+
+    pub(super) fn trace_disk_write(&mut self, host_index: u8, last_record_number: u64) {
+        let last_log_index = self.hosts[host_index].disk.log_index(last_record_number);
+        let event = EventKind::disk_write(last_record_number, last_log_index);
+        self.trace_on_host(host_index, event, last_record_number);
+    }
+
+    pub(super) fn trace_disk_sync(&mut self, host_index: u8, last_record_number: u64) {
+        let event = EventKind::Sync { number: last_record_number };
+        self.trace_on_host(host_index, event, last_record_number);
+    }
+
+    pub(super) fn trace_snapshot(&mut self, host_index: u8, log_index: u64) {
+        self.trace_on_host(host_index, EventKind::Snapshot { index: log_index }, log_index);
+    }
+
+    pub(super) fn trace_sent_message(&mut self, message: CrdtMessage, is_lost: bool) {
+        let (sender, _) = message.link;
+        let sent = if is_lost { EventKind::SayLost(message) } else { EventKind::Say(message) };
+        self.trace_on_host(sender, sent, mix(message.fingerprint()));
+    }
+
+    pub(super) fn trace_received_message(&mut self, message: CrdtMessage) {
+        let (_, receiver) = message.link;
+        let received = EventKind::Hear(message);
+        self.trace_on_host(receiver, received, mix(message.fingerprint()));
+    }
+
+    pub(super) fn trace_message_fault(&mut self, message: CrdtMessage, fault: Fault) {
+        let (sender, _) = message.link;
+        self.trace_on_host(sender, EventKind::Disturbed(message, fault), fault.kind as u64);
+    }
+
+    pub(super) fn trace_received_request(&mut self, host_index: u8, operation: Operation) {
+        let received = EventKind::Ask { request: operation.number };
+        let describe = |payload| self.clients.describe_payload(payload);
+        self.run.record_with_contents(host_index, received, operation.number, describe);
+    }
+
+    pub(super) fn trace_accepted_write(
+        &mut self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+        written: &WriteResult,
+    ) {
+        // The trace uses the `Put` event for every write, even a delete. It identifies the write by
+        // its timestamp, and by its position among the writes of this replica.
+        let UnixMillis(timestamp_ms) = written.stamp.time.wall;
+        let write_id = written.dot;
+        let is_durable = replica_kind == ReplicaKind::Durable;
+        let event = EventKind::Put { is_durable, wall: timestamp_ms, counter: write_id.counter };
+
+        // The run hashes its events, to check that a rerun with the same seed is identical.
+        let hash_input = timestamp_ms ^ write_id.counter;
+        self.trace_on_host(host_index, event, hash_input);
+    }
+
+    pub(super) fn trace_acknowledgement(&mut self, host_index: u8, operation: Operation) {
+        self.trace_on_host(host_index, operation.success_event(), operation.number);
+    }
+
+    pub(super) fn trace_rejection(&mut self, host_index: u8, operation: Operation) {
+        // The run hashes its events, to check that a rerun with the same seed is identical. A
+        // success uses the operation number, so a rejection inverts the bits to give a different
+        // hash.
+        let hash_input = !operation.number;
+        self.trace_on_host(host_index, operation.rejection_event(), hash_input);
+    }
+
+    pub(super) fn trace_member_list_change(&mut self, epoch: u64) {
+        self.trace_on_cluster("the list of members changes", epoch);
+    }
+
+    pub(super) fn trace_injected_fault(&mut self, fault: Fault) {
+        let no_single_host = None;
+        self.run.record_and_hash(no_single_host, EventKind::Fault(fault), fault.fingerprint());
+    }
+
+    pub(super) fn trace_end_of_all_faults(&mut self) {
+        self.trace_on_cluster("all faults are repaired", HashedEvent::Repair as u64);
+    }
+
+    pub(super) fn trace_clock_synchronization(&mut self, time: UnixMillis) {
+        self.trace_on_cluster("all clocks are set to the same time", time.0);
+    }
+
+    pub(super) fn trace_end_of_run(&mut self) {
+        // Two runs with the same seed must end with the same data, so we record a hash of the data.
+        // The durable replicas of all members are equal by now, and any one of them will do.
+        let first_member = self.member_hosts.first().map(|host_index| &self.hosts[*host_index]);
+        let replica = first_member.and_then(|host| host.replica(ReplicaKind::Durable));
+        let data_hash = replica.map_or(0, contents_hash);
+        self.trace_on_cluster("end of the run", data_hash);
+    }
+}
