@@ -90,16 +90,25 @@ impl ClientSession {
     }
 
     fn make_room_for_write(&mut self) -> Result<()> {
-        // The cluster stores a limited number of replies per session. To stay within that limit,
-        // abandon the oldest writes, unless they are still running.
-        while self.next_seq - self.lowest_retryable_seq() >= SESSION_REPLIES_MAX {
+        // To answer retries, the cluster stores the replies to our oldest retryable write and to
+        // all later ones. It stores only a limited number of replies per session.
+        while self.writes_since_oldest_retryable() >= SESSION_REPLIES_MAX {
+            // A running write still needs its reply, so we have to reject the new write instead.
             let oldest = self.retryable_writes.first_entry().expect("a full session has a write");
             if *oldest.get() == WriteState::Running {
                 return Err(too_many_writes());
             }
+
+            // Give up retrying the oldest write. The next retryable write becomes the oldest, and
+            // the cluster can drop all replies before it.
             oldest.remove();
         }
         Ok(())
+    }
+
+    /// Returns the number of started writes from the oldest retryable one on, finished or not.
+    fn writes_since_oldest_retryable(&self) -> u64 {
+        self.next_seq - self.lowest_retryable_seq()
     }
 
     /// Returns the stamp (session id and sequence number) to send with the retry of a write.
@@ -159,45 +168,59 @@ mod tests {
         session
     }
 
-    #[test]
-    fn stamp_contains_the_lowest_number_that_may_be_sent_again() {
-        // `begin` stamps a write with two sequence numbers: its own (`seq`), and the lowest one
-        // that the client may still send again (`low`).
-        let mut session = open_session();
-        let first = session.begin().unwrap();
-        let second = session.begin().unwrap();
-        assert_eq!((first.seq, first.low), (0, 0));
-        assert_eq!((second.seq, second.low), (1, 0));
+    fn lowest_retryable_seq(write: SessionStamp) -> u64 {
+        write.low
+    }
 
-        // The first write ends with an unknown outcome, so the client may still send it again.
-        session.keep_for_retry(first);
-        session.finish(second);
-        let third = session.begin().unwrap();
-        assert_eq!((third.seq, third.low), (2, 0));
-        assert_eq!(session.stamp_for_retry(first).unwrap().seq, 0);
-
-        // Once the outcome is known, the third write is the earliest one that may be sent again.
-        session.finish(first);
-        assert_eq!(session.stamp_for_retry(first), None);
-        assert_eq!(session.begin().unwrap().low, third.seq);
+    /// Returns the sequence number with which a write is retried, or None if it cannot be retried.
+    fn seq_of_retry(session: &ClientSession, write: SessionStamp) -> Option<u64> {
+        session.stamp_for_retry(write).map(|retry| retry.seq)
     }
 
     #[test]
-    fn full_session_gives_up_the_oldest_write_with_an_unknown_outcome() {
+    fn each_write_carries_the_lowest_sequence_number_that_may_be_retried() {
+        // Writes get consecutive sequence numbers. As long as write 0 may be retried, every write
+        // reports 0 as the lowest retryable number, so that the cluster keeps the reply to write 0.
+        let mut session = open_session();
+        let write_0 = session.begin().unwrap();
+        assert_eq!(write_0.seq, 0);
+        assert_eq!(lowest_retryable_seq(write_0), 0);
+        let write_1 = session.begin().unwrap();
+        assert_eq!(write_1.seq, 1);
+        assert_eq!(lowest_retryable_seq(write_1), 0);
+
+        // Write 1 finishes, but we keep write 0 for a retry, which would reuse its number.
+        session.keep_for_retry(write_0);
+        session.finish(write_1);
+        let write_2 = session.begin().unwrap();
+        assert_eq!(write_2.seq, 2);
+        assert_eq!(lowest_retryable_seq(write_2), 0);
+        assert_eq!(seq_of_retry(&session, write_0), Some(0));
+
+        // Once write 0 finishes, it can't be retried, and write 2 is the lowest one that can.
+        session.finish(write_0);
+        assert_eq!(seq_of_retry(&session, write_0), None);
+        let write_3 = session.begin().unwrap();
+        assert_eq!(lowest_retryable_seq(write_3), write_2.seq);
+    }
+
+    #[test]
+    fn full_session_gives_up_the_oldest_write_that_is_kept_for_retry() {
         // Fill the session with running writes. One more write is rejected and has no effect.
         let mut session = open_session();
         let running: Vec<_> = (0..SESSION_REPLIES_MAX).map(|_| session.begin().unwrap()).collect();
         let error = session.begin().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::RateLimited);
-        let no_effect = Outcome::None;
-        assert_eq!(error.outcome(), Some(no_effect));
+        assert_eq!(error.outcome(), Some(Outcome::None), "the write must have had no effect");
 
-        // Once the oldest write has ended with an unknown outcome, a new write displaces it.
+        // The oldest write stops running, say after a timeout, and is only kept for a retry.
         let oldest = running[0];
         session.keep_for_retry(oldest);
-        let lowest_retryable_seq = session.begin().unwrap().low;
-        assert_eq!(lowest_retryable_seq, oldest.seq + 1);
-        assert_eq!(session.stamp_for_retry(oldest), None);
+
+        // A new write now succeeds, because the session gives up retrying the oldest one.
+        let new_write = session.begin().unwrap();
+        assert_eq!(lowest_retryable_seq(new_write), oldest.seq + 1);
+        assert_eq!(seq_of_retry(&session, oldest), None);
     }
 
     #[test]

@@ -161,25 +161,33 @@ mod tests {
         numbers.iter().copied().map(RaftId).collect()
     }
 
+    /// Returns the voters of a cluster in which no membership change is in progress.
+    fn stable_voters(numbers: &[u64]) -> Voters {
+        Voters { current: ids(numbers), outgoing: BTreeSet::new() }
+    }
+
     fn voter_clock(voter: u64, time_ms: u64) -> VoterClock {
         VoterClock { voter: RaftId(voter), time: UnixMillis(time_ms) }
     }
 
     #[test]
     fn time_is_the_median_of_the_largest_agreeing_majority() {
-        // Returns the agreed time for the clocks of voters 1, 2 and 3, in this order.
-        let voters = Voters { current: ids(&[1, 2, 3]), outgoing: ids(&[]) };
+        // There are three voters, so a majority needs two clocks that agree (are within 10 ms).
+        // `agreed_ms` takes the clocks of voters 1, 2 and 3. A shorter list omits the last voters.
+        let voters = stable_voters(&[1, 2, 3]);
         let agreed_ms = |times_ms: &[u64]| {
             let clocks: Vec<_> = (1..).zip(times_ms).map(|(id, ms)| voter_clock(id, *ms)).collect();
             median_of_agreeing_majority(&clocks, &voters, MAX_DIFFERENCE_MS).map(|time| time.0)
         };
 
-        // Clocks within 10 ms agree. The median of two clocks is the lower one.
+        // If all three clocks agree, the middle one is the median.
         assert_eq!(agreed_ms(&[1_000, 1_005, 1_009]), Some(1_005));
+
+        // Two of three are enough, if the third is unknown or far off. The earlier one then counts.
         assert_eq!(agreed_ms(&[1_000, 1_005]), Some(1_000));
         assert_eq!(agreed_ms(&[1_000, 1_010, 9_000]), Some(1_000));
 
-        // No two clocks agree, so there is no majority.
+        // There is no majority if the clocks are 11 ms apart, or if only one of three is known.
         assert_eq!(agreed_ms(&[1_000, 1_011]), None);
         assert_eq!(agreed_ms(&[1_000, 1_011, 1_022]), None);
         assert_eq!(agreed_ms(&[1_000]), None);
@@ -206,24 +214,28 @@ mod tests {
 
     #[test]
     fn clock_readings_advance_with_monotonic_time_and_expire() {
+        // We and one peer are the only voters, so there is an agreed time only if both clocks are
+        // within 200 ms. The agreed time is then the earlier of the two.
         const OWN: RaftId = RaftId(1);
         const PEER: RaftId = RaftId(2);
-        let voters = Voters { current: [OWN, PEER].into(), outgoing: BTreeSet::new() };
+        let voters = stable_voters(&[OWN.0, PEER.0]);
         let limits = ClockLimits { max_difference_ms: 200, max_reading_age_ms: 50 };
 
-        // At monotonic time 0, the peer's clock shows 500.
+        // At monotonic time 0, we get a reading of the peer's clock, which shows 500.
         let mut clocks = Clocks::default();
         clocks.record(PEER, UnixMillis(500), Now { monotonic_ms: 0, wall: UnixMillis(400) });
-        let agreed_time = |now| clocks.agreed_time(&voters, OWN, limits, now);
+        let agreed_time = |monotonic_ms, own_clock| {
+            clocks.agreed_time(&voters, OWN, limits, Now { monotonic_ms, wall: own_clock })
+        };
 
-        // 30 ms later, the peer's clock is estimated at 530. That is close to 430, but not to 300.
-        // The agreed time is the median of the close clocks: of two clocks, the lower one.
-        let close = Now { monotonic_ms: 30, wall: UnixMillis(430) };
-        let far = Now { monotonic_ms: 30, wall: UnixMillis(300) };
-        assert_eq!(agreed_time(close), Some(UnixMillis(430)));
-        assert_eq!(agreed_time(far), None);
+        // At monotonic time 30, we estimate the peer's clock at 530. Our own clock agrees with that
+        // if it shows 430, but not if it shows 300.
+        let own_clock_close = UnixMillis(430);
+        let own_clock_far = UnixMillis(300);
+        assert_eq!(agreed_time(30, own_clock_close), Some(own_clock_close));
+        assert_eq!(agreed_time(30, own_clock_far), None);
 
-        // After 51 ms, the reading of the peer's clock is too old.
-        assert_eq!(agreed_time(Now { monotonic_ms: 51, ..close }), None);
+        // At monotonic time 51, the reading is more than 50 ms old and no longer counts.
+        assert_eq!(agreed_time(51, own_clock_close), None);
     }
 }

@@ -18,11 +18,12 @@
 
 use bytes::Bytes;
 
-use super::state::{MEMBER_BYTES_MIN, read_member, write_member};
+use super::state::{MEMBER_BYTES_MIN, first_snapshot, read_member, write_member};
 use super::{ClusterId, Member, RaftId};
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::RAFT_FOUNDERS_MAX;
+use crate::storage::SnapshotMeta;
 
 /// Identity of a data directory: which member uses it, and to which cluster it belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,23 +107,31 @@ impl Identity {
         if reader.byte("a format version")? != FORMAT_VERSION {
             return Err(reader.expected("an identity of this format version"));
         }
-        let id = RaftId::read(&mut reader)?;
-        let start_number = reader.unsigned("a start number")?;
+
+        // Read the node's id, how often it has started, and its cluster if it has one.
+        let mut identity = Self::new(RaftId::read(&mut reader)?);
+        identity.start = reader.unsigned("a start number")?;
         let cluster = reader.optional_with("a cluster", |reader| reader.fixed("a cluster id"))?;
-        let bootstrap_agreement =
-            reader.optional_with("a bootstrap agreement", BootstrapAgreement::read)?;
+        identity.cluster = cluster.map(ClusterId);
+
+        // A node that is still forming a new cluster also stores what it has agreed with its peers.
+        let agreement = reader.optional_with("a bootstrap agreement", BootstrapAgreement::read)?;
+        if let Some(agreement) = agreement {
+            identity = identity.with_bootstrap_agreement(agreement);
+        }
+
         reader.finish("the end of the identity")?;
-        Ok(Self {
-            id,
-            start: start_number,
-            cluster: cluster.map(ClusterId),
-            // The node has pledged to keep this agreement.
-            pledge: bootstrap_agreement,
-        })
+        Ok(identity)
     }
 }
 
 impl BootstrapAgreement {
+    /// Returns the snapshot from which all founders of the new cluster start.
+    pub(super) fn first_snapshot(&self) -> (SnapshotMeta, Bytes) {
+        let Self { cluster, epoch, at: start_time, founders } = self;
+        first_snapshot(*cluster, *epoch, *start_time, founders)
+    }
+
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.fixed(self.cluster.0);
         writer.fixed(self.epoch);

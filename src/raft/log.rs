@@ -25,9 +25,9 @@ use crate::storage::{HardState, StoredEntry};
 pub struct Log {
     entries: VecDeque<Entry>,
     /// Index of the last entry that was removed because a snapshot covers it.
-    compacted_index: u64,
+    last_compacted_index: u64,
     /// Term of the last entry that was removed because a snapshot covers it.
-    compacted_term: u64,
+    last_compacted_term: u64,
     /// Latest timestamp of the commands that compaction has removed from the log.
     compacted_timestamp: UnixMillis,
     /// Size of the entries in bytes.
@@ -56,15 +56,11 @@ impl Log {
         // The snapshot replaces all entries up to its index. They count as compacted.
         Self {
             entries: VecDeque::new(),
-            compacted_index: snapshot.index,
-            compacted_term: snapshot.term,
+            last_compacted_index: snapshot.index,
+            last_compacted_term: snapshot.term,
             compacted_timestamp: snapshot.machine.log_time(),
             bytes: 0,
-            hard_state: HardState {
-                term: snapshot.term,
-                vote: raft::INVALID_ID,
-                commit: snapshot.index,
-            },
+            hard_state: snapshot.initial_hard_state(),
             configuration: snapshot.configuration.clone(),
             sendable_snapshot: None,
             follower_needs_snapshot: Cell::new(false),
@@ -94,13 +90,13 @@ impl Log {
     /// Returns the first index in the log.
     #[must_use]
     pub const fn first_index(&self) -> u64 {
-        self.compacted_index + 1
+        self.last_compacted_index + 1
     }
 
     /// Returns the last index in the log.
     #[must_use]
     pub fn last_index(&self) -> u64 {
-        self.compacted_index + self.entries.len() as u64
+        self.last_compacted_index + self.entries.len() as u64
     }
 
     /// Returns the term of the entry at an index, or None if the entry is not in the log.
@@ -109,8 +105,8 @@ impl Log {
     /// appends the first entry after it.
     #[must_use]
     pub fn term_at(&self, index: u64) -> Option<u64> {
-        if index == self.compacted_index {
-            return Some(self.compacted_term);
+        if index == self.last_compacted_index {
+            return Some(self.last_compacted_term);
         }
         self.entry(index).map(|entry| entry.term)
     }
@@ -189,8 +185,8 @@ impl Log {
         while self.first_index() <= index {
             let Some(entry) = self.entries.pop_front() else { return };
             self.bytes -= entry_bytes(&entry);
-            self.compacted_index = entry.index;
-            self.compacted_term = entry.term;
+            self.last_compacted_index = entry.index;
+            self.last_compacted_term = entry.term;
 
             // Remember the latest timestamp of the removed commands, because the timestamps of a
             // new leader must not be earlier.
@@ -209,16 +205,18 @@ impl Log {
         max_entries: u64,
         max_bytes: usize,
     ) -> u64 {
-        let lowest_index = self.first_index().max(snapshot_index.saturating_sub(max_entries) + 1);
-
-        // Retain the newest entries that the snapshot covers, for followers that lag a little.
-        // Walk backwards from the snapshot until the size limit is reached.
+        // The snapshot makes all entries up to its index redundant. We still retain the newest of
+        // them, so that a follower that lags a little can catch up without the whole snapshot.
         let mut first_retained = snapshot_index + 1;
+        let mut retained_count = 0;
         let mut retained_bytes = 0;
-        for index in (lowest_index..=snapshot_index).rev() {
+
+        // Walk backwards from the snapshot, until one more entry would exceed either limit.
+        for index in (self.first_index()..=snapshot_index).rev() {
             let Some(entry) = self.entry(index) else { break };
+            retained_count += 1;
             retained_bytes += entry_bytes(entry);
-            if retained_bytes > max_bytes {
+            if retained_count > max_entries || retained_bytes > max_bytes {
                 break;
             }
             first_retained = index;
@@ -226,13 +224,15 @@ impl Log {
         first_retained
     }
 
-    /// Sets the snapshot for followers that need entries from before the start of the log. None
-    /// means that there is no suitable snapshot.
-    pub(super) fn set_sendable_snapshot(&mut self, snapshot: Option<SendableSnapshot>) {
-        self.sendable_snapshot = snapshot;
-        if self.sendable_snapshot.is_some() {
-            self.follower_needs_snapshot.set(false);
-        }
+    /// Sets the snapshot for followers that need entries from before the start of the log.
+    pub(super) fn set_sendable_snapshot(&mut self, snapshot: SendableSnapshot) {
+        self.sendable_snapshot = Some(snapshot);
+        self.follower_needs_snapshot.set(false);
+    }
+
+    /// Stops offering the snapshot to followers. A follower that needs one triggers a new snapshot.
+    pub(super) fn clear_sendable_snapshot(&mut self) {
+        self.sendable_snapshot = None;
     }
 
     /// Returns true if a follower needs a snapshot and none is ready.
@@ -286,7 +286,7 @@ impl Storage for Log {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index < self.compacted_index {
+        if index < self.last_compacted_index {
             return Err(StorageError::Compacted.into());
         }
         self.term_at(index).ok_or_else(|| StorageError::Unavailable.into())
@@ -303,16 +303,19 @@ impl Storage for Log {
     /// Returns the snapshot for a follower that needs entries from before the start of the log.
     ///
     /// The result contains only the id of the snapshot. The node sends the data separately.
-    fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // The snapshot must reach the start of the log, so that the follower can continue from it.
-        let min_index = request_index.max(self.compacted_index);
-        if let Some(sendable) = &self.sendable_snapshot
-            && sendable.id.index >= min_index
+    fn snapshot(&self, min_requested_index: u64, _follower_id: u64) -> raft::Result<Snapshot> {
+        // raft-rs requests a snapshot for a follower, and gives the minimum index it must cover.
+        // The snapshot must also cover the last compacted index. For example, if we've compacted
+        // entries 1-100, a snapshot at index 90 is useless, since we can't send 91-100 after it.
+        if let Some(snapshot) = &self.sendable_snapshot
+            && snapshot.id.index >= min_requested_index
+            && snapshot.id.index >= self.last_compacted_index
         {
-            return Ok(sendable.id.to_raft_snapshot(sendable.configuration.clone()));
+            return Ok(snapshot.id.to_raft_snapshot(snapshot.configuration.clone()));
         }
 
-        // Make the node take a new snapshot. raft-rs asks again later.
+        // We have no such snapshot, so set the flag that makes the node take a new one. Until it's
+        // ready, report the snapshot as temporarily unavailable, which makes raft-rs try again.
         self.follower_needs_snapshot.set(true);
         Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }

@@ -177,18 +177,24 @@ impl SnapshotId {
         self.bytes
     }
 
-    /// Returns a raft-rs `Snapshot` that contains only this id. The snapshot's data is sent separately.
+    /// Returns a raft-rs `Snapshot` that contains only this id.
     pub(super) fn to_raft_snapshot(self, configuration: ConfState) -> Snapshot {
-        // Give raft-rs only this snapshot id as data. The real data travels separately, in chunks.
-        let mut encoded_id = Writer::with_capacity(SNAPSHOT_ID_BYTES_MAX);
-        self.write(&mut encoded_id);
+        // raft-rs sends a `Snapshot` in a single message, but the real data can be too large for
+        // that and travels separately, in chunks. In its place, we put `self`, the snapshot's id.
+        let mut snapshot = Snapshot { data: self.encode(), ..Snapshot::default() };
 
-        let mut snapshot = Snapshot { data: encoded_id.finish(), ..Snapshot::default() };
+        // raft-rs itself reads only the metadata: the last log entry covered, and the members.
         let metadata = snapshot.mut_metadata();
         metadata.index = self.index;
         metadata.term = self.term;
         metadata.set_conf_state(configuration);
         snapshot
+    }
+
+    fn encode(self) -> Bytes {
+        let mut writer = Writer::with_capacity(SNAPSHOT_ID_BYTES_MAX);
+        self.write(&mut writer);
+        writer.finish()
     }
 
     /// Decodes the snapshot id that a raft-rs `Snapshot` contains instead of the actual data.

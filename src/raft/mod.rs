@@ -77,7 +77,7 @@ pub use node::{
     Status,
 };
 pub use options::Options;
-pub use recovery::{Recovery, force_new_cluster, machine_of_only_member, own_member, restore};
+pub use recovery::{Recovery, force_new_cluster, load_single_node_state, own_member, restore};
 pub use request::{
     AppliedCommand, Failure, FailureReason, MemberChange, Request, RequestId, RequestOrigin,
     Response, Success,
@@ -89,6 +89,15 @@ pub(crate) use state::{FIRST_INDEX, MEMBER_BYTES_MIN, read_member, write_member}
 pub(crate) use wire::{read_change, write_change};
 
 pub use crate::old_names::raft::*;
+
+/// Former name of [`load_single_node_state`].
+#[deprecated(note = "renamed to `load_single_node_state`")] // TEMPORARY
+pub fn machine_of_only_member(
+    identity: &Identity,
+    recovered: crate::storage::Recovered,
+) -> Result<Option<crate::kv::StateMachine>, StartError> {
+    load_single_node_state(identity, recovered)
+}
 
 /// Random id of a Raft node, created together with its data directory. Never 0 and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

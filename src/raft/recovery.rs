@@ -38,17 +38,26 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    fn from_snapshot(state: &SnapshotState, current_term: u64, old_identity: &Identity) -> Self {
-        // Build the data for the restart: the snapshot, and an empty log that continues after it.
-        let last_entry_of_snapshot = (state.index, state.term);
-        let no_vote = raft::INVALID_ID;
-        let batch = Batch {
-            hard_state: Some(HardState { term: current_term, vote: no_vote, commit: state.index }),
-            reset: Some(last_entry_of_snapshot),
+    fn from_snapshot(
+        state: &SnapshotState,
+        hard_state: HardState,
+        old_identity: &Identity,
+    ) -> Self {
+        // A `Recovery` is what a node must write to disk to come up as a new cluster with `state`.
+        // First comes a snapshot of the state.
+        let snapshot = (state.meta(), state.encode());
+
+        // Then comes a write to the Raft log. It stores the term, vote and commit index, and resets
+        // the log: all old entries are discarded, and the log continues after the snapshot.
+        let log_write = Batch {
+            hard_state: Some(hard_state),
+            reset: Some((state.index, state.term)),
             entries: Vec::new(),
         };
+
+        // Finally, the node's identity records that it now belongs to the new cluster.
         let identity = old_identity.as_member_of(state.cluster);
-        Self { snapshot: (state.meta(), state.encode()), batch, identity }
+        Self { snapshot, batch: log_write, identity }
     }
 }
 
@@ -66,21 +75,24 @@ pub fn force_new_cluster(
     cluster: ClusterId,
     epoch: u64,
 ) -> Result<Recovery, StartError> {
-    let hard_state = stored.hard_state;
-
-    // Replay uncommitted entries too: the lost majority may have committed and acknowledged them.
+    // The old cluster has lost its majority for good, and this member continues alone. We replay
+    // its uncommitted entries too, since the lost majority may have committed them.
+    let last_known_term = stored.hard_state.term;
     let old = replay_whole_log(stored)?;
 
-    // Key versions include the epoch, so a new epoch keeps old versions from being reused.
+    // The epoch is a random number in every key version that the state machine hands out. With a
+    // new epoch, the new cluster never repeats a version of the old one.
     let machine = StateMachine::restore(old.machine.snapshot(), epoch).map_err(StartError::new)?;
 
-    // Use the next index, because the storage may hold an old snapshot at the last index.
-    let state =
-        SnapshotState::for_new_cluster(cluster, old.index + 1, old.term, &[own_member], machine);
+    // Storage identifies a snapshot by its index, and may already have a snapshot of the old
+    // cluster at `old.index`. The new cluster's snapshot takes the next index to be distinct.
+    let index = old.index + 1;
+    let state = SnapshotState::for_new_cluster(cluster, index, old.term, &[own_member], machine);
 
     // The member may have known a later term than that of its last log entry. Terms never go back.
-    let term = hard_state.term.max(state.term);
-    Ok(Recovery::from_snapshot(&state, term, identity))
+    let term = last_known_term.max(state.term);
+    let hard_state = HardState { term, ..state.initial_hard_state() };
+    Ok(Recovery::from_snapshot(&state, hard_state, identity))
 }
 
 /// Loads a member's newest snapshot and applies all later commands, committed or not.
@@ -116,22 +128,26 @@ fn replay_whole_log(recovered: Recovered) -> Result<SnapshotState, StartError> {
 ///
 /// # Errors
 /// If the storage has no state or an unreadable one.
-pub fn machine_of_only_member(
+pub fn load_single_node_state(
     identity: &Identity,
     recovered: Recovered,
 ) -> Result<Option<StateMachine>, StartError> {
-    // One node's storage shows the cluster's state only if there is no other member, which could
-    // have newer data.
+    // We can rebuild a cluster's state machine from one node's disk only if the cluster has no
+    // other member, which could have newer data. Other members can appear in two places: in the
+    // log and in the snapshot. First, check the membership changes in the log.
     if recovered.entries.iter().any(|entry| may_involve_other_members(entry, identity.id)) {
         return Ok(None);
     }
 
-    // A sole voter is its own majority, so every entry in its log is committed.
+    // Load the snapshot and apply the commands in the log. A single node is its own majority, so
+    // all of its entries count as committed.
     let state = replay_whole_log(recovered)?;
-    let is_only_member = state.configuration.voters == [identity.id.0]
-        && state.configuration.voters_outgoing.is_empty()
-        && state.members.len() == 1;
-    Ok(is_only_member.then_some(state.machine))
+
+    // Second, check the members from the snapshot, which the replay has left unchanged.
+    if !state.is_single_node_cluster_of(identity.id) {
+        return Ok(None);
+    }
+    Ok(Some(state.machine))
 }
 
 /// Returns true if a log entry changes the membership of a node other than `own_id`.
@@ -164,13 +180,15 @@ pub fn restore(
     cluster: ClusterId,
     epoch: u64,
 ) -> Result<Recovery, StartError> {
-    // Key versions include the epoch, so a new epoch keeps old versions from being reused.
+    // Load the backup. The epoch is a random number in every key version that the state machine
+    // hands out. With a new epoch, we never repeat a version that was used after the backup.
     let machine = StateMachine::restore(backup, epoch).map_err(StartError::new)?;
 
-    // A backup contains no log, so the log of the new cluster starts at the first index.
+    // Make this node the only member of a new cluster. A backup contains no Raft log, so the
+    // cluster starts at the first index and term.
     let state =
         SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, &[own_member], machine);
-    Ok(Recovery::from_snapshot(&state, state.term, identity))
+    Ok(Recovery::from_snapshot(&state, state.initial_hard_state(), identity))
 }
 
 /// Returns a node's own name and address from its data directory. Returns None if its newest
@@ -190,14 +208,19 @@ mod tests {
     use crate::clock::UnixMillis;
     use crate::raft::state::first_snapshot;
 
-    /// Returns a log entry that adds or updates a voter, directly after a cluster's first snapshot.
+    /// Returns a log entry that adds or updates a voter.
     fn add_voter_entry(RaftId(node_id): RaftId) -> StoredEntry {
+        // In raft-rs, a membership change (`ConfChangeV2`) is a list of changes to single nodes.
+        // Ours has just one: `AddNode`, which makes the node a voter.
         let change_type = ConfChangeType::AddNode;
         let add_voter = ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() };
         let change = ConfChangeV2 { changes: vec![add_voter].into(), ..ConfChangeV2::default() };
+
+        // A new cluster starts from a snapshot at the first index and term. The entry directly
+        // follows that snapshot, and comes from the leader of the next term.
         StoredEntry {
             index: FIRST_INDEX + 1,
-            term: 2,
+            term: FIRST_TERM + 1,
             kind: EntryType::EntryConfChangeV2 as u8,
             data: change.write_to_bytes().unwrap().into(),
             ..StoredEntry::default()
@@ -205,27 +228,29 @@ mod tests {
     }
 
     #[test]
-    fn machine_is_readable_only_without_other_members() {
-        // The state machine can be rebuilt from one node's storage only if the node is the sole
-        // member. Start with a snapshot that lists only this node.
+    fn single_node_state_loads_only_without_other_members() {
+        // Start with the snapshot of a cluster in which this node is the only member.
         let cluster = ClusterId(7);
         let epoch = 8;
         let own_id = RaftId(1);
         let own_member = Member { id: own_id, name: "n1".into(), address: String::new() };
         let identity = Identity::new(own_id).as_member_of(cluster);
         let snapshot = first_snapshot(cluster, epoch, UnixMillis(0), &[own_member]);
-        let is_readable_with = |log_entry| {
+
+        // Tries to load the state from a disk with that snapshot and one log entry after it.
+        let loads_with = |log_entry| {
             let recovered = Recovered {
                 snapshot: Some(snapshot.clone()),
                 entries: vec![log_entry],
                 ..Recovered::default()
             };
-            machine_of_only_member(&identity, recovered).unwrap().is_some()
+            load_single_node_state(&identity, recovered).unwrap().is_some()
         };
 
         // Adding this node again only updates its address, so it stays the only member.
-        assert!(is_readable_with(add_voter_entry(own_id)));
-        // A second member could have newer data.
-        assert!(!is_readable_with(add_voter_entry(RaftId(2))));
+        assert!(loads_with(add_voter_entry(own_id)));
+
+        // A second member could have newer data, so this node's disk alone is not enough.
+        assert!(!loads_with(add_voter_entry(RaftId(2))));
     }
 }

@@ -122,14 +122,17 @@ impl Failure {
     /// Converts the failure to the error that the caller receives.
     #[must_use]
     pub fn to_error(&self) -> Error {
-        let is_outcome_unknown = self.outcome == Outcome::Unknown;
+        // A request can be sent several times. For example, the first attempt takes effect, but its
+        // response is lost, and the retry is then turned away. Reporting "invalid" or "rate
+        // limited" would suggest that nothing has happened, so we report "unavailable" instead.
+        let may_have_taken_effect = self.outcome == Outcome::Unknown;
         let error = match &self.reason {
-            // An earlier attempt may have succeeded, so do not report the request as invalid.
-            FailureReason::Refused(why) if is_outcome_unknown => Error::unavailable(why.clone()),
-            // An earlier attempt may have succeeded, and the node is too busy to accept the retry.
-            FailureReason::Busy if is_outcome_unknown => {
+            FailureReason::Refused(why) if may_have_taken_effect => Error::unavailable(why.clone()),
+            FailureReason::Busy if may_have_taken_effect => {
                 Error::unavailable("the node is too busy to check whether the write succeeded")
             }
+
+            // In all other cases, the reason alone determines the error.
             FailureReason::Timeout => {
                 Error::new(ErrorKind::Timeout, "the cluster did not answer in time")
             }
@@ -195,19 +198,24 @@ mod tests {
             FailureReason::Timeout,
             FailureReason::NoLeader,
             FailureReason::Busy,
-            FailureReason::Refused("no".to_owned()),
+            FailureReason::Refused("the request is not allowed".to_owned()),
             FailureReason::Stopped,
-            FailureReason::NoNode("far".to_owned()),
+            FailureReason::NoNode("no node can be reached".to_owned()),
         ] {
-            // `Outcome::None` means that the request certainly had no effect.
-            let without_effect = Failure::without_effect(reason.clone()).to_error();
-            assert_eq!(without_effect.outcome(), Some(Outcome::None), "{without_effect}");
+            // If the request certainly had no effect, the error reports that.
+            let error = Failure::without_effect(reason.clone()).to_error();
+            assert!(reports_no_effect(&error), "{error}");
 
-            // The request may have been applied, so a retry could apply it twice.
-            let unknown = Failure { reason, outcome: Outcome::Unknown }.to_error();
-            assert_eq!(unknown.outcome(), Some(Outcome::Unknown), "{unknown}");
-            assert!(!unknown.retryable(), "{unknown}");
+            // If the outcome is unknown, the error reports that too. It is not retryable, because a
+            // retry could apply the request twice.
+            let error = Failure { reason, outcome: Outcome::Unknown }.to_error();
+            assert_eq!(error.outcome(), Some(Outcome::Unknown), "{error}");
+            assert!(!error.retryable(), "{error}");
         }
+    }
+
+    fn reports_no_effect(error: &Error) -> bool {
+        error.outcome() == Some(Outcome::None)
     }
 
     #[test]

@@ -25,7 +25,7 @@ use super::{ClusterId, Member, RaftId};
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::kv::StateMachine;
-use crate::storage::SnapshotMeta;
+use crate::storage::{HardState, SnapshotMeta};
 
 /// Content of a snapshot: the complete state of a member at one log index.
 #[derive(Clone, Debug)]
@@ -98,34 +98,22 @@ impl SnapshotState {
     /// Decodes a snapshot from the bytes of [`SnapshotState::encode`].
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        if reader.raw(MAGIC.len(), "a snapshot of a member")? != MAGIC
-            || reader.byte("a format version")? != FORMAT_VERSION
-        {
-            return Err(reader.expected("a snapshot of this format version"));
-        }
+        check_magic_and_version(&mut reader)?;
+
+        // Read the cluster, and the index and term of the last log entry that the snapshot covers.
+        // The strings describe the expected item for the error message.
         let cluster = ClusterId(reader.fixed("a cluster id")?);
         let index = reader.unsigned("an index")?;
         let term = reader.unsigned("a term")?;
 
-        // The configuration contains only ids. The members have names and addresses too.
-        let configuration = ConfState {
-            voters: read_ids(&mut reader)?,
-            learners: read_ids(&mut reader)?,
-            voters_outgoing: read_ids(&mut reader)?,
-            learners_next: read_ids(&mut reader)?,
-            auto_leave: reader.byte("a flag")? == 1,
-            ..ConfState::default()
-        };
-        let mut members = BTreeMap::new();
-        for _ in 0..reader.count(MEMBER_BYTES_MIN, "the number of members")? {
-            let member = read_member(&mut reader)?;
-            members.insert(member.id, member);
-        }
+        // The configuration lists the ids of the voters and learners. The members add their names
+        // and addresses.
+        let configuration = read_configuration(&mut reader)?;
+        let members = read_members(&mut reader)?;
         let members_changed_at = reader.unsigned("the index of the last membership change")?;
 
-        // The rest is the snapshot of the state machine, which has its own format.
-        let machine_bytes = reader.raw(reader.remaining(), "the machine")?;
-        let machine = StateMachine::from_snapshot(machine_bytes)?;
+        // The rest is the state machine, which has its own format.
+        let machine = read_state_machine(&mut reader)?;
         Ok(Self { cluster, index, term, configuration, members, members_changed_at, machine })
     }
 
@@ -159,6 +147,19 @@ impl SnapshotState {
         }
     }
 
+    /// Returns true if the given node is the only member of the cluster.
+    pub fn is_single_node_cluster_of(&self, id: RaftId) -> bool {
+        let is_only_voter = self.configuration.voters == [id.0];
+        let is_changing_voters = !self.configuration.voters_outgoing.is_empty();
+        is_only_voter && !is_changing_voters && self.members.len() == 1
+    }
+
+    /// Returns the term, vote and commit index of a node that has nothing but this snapshot.
+    pub const fn initial_hard_state(&self) -> HardState {
+        // The node has not voted yet, and everything in a snapshot is committed.
+        HardState { term: self.term, vote: raft::INVALID_ID, commit: self.index }
+    }
+
     /// Returns the index and term of the last log entry that this state includes.
     pub fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { index: self.index, term: self.term }
@@ -185,6 +186,44 @@ pub fn first_snapshot(
     let state =
         SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, founders, empty_machine);
     (state.meta(), state.encode())
+}
+
+fn check_magic_and_version(reader: &mut Reader) -> Result<(), DecodeError> {
+    let has_magic = reader.raw(MAGIC.len(), "a snapshot of a member")? == MAGIC;
+    if !has_magic || reader.byte("a format version")? != FORMAT_VERSION {
+        return Err(reader.expected("a snapshot of this format version"));
+    }
+    Ok(())
+}
+
+fn read_configuration(reader: &mut Reader) -> Result<ConfState, DecodeError> {
+    Ok(ConfState {
+        voters: read_ids(reader)?,
+        learners: read_ids(reader)?,
+        // These fields are used only during joint consensus: the old voters, those of them that
+        // will become learners, and whether the leader ends joint consensus automatically.
+        voters_outgoing: read_ids(reader)?,
+        learners_next: read_ids(reader)?,
+        auto_leave: reader.byte("a flag")? == 1,
+        ..ConfState::default()
+    })
+}
+
+fn read_members(reader: &mut Reader) -> Result<BTreeMap<RaftId, Member>, DecodeError> {
+    // The minimum size of a member lets the reader reject a count that the input cannot hold.
+    let count = reader.count(MEMBER_BYTES_MIN, "the number of members")?;
+    let mut members = BTreeMap::new();
+    for _ in 0..count {
+        let member = read_member(reader)?;
+        members.insert(member.id, member);
+    }
+    Ok(members)
+}
+
+fn read_state_machine(reader: &mut Reader) -> Result<StateMachine, DecodeError> {
+    // The encoded state machine has no length prefix, and extends to the end of the input.
+    let bytes = reader.raw(reader.remaining(), "the machine")?;
+    StateMachine::from_snapshot(bytes)
 }
 
 fn write_ids(writer: &mut Writer, ids: &[u64]) {

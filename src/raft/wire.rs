@@ -133,27 +133,39 @@ impl Hello {
             return Err(reader.expected("a hello of this format version"));
         }
 
-        let member = read_member(&mut reader)?;
-        let cluster = reader.optional_with("a flag", |reader| reader.fixed("a cluster id"))?;
-        let agreement = reader.optional_with("a flag", BootstrapAgreement::read)?;
-        let wall = UnixMillis(reader.unsigned("a wall clock")?);
-        let is_founder = reader.byte("a flag")? == 1;
+        // In a hello, a node introduces itself. It may already belong to a cluster, or have an
+        // agreement with other nodes to form one.
+        let sender = read_member(&mut reader)?;
+        let cluster = read_optional(&mut reader, |reader| reader.fixed("a cluster id"))?;
+        let agreement = read_optional(&mut reader, BootstrapAgreement::read)?;
+        let sender_clock = UnixMillis(reader.unsigned("a wall clock")?);
+        let wants_new_cluster = read_bool(&mut reader)?;
         reader.finish("the end of the hello")?;
-        Ok(Self {
-            member,
-            cluster: cluster.map(ClusterId),
-            // The new cluster that the sender has pledged to start.
-            pledge: agreement,
-            wall,
-            // Whether the sender takes part in founding a cluster.
-            founds: is_founder,
-        })
+
+        let mut hello = Self::new(sender, sender_clock, wants_new_cluster);
+        hello.cluster = cluster.map(ClusterId);
+        Ok(hello.with_agreement(agreement))
     }
+}
+
+fn read_optional<T>(
+    reader: &mut Reader,
+    read_item: impl FnOnce(&mut Reader) -> Decoded<T>,
+) -> Decoded<Option<T>> {
+    // A flag byte shows whether the item follows. The string names that byte in error messages.
+    reader.optional_with("a flag", read_item)
+}
+
+fn read_bool(reader: &mut Reader) -> Decoded<bool> {
+    Ok(reader.byte("a flag")? == 1)
 }
 
 /// Decodes the content of a message, which starts with its kind.
 fn read_body(reader: &mut Reader) -> Decoded<Body> {
-    Ok(match reader.byte("a body")? {
+    // The first byte is the kind of message, which determines the fields that follow. Each read
+    // takes a description of the expected item, which is used only in the error message.
+    let kind = reader.byte("a body")?;
+    Ok(match kind {
         // raft-rs encodes its messages itself. Such a message extends to the end of the envelope.
         BODY_RAFT => {
             let rest = reader.raw(reader.remaining(), "a message of Raft")?;
@@ -167,12 +179,7 @@ fn read_body(reader: &mut Reader) -> Decoded<Body> {
         BODY_FORWARD_CHANGE => {
             Body::ForwardChange { origin: read_origin(reader)?, changes: read_changes(reader)? }
         }
-        BODY_DECLINE => Body::Decline {
-            // How often the forwarding node had started when it sent the request.
-            start: reader.unsigned("a restart counter")?,
-            request: RequestId(reader.unsigned("a request")?),
-            why: read_rejection(reader)?,
-        },
+        BODY_DECLINE => read_decline(reader)?,
         BODY_CHUNK => Body::Chunk {
             snapshot: SnapshotId::read(reader)?,
             offset: reader.unsigned("an offset")?,
@@ -185,6 +192,16 @@ fn read_body(reader: &mut Reader) -> Decoded<Body> {
         BODY_NOT_MEMBER => Body::NotMember { index: reader.unsigned("an index")? },
         _ => return Err(reader.expected("a body")),
     })
+}
+
+fn read_decline(reader: &mut Reader) -> Decoded<Body> {
+    // With this message, a node declines a request that was forwarded to it. Request ids can repeat
+    // after a restart, so the message also names the start of the forwarding node: its first, its
+    // second, and so on.
+    let start = reader.unsigned("a restart counter")?;
+    let request = RequestId(reader.unsigned("a request")?);
+    let why = read_rejection(reader)?;
+    Ok(Body::Decline { start, request, why })
 }
 
 pub(super) fn write_origin(writer: &mut Writer, origin: RequestOrigin) {
@@ -338,13 +355,13 @@ mod tests {
         let founders = vec![member(1), member(2)];
         let agreement = BootstrapAgreement { cluster, epoch: 4, at: UnixMillis(70), founders };
 
-        // A founder (an initial member) starts undecided, then pledges to keep an agreement on the
-        // new cluster, and finally runs in that cluster.
+        // A founder (an initial member of a new cluster) sends three kinds of hello: before it has
+        // agreed to form the cluster, after it has agreed, and once it is in the cluster.
         let undecided = Hello::from_founder(member(1), UnixMillis(1_000));
-        let pledged = Hello { pledge: Some(agreement), ..undecided.clone() };
+        let agreed = undecided.clone().with_agreement(Some(agreement));
         let in_cluster = Hello { cluster: Some(cluster), ..undecided.clone() };
 
-        for hello in [undecided, pledged, in_cluster] {
+        for hello in [undecided, agreed, in_cluster] {
             let bytes = hello.encode();
             assert_eq!(Hello::decode(bytes.clone()), Ok(hello));
             for end in 0..bytes.len() {
@@ -362,13 +379,16 @@ mod tests {
             let bytes = envelope.encode();
             assert_eq!(Envelope::decode(bytes.clone()).as_ref(), Ok(&envelope));
 
-            // A Raft message is a protocol buffer, which may end after any of its fields. If it is
-            // truncated, it can be valid, but it has another content.
-            let is_raft = matches!(envelope.body, Body::Raft(_));
             for end in 0..bytes.len() {
                 let truncated = Envelope::decode(bytes.slice(..end));
-                assert!(is_raft || truncated.is_err(), "{:?} cut at {end}", envelope.body);
-                assert_ne!(truncated, Ok(envelope.clone()));
+                if matches!(envelope.body, Body::Raft(_)) {
+                    // Raft messages use Protocol Buffers, where a message that is cut between two
+                    // fields still decodes. We can only require that it differs from the original.
+                    assert_ne!(truncated, Ok(envelope.clone()));
+                } else {
+                    // All other messages must fail to decode.
+                    assert!(truncated.is_err(), "{:?} cut at {end}", envelope.body);
+                }
             }
         }
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
-use super::ready::CompletedChange;
+use super::ready::CompletedMembershipChange;
 use super::{Node, StateChange};
 use crate::codec::{Reader, Writer};
 use crate::kv::{Action, Execution, LogEntry};
@@ -22,7 +22,8 @@ impl Node {
             assert_eq!(entry.index, self.applied_index + 1, "entries are applied in order");
             self.applied_index = entry.index;
 
-            // This entry may have overwritten a write that this node proposed as leader.
+            // If we were leader earlier, we may have proposed a client's write at this index. A
+            // later leader may have replaced it with this entry, and then we must send it again.
             self.writes.retry_lost_proposals(entry.index, entry.term);
 
             match entry.get_entry_type() {
@@ -44,23 +45,25 @@ impl Node {
 
     /// Applies a command to the state machine, and responds if its client waits at this node.
     fn apply_command(&mut self, entry: Entry) {
-        let Entry { index, term, context, data, .. } = entry;
-        let origin = decode_origin(context);
+        // The entry's data holds the command, and the timestamp that the leader gave it.
+        let Entry { index, term, context: encoded_origin, data, .. } = entry;
         let Ok(LogEntry { stamp: timestamp, command }) = LogEntry::decode(data) else {
             return self.stop(&format!("the command at index {index} can't be read"));
         };
 
+        // Apply the command. This also advances the log time, the highest timestamp applied so far.
         let outcome = self.machine.apply(index, timestamp, &command);
+        let log_time = self.machine.log_time();
 
-        // A time update carries only a timestamp, so that keys expire even without writes.
-        // The leader waits for each time update to be applied before it proposes the next.
-        let is_time_update = command.action == Action::Advance;
-        if is_time_update {
-            self.finish_time_update(term);
+        // Some commands only advance the log time, so that keys expire even without writes. The
+        // leader proposes one at a time, and may propose the next now that this one is applied.
+        if command.action == Action::Advance {
+            self.allow_next_time_update(term);
         }
 
-        // Log time is the state machine's clock: the highest timestamp that it has applied.
-        let log_time = self.machine.log_time();
+        // The origin names the node and request that the command came from. If the client waits at
+        // this node, respond to it. In any case, report the applied command to our caller.
+        let origin = decode_origin(encoded_origin);
         let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
         self.respond_to_command(&applied);
         self.state_changes.push_back(StateChange::Applied(Box::new(applied)));
@@ -84,6 +87,7 @@ impl Node {
 
     /// Applies a membership change to the configuration and to the list of members.
     fn apply_membership_change(&mut self, entry: &Entry) {
+        // Let raft-rs compute the new configuration (the voters and learners), and then store it.
         let Some(change) = decode_change(entry) else {
             return self.stop(&format!("the change at index {} can't be read", entry.index));
         };
@@ -96,28 +100,24 @@ impl Node {
         self.raw_node.mut_store().set_configuration(configuration);
         self.update_members(&change);
 
-        // Remember the client's request until the change is complete: with this entry for a simple
-        // change, or with the later entry that leaves joint consensus.
+        // If a client has requested the change at this node, remember that we owe it a response.
         let origin = decode_origin(entry.context.clone());
         if let Some(request) = self.own_request(origin) {
-            self.own_change_in_progress = Some(request);
+            self.membership_change_request = Some(request);
         }
 
-        // Respond only once the change is durable, as the client may then stop removed members.
-        if let Some(completed_change) = self.take_completed_change() {
-            self.respond_to_change_when_durable(completed_change);
-        }
-    }
-
-    /// Takes the membership change whose client waits at this node, if the change is complete.
-    ///
-    /// Returns None while the cluster is still in joint consensus.
-    pub(super) fn take_completed_change(&mut self) -> Option<CompletedChange> {
+        // A change of several members takes two entries: one enters joint consensus, and a later
+        // one leaves it. In between, the change is not complete, so the client keeps waiting.
         if self.is_in_joint_consensus() {
-            return None;
+            return;
         }
-        let request = self.own_change_in_progress.take()?;
-        Some(CompletedChange { request, index: self.applied_index })
+
+        // The change is complete. Delay the response until the change is durable, because the
+        // client may shut down the removed members as soon as it gets the response.
+        if let Some(request) = self.membership_change_request.take() {
+            let completed = CompletedMembershipChange { request, index: self.applied_index };
+            self.respond_to_change_when_durable(completed);
+        }
     }
 
     /// Returns the id of the client request behind a log entry, if this node received that request.

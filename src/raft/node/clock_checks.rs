@@ -25,6 +25,11 @@ impl Node {
         !self.are_clocks_close(agreed_time, now.wall)
     }
 
+    /// Keeps this node from campaigning for a while, because it has found its wall clock wrong.
+    pub(super) const fn pause_campaigning(&mut self, now: Now) {
+        self.clock_found_wrong_ms = Some(now.monotonic_ms);
+    }
+
     pub(super) fn was_clock_recently_wrong(&self, now: Now) -> bool {
         let Some(found_wrong_ms) = self.clock_found_wrong_ms else { return false };
         let pause_ms = CAMPAIGN_PAUSE_TIMEOUTS * self.options.election_ms();

@@ -31,10 +31,15 @@ impl DiskWrite {
     }
 
     fn merge(&mut self, next: Self) {
+        // Disk writes are numbered in order, and reporting one number as durable covers all lower
+        // ones. So the merged write takes the later number.
         self.number = next.number;
+
+        // The hard state is Raft's term, vote and commit index. Only the latest one must be saved.
         self.batch.hard_state = next.batch.hard_state.or(self.batch.hard_state);
 
-        // After a change of leader, the new entries may overwrite the end of the log.
+        // Append the new log entries. After a change of leader, they may overwrite the end of the
+        // log, so first drop our entries from the first new index on.
         let entries = &mut self.batch.entries;
         if let Some(first_new) = next.batch.entries.first() {
             let unchanged_count = entries.partition_point(|entry| entry.index < first_new.index);

@@ -66,7 +66,7 @@ impl Node {
             return;
         }
 
-        if self.has_fresh_clock_reading(from, &message) {
+        if self.should_record_sender_clock(from, &message) {
             self.clocks.record(from, sender_clock, now);
         }
 
@@ -83,7 +83,7 @@ impl Node {
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse
                 if !self.is_leader() && self.is_clock_wrong(now) =>
             {
-                self.clock_found_wrong_ms = Some(now.monotonic_ms);
+                self.pause_campaigning(now);
                 let is_vote_granted = !message.reject;
                 if is_vote_granted {
                     return;
@@ -91,7 +91,7 @@ impl Node {
             }
             // Drop requests that this node cannot serve at the moment.
             MessageType::MsgTimeoutNow if !self.may_campaign(now) => return,
-            MessageType::MsgSnapshot if self.must_drop_snapshot_message(&message) => return,
+            MessageType::MsgSnapshot if !self.can_accept_snapshot_message(&message) => return,
             MessageType::MsgReadIndex => {
                 self.expire_keys_before_first_read(now);
                 if self.must_delay_reads() {
@@ -105,35 +105,32 @@ impl Node {
         let _ = self.raw_node.step(message);
     }
 
-    /// Returns true if the sender's wall clock time in a message is known to be recent.
-    ///
-    /// This holds only for responses to this node's current campaign or leadership. Other messages
-    /// may have been delayed for any time.
-    fn has_fresh_clock_reading(&self, from: RaftId, message: &Message) -> bool {
-        // Every message carries a reading of the sender's wall clock. The reading is known to be
-        // recent only in a response to this node's current candidacy or leadership.
-        let role = self.role();
+    /// Returns true if the sender's wall clock in a message is recent enough to record.
+    fn should_record_sender_clock(&self, sender: RaftId, message: &Message) -> bool {
+        // Every message carries the sender's wall clock, but a message may have been delayed for
+        // any length of time. So we record the clock only from responses to our recent requests.
         let is_current_term = message.term == self.term();
-        match message.get_msg_type() {
-            MessageType::MsgRequestPreVoteResponse => match role {
-                Role::PreCandidate => true,
-                // A late pre-vote response must not overwrite a newer reading.
-                Role::Candidate => !self.clocks.has_reading(from),
-                Role::Follower | Role::Leader => false,
-            },
-            MessageType::MsgRequestVoteResponse => role == Role::Candidate && is_current_term,
-            MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse => {
-                role == Role::Leader && is_current_term
+        match (self.role(), message.get_msg_type()) {
+            // A response in our current term can't be older than that term.
+            (Role::Leader, MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse)
+            | (Role::Candidate, MessageType::MsgRequestVoteResponse) => is_current_term,
+
+            // A pre-vote is about a term that we haven't entered yet, so we can't compare terms.
+            (Role::PreCandidate, MessageType::MsgRequestPreVoteResponse) => true,
+
+            // This pre-vote response is late, since we've moved on to the real election. Its clock
+            // is better than none, but must not replace a reading that may be newer.
+            (Role::Candidate, MessageType::MsgRequestPreVoteResponse) => {
+                !self.clocks.has_reading(sender)
             }
+
             _ => false,
         }
     }
 
     /// Reacts to a change of term, role or leader since the last call.
-    ///
-    /// The node draws a new election timeout, starts or stops leading, and repeats requests that
-    /// the new leader may not have.
     pub(super) fn process_election_changes(&mut self, now: Now) {
+        // Compare our term, our role and the known leader with what they were at the last call.
         let current = ElectionState::new(&self.raw_node);
         if current == self.election_state {
             return;
@@ -144,17 +141,19 @@ impl Node {
         self.reads.requeue_unconfirmed();
         self.writes.schedule_retries();
 
-        let has_only_leader_changed =
-            current.term == previous.term && current.role == previous.role;
-        if has_only_leader_changed {
+        // The remaining steps are needed only for a new term or role. They don't apply if, for
+        // example, we're a follower that has just learned who leads the current term.
+        if current.term == previous.term && current.role == previous.role {
             return;
         }
-
         self.randomize_election_timeout();
+
+        // Votes carry the voters' wall clocks, from which the winner derives the timestamps of its
+        // commands. When we start to campaign, forget the clocks that we've collected earlier.
         if current.is_candidate() && !previous.is_candidate() {
-            // Each campaign collects fresh clock readings from the voters.
             self.clocks.clear();
         }
+
         if previous.role == StateRole::Leader {
             self.stop_leading();
         }
@@ -198,12 +197,15 @@ impl Node {
             return false;
         }
 
-        // A sole voter wins at once, and raft-rs requires that a new leader's log is durable.
+        // raft-rs panics if a node becomes leader before its log is durable. Normally that can't
+        // happen, because vote requests are sent only after a disk sync. But a sole voter wins
+        // without sending any, so it has to wait for the disk before it campaigns.
         if self.is_sole_voter() {
-            return self.unsynced_batches.is_empty();
+            return !self.is_waiting_for_disk();
         }
 
-        // A node with a wrong clock cannot win, and its vote requests would delay other candidates.
+        // The leader timestamps all commands, so a node with a wrong wall clock must not lead. It
+        // doesn't even campaign for a while, since its vote requests would delay other candidates.
         !self.was_clock_recently_wrong(now)
     }
 }

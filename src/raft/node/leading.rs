@@ -52,23 +52,33 @@ impl Leadership {
         let elapsed_ms = now.monotonic_ms - self.elected_ms;
         self.start_time.after(elapsed_ms)
     }
+
+    /// Returns the data of a log entry: the current timestamp, followed by an encoded command.
+    fn add_timestamp(self, command: &[u8], now: Now) -> Vec<u8> {
+        LogEntry::prepend_stamp(self.timestamp(now), command).to_vec()
+    }
+
+    /// Returns true if the leader has proposed no command for so long that a time update is due.
+    const fn has_been_idle_too_long(self, now: Now) -> bool {
+        let idle_ms = now.monotonic_ms - self.last_proposal_ms;
+        idle_ms >= RAFT_STAMP_PERIOD_MS
+    }
 }
 
 impl Node {
     /// Initializes the state of a newly elected leader.
     pub(super) fn start_leading(&mut self, now: Now) {
-        // Command timestamps start at the time that a majority of the voters agree on, but never
-        // go back behind a timestamp in the log.
+        // As leader, we give each command a timestamp, counting up from a start time. Our own clock
+        // may be wrong, so we start at the time on which the clocks of a majority agree, if they
+        // do. Timestamps must never decrease, so we can't start before the last one in use.
         let agreed_time = self.agreed_time(now);
-        let last_logged_timestamp = self.log().newest_stamp();
-        let last_applied_timestamp = self.machine.log_time();
-        let last_timestamp = last_logged_timestamp.max(last_applied_timestamp);
+        let last_timestamp = self.last_command_timestamp();
         let start_time = match agreed_time {
             Some(agreed_time) => agreed_time.max(last_timestamp),
             None => last_timestamp,
         };
 
-        // raft-rs has just appended the empty entry that starts the term.
+        // raft-rs has just appended the empty entry with which every leader starts its term.
         let first_index_of_term = self.last_log_index();
         self.leadership = Some(Leadership {
             term: self.term(),
@@ -77,10 +87,16 @@ impl Node {
             elected_ms: now.monotonic_ms,
             had_agreed_time: agreed_time.is_some(),
             last_proposal_ms: now.monotonic_ms,
-            // The leader has not yet proposed a command that only advances log time.
             is_time_update_pending: false,
             last_transfer_ms: None,
         });
+    }
+
+    /// Returns the latest timestamp of any command that this node has logged or applied.
+    fn last_command_timestamp(&self) -> UnixMillis {
+        let last_logged = self.log().newest_stamp();
+        let last_applied = self.machine.log_time();
+        last_logged.max(last_applied)
     }
 
     pub(super) fn stop_leading(&mut self) {
@@ -89,7 +105,7 @@ impl Node {
     }
 
     /// Returns true if this node is the leader, and no majority of clocks agreed on the time at its election.
-    pub(super) fn leads_without_agreed_time(&self) -> bool {
+    pub(super) fn is_leader_with_unresolved_clock(&self) -> bool {
         self.leadership.is_some_and(|leadership| !leadership.had_agreed_time)
     }
 
@@ -107,15 +123,19 @@ impl Node {
         command: &[u8],
         now: Now,
     ) -> Result<ProposedEntry, ForwardRejection> {
+        // Only the leader can propose. The command may have been forwarded by a follower, so our
+        // errors are rejections that can be sent back to it.
         let leadership = match self.leadership {
             Some(leadership) if self.is_leader() => leadership,
             _ => return Err(ForwardRejection::NotLeader(self.leader_id())),
         };
 
-        let timestamped_command =
-            LogEntry::prepend_stamp(leadership.timestamp(now), command).to_vec();
-        // The entry also records its origin: the node and request that wait for the result.
+        // The log entry holds the command with our timestamp, so that all nodes apply it with the
+        // same time. It also holds the origin: the node and request that wait for the result.
+        let timestamped_command = leadership.add_timestamp(command, now);
         let encoded_origin = origin.map_or_else(Vec::new, encode_origin);
+
+        // raft-rs can refuse the entry for now, for example during a leadership transfer.
         self.raw_node
             .propose(encoded_origin, timestamped_command)
             .map_err(|_| ForwardRejection::Busy)?;
@@ -150,33 +170,39 @@ impl Node {
         next_expiry <= election_time && self.machine.log_time() < election_time
     }
 
-    /// Proposes a command that only advances the state machine's clock, so that keys expire without writes.
-    ///
-    /// The command is due when a key's expiry time has passed, or the leader has been idle for long.
+    /// Proposes a time update if a key has expired, or if the leader has been idle for long.
     fn propose_time_update_if_due(&mut self, now: Now) {
+        // Keys expire by the timestamps of the commands in the log. Without writes, time would
+        // stand still, so the leader proposes a time update: a command with only a timestamp.
+        // It needs none if no key has an expiry time, or if an update is already on its way.
         let Some(leadership) = self.leadership else { return };
         let Some(next_expiry) = self.machine.next_deadline() else { return };
         if leadership.is_time_update_pending {
             return;
         }
 
-        // Keys expire by the timestamps in the log, so the log needs new ones even without writes.
+        // An update is due when a key has expired. It's also due after a long idle period, because
+        // the next leader may have to continue from the last timestamp in the log.
         let has_expired_key = next_expiry <= leadership.timestamp(now);
-        let idle_ms = now.monotonic_ms - leadership.last_proposal_ms;
-        if !has_expired_key && idle_ms < RAFT_STAMP_PERIOD_MS {
-            return;
+        if has_expired_key || leadership.has_been_idle_too_long(now) {
+            self.propose_time_update(now);
         }
+    }
 
+    fn propose_time_update(&mut self, now: Now) {
+        // The command only advances the state machine's time, and no client waits for its result.
         let time_update = encode_command(&Command::new(Action::Advance));
         let client_origin = None;
         let is_proposed = self.propose(client_origin, &time_update, now).is_ok();
+
+        // If the proposal has failed, no update is pending, and the next tick tries again.
         if let Some(leadership) = &mut self.leadership {
             leadership.is_time_update_pending = is_proposed;
         }
     }
 
     /// Records that a time update (a command with only a timestamp) was applied, so the next may follow.
-    pub(super) fn finish_time_update(&mut self, term: u64) {
+    pub(super) fn allow_next_time_update(&mut self, term: u64) {
         if let Some(leadership) = &mut self.leadership
             && leadership.term == term
         {
@@ -200,19 +226,24 @@ impl Node {
     }
 
     fn transfer_leadership_if_clock_is_wrong(&mut self, now: Now) {
+        // The leader timestamps all commands, and keys expire by these timestamps. So if our
+        // wall clock is far from the clocks of the majority, we hand over to another voter.
         let Some(leadership) = self.leadership else { return };
 
-        // A transfer can fail silently, so retry it, but only once per election timeout.
+        // A transfer can fail silently, so we retry it, but only once per election timeout.
         let has_tried_recently = leadership
             .last_transfer_ms
             .is_some_and(|tried_ms| now.monotonic_ms - tried_ms < self.options.election_ms());
         if has_tried_recently || !self.is_clock_wrong(now) {
             return;
         }
-        self.clock_found_wrong_ms = Some(now.monotonic_ms);
         self.leadership =
             Some(Leadership { last_transfer_ms: Some(now.monotonic_ms), ..leadership });
 
+        // Stay out of the next elections, so that we don't become leader again right away.
+        self.pause_campaigning(now);
+
+        // Hand over to a voter whose clock is correct.
         let mut candidates = self.voters().current;
         candidates.retain(|voter| self.has_correct_clock(*voter, now));
         self.transfer_leadership_to_best(candidates);

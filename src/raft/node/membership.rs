@@ -78,22 +78,25 @@ impl Node {
             }
             self.check_single_change(change)?;
         }
-        if self.peak_member_count(changes) > RAFT_MEMBERS_MAX {
+        if self.member_count_during(changes) > RAFT_MEMBERS_MAX {
             return Err(format!("a cluster has at most {RAFT_MEMBERS_MAX} members"));
         }
         self.check_quorum(self.voters().current, self.voters_after(changes))
     }
 
-    /// Returns the highest number of members that the cluster has while it applies membership changes.
-    fn peak_member_count(&self, changes: &[MemberChange]) -> usize {
+    /// Returns the number of members while a membership change is in progress.
+    fn member_count_during(&self, changes: &[MemberChange]) -> usize {
         let voters = self.voters();
         let mut count = self.members.len();
         for change in changes {
             match change {
+                // Learners don't vote, so they join and leave as soon as the change begins.
                 MemberChange::AddLearner(_) => count += 1,
-                // A removed learner leaves at once, a removed voter only after joint consensus.
                 MemberChange::Remove(id) if !voters.contains(*id) => count -= 1,
-                _ => {}
+                // A removed voter still counts, because it keeps voting until the change is over.
+                MemberChange::Remove(_) => {}
+                // These changes neither add nor remove a member.
+                MemberChange::Promote(_) | MemberChange::Demote(_) | MemberChange::Move(_) => {}
             }
         }
         count
@@ -120,20 +123,29 @@ impl Node {
         let id = change.id();
         let is_member = self.is_member(id);
         let is_voter = self.voters().current.contains(&id);
+
+        // We check changes as the leader, which is a voter. So if there is only one voter, it's us.
         let is_only_voter = id == self.id && self.is_sole_voter();
+        let only_voter_error = || format!("{id} is the only voter: promote another one first");
+
         match change {
-            MemberChange::Remove(_) | MemberChange::Demote(_) if is_only_voter => {
-                Err(format!("{id} is the only voter: promote another one first"))
-            }
             MemberChange::AddLearner(_) if is_member => Err(format!("{id} is a member already")),
+            MemberChange::AddLearner(_) => Ok(()),
+
             MemberChange::Promote(_) if is_voter => Err(format!("{id} is a voter already")),
             MemberChange::Promote(_) => self.check_promotion(id),
+
             MemberChange::Demote(_) if !is_voter => Err(format!("{id} is no voter")),
+            MemberChange::Demote(_) if is_only_voter => Err(only_voter_error()),
+            MemberChange::Demote(_) => Ok(()),
+
+            MemberChange::Remove(_) if !is_member => Err(format!("{id} is no member")),
+            MemberChange::Remove(_) if is_only_voter => Err(only_voter_error()),
+            MemberChange::Remove(_) => Ok(()),
+
             // `Move` gives a member a new address or name.
-            MemberChange::Remove(_) | MemberChange::Move(_) if !is_member => {
-                Err(format!("{id} is no member"))
-            }
-            _ => Ok(()),
+            MemberChange::Move(_) if !is_member => Err(format!("{id} is no member")),
+            MemberChange::Move(_) => Ok(()),
         }
     }
 
@@ -183,6 +195,8 @@ impl Node {
             return Ok(());
         }
 
+        // The error describes only the new voters, since they are what the client can choose. If we
+        // can't reach a majority of the old voters, we'll soon step down as leader anyway.
         let new_voters = joint_voters.current;
         let reachable_count = new_voters.intersection(&reachable).count();
         let quorum_size = new_voters.len() / 2 + 1;
@@ -236,30 +250,45 @@ impl Node {
 
     /// Updates the list of members after a membership change was applied.
     pub(super) fn update_members(&mut self, change: &ConfChangeV2) {
-        // raft-rs knows only ids, so the context of a change carries the names and addresses of
-        // added and updated members.
+        // raft-rs tracks only the ids of the members. Their names and addresses travel in the
+        // change's context, a field that raft-rs leaves to the application.
         for member in decode_members(&change.context) {
-            let is_new = self.members.insert(member.id, member).is_none();
-            if is_new {
-                self.members_changed_at = self.applied_index;
-            }
-            // Stop sending the last snapshot, in which this member is missing or outdated. A member
-            // rejects a snapshot that does not list it.
-            self.raw_node.mut_store().set_sendable_snapshot(None);
+            self.add_or_update_member(member);
         }
-
-        // Forget removed members.
-        let remaining_ids = member_ids(self.configuration());
-        for (removed_id, _) in self.members.extract_if(.., |id, _| !remaining_ids.contains(id)) {
-            self.members_changed_at = self.applied_index;
-            self.is_removed |= removed_id == self.id;
-        }
+        self.forget_removed_members();
 
         // A leader that is no longer a voter steps down.
         if self.is_leader() && !self.voters().contains(self.id) {
             let term = self.term();
             let unknown_leader = raft::INVALID_ID;
             self.raw_node.raft.become_follower(term, unknown_leader);
+        }
+    }
+
+    fn add_or_update_member(&mut self, member: Member) {
+        let is_new = self.members.insert(member.id, member).is_none();
+        if is_new {
+            self.members_changed_at = self.applied_index;
+        }
+
+        // In our last snapshot, this member is missing or outdated. A member rejects a snapshot
+        // that does not list it, so we stop sending that snapshot to followers.
+        self.raw_node.mut_store().clear_sendable_snapshot();
+    }
+
+    fn forget_removed_members(&mut self) {
+        // Keep only the members that are still in the Raft configuration, as voters or learners.
+        let remaining_ids = member_ids(self.configuration());
+        let was_member = self.members.contains_key(&self.id);
+        let count_before = self.members.len();
+        self.members.retain(|id, _| remaining_ids.contains(id));
+
+        // Record the log index of the removal, and whether we were removed ourselves.
+        if self.members.len() < count_before {
+            self.members_changed_at = self.applied_index;
+        }
+        if was_member && !remaining_ids.contains(&self.id) {
+            self.is_removed = true;
         }
     }
 

@@ -52,7 +52,7 @@ use leading::Leadership;
 pub use membership::MemberActivity;
 use raft_rs::raft_config;
 use reads::Reads;
-use ready::UnsyncedBatch;
+use ready::PendingReady;
 use snapshot_receiver::SnapshotReceiver;
 use snapshot_sender::SnapshotSender;
 use snapshots::Snapshots;
@@ -95,14 +95,14 @@ pub struct Node {
     writes: Writes,
     reads: Reads,
     /// Id of the client request whose membership change is in progress. The client waits at this node.
-    own_change_in_progress: Option<RequestId>,
+    membership_change_request: Option<RequestId>,
 
     snapshots: Snapshots,
     snapshot_sender: SnapshotSender,
     snapshot_receiver: SnapshotReceiver,
 
-    /// Work from raft-rs, such as messages to send, that waits for disk writes to be synced. Oldest first.
-    unsynced_batches: VecDeque<UnsyncedBatch>,
+    /// Output of raft-rs, such as messages to send, that waits for a disk sync. Oldest first.
+    pending_readies: VecDeque<PendingReady>,
 
     // Queues that the `poll_*` methods drain.
     unsent_messages: VecDeque<Envelope>,
@@ -194,11 +194,11 @@ impl Node {
             is_removed: false,
             writes: Writes::default(),
             reads: Reads::default(),
-            own_change_in_progress: None,
+            membership_change_request: None,
             snapshots: Snapshots::new(snapshot.index, snapshot_size as u64),
             snapshot_sender: SnapshotSender::default(),
             snapshot_receiver: SnapshotReceiver::default(),
-            unsynced_batches: VecDeque::new(),
+            pending_readies: VecDeque::new(),
             unsent_messages: VecDeque::new(),
             disk_writes: VecDeque::new(),
             responses: VecDeque::new(),
@@ -206,7 +206,7 @@ impl Node {
         };
 
         // Apply the committed entries first, because the election timeout depends on the voters.
-        node.process_pending_work(now);
+        node.process_raft_output(now);
         node.randomize_election_timeout();
         Ok(node)
     }
@@ -217,17 +217,19 @@ impl Node {
             return;
         }
 
-        // Advance the Raft timers, which may trigger a heartbeat or an election.
+        // Advance the Raft timers, which may trigger a heartbeat or an election. Process the output
+        // right away, because our role may have changed, and the steps below depend on it.
         self.tick_raft_timers(now);
-        self.process_pending_work(now);
+        self.process_raft_output(now);
 
+        // Do the leader's periodic work, and resend whatever the network may have lost.
         self.tick_leader(now);
-
-        // Resend whatever the network may have lost.
         self.retry_writes(now);
         self.retry_reads(now);
         self.retry_snapshot_transfers(now);
-        self.process_pending_work(now);
+
+        // These steps may have produced more output, such as new entries to persist and replicate.
+        self.process_raft_output(now);
     }
 
     /// Processes a message. Messages of other clusters or for other nodes are dropped.
@@ -244,12 +246,9 @@ impl Node {
             Body::ForwardChange { origin, changes } => {
                 self.propose_forwarded(origin, &Proposal::MembershipChange(changes), now);
             }
-            Body::Decline { start, request, why } => {
-                // A peer has rejected a forwarded request. `start` is this node's incarnation
-                // at the time of the request: ignore requests from before a restart.
-                if start == self.incarnation {
-                    self.process_rejection(request, why, now);
-                }
+            // The node to which we forwarded a request has declined to propose it.
+            Body::Decline { start: incarnation, request, why } => {
+                self.process_declined_forward(incarnation, request, why, now);
             }
             Body::Chunk { snapshot, offset, bytes } => {
                 self.process_snapshot_chunk(from, snapshot, offset, &bytes, now);
@@ -259,7 +258,7 @@ impl Node {
             }
             Body::NotMember { index } => self.process_removal_notice(index),
         }
-        self.process_pending_work(now);
+        self.process_raft_output(now);
     }
 
     /// Starts to process a client request. `id` must be unique until the node restarts.
@@ -298,7 +297,7 @@ impl Node {
 
         // Process all requests together, so that they share one disk sync.
         if !self.has_stopped() {
-            self.process_pending_work(now);
+            self.process_raft_output(now);
         }
     }
 
@@ -306,7 +305,7 @@ impl Node {
     pub fn handle_unreachable(&mut self, peer: RaftId, now: Now) {
         if !self.has_stopped() {
             self.raw_node.report_unreachable(peer.0);
-            self.process_pending_work(now);
+            self.process_raft_output(now);
         }
     }
 
@@ -389,18 +388,24 @@ impl Node {
         self.stop_reason.is_some()
     }
 
-    /// Does all work that has become possible: reacts to elections, persists and applies entries,
-    /// sends messages, answers reads and starts a snapshot.
-    fn process_pending_work(&mut self, now: Now) {
-        // Handling one batch of work from raft-rs (a `Ready`) can produce the next batch.
+    /// Does all work that has become possible after an input, such as a message or a tick.
+    fn process_raft_output(&mut self, now: Now) {
+        // raft-rs hands us its output (entries to persist or apply, messages to send) in a `Ready`.
+        // Processing one `Ready` can produce the next, so we loop until we can't take another.
         loop {
             self.process_election_changes(now);
-            self.send_read_index_request(now);
+
+            // Before we answer reads, the leader must confirm how far we have to apply the log. We
+            // try in every round, since a new leader can confirm only after applying some entries.
+            self.ask_leader_to_confirm_reads(now);
+
             if !self.can_process_ready() {
                 break;
             }
             self.process_ready(now);
         }
+
+        // The entries that we've applied may let us answer reads, or make a new snapshot due.
         self.respond_to_reads();
         self.start_snapshot_if_due();
     }
@@ -416,7 +421,7 @@ impl Node {
         // Drop all queued work, because it could depend on data that never becomes durable.
         self.unsent_messages.clear();
         self.disk_writes.clear();
-        self.unsynced_batches.clear();
+        self.pending_readies.clear();
 
         for (request, outcome) in self.writes.drain() {
             self.respond(request, Err(Failure { reason: FailureReason::Stopped, outcome }));

@@ -24,8 +24,8 @@ const READ_INDEX_TIMEOUT_HEARTBEATS: u64 = 2;
 /// Each read moves from `queued` to `unconfirmed` (sent to the leader) to `confirmed` (by the leader).
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// Deadlines of all waiting reads, in milliseconds of monotonic time.
-    deadlines: BTreeMap<RequestId, u64>,
+    /// All waiting reads, each with its deadline in milliseconds of monotonic time.
+    waiting: BTreeMap<RequestId, u64>,
     /// Reads that will be part of the next ReadIndex request to the leader.
     queued: Vec<RequestId>,
     /// Batches of reads that wait for the leader's ReadIndex response, by batch id.
@@ -55,13 +55,13 @@ struct ConfirmedBatch {
 impl Reads {
     /// Returns the number of waiting reads.
     pub fn len(&self) -> usize {
-        self.deadlines.len()
+        self.waiting.len()
     }
 
     /// Removes and returns all waiting reads.
     pub fn drain(&mut self) -> Vec<RequestId> {
-        let deadlines = std::mem::take(self).deadlines;
-        deadlines.into_keys().collect()
+        let waiting = std::mem::take(self).waiting;
+        waiting.into_keys().collect()
     }
 
     /// Records the leader's response to the ReadIndex request for a batch of reads.
@@ -91,7 +91,7 @@ impl Reads {
     /// Removes and returns the reads that have reached their deadline.
     fn take_expired(&mut self, now: Now) -> Vec<RequestId> {
         let expired: Vec<RequestId> = self
-            .deadlines
+            .waiting
             .extract_if(.., |_, deadline_ms| *deadline_ms <= now.monotonic_ms)
             .map(|(id, _)| id)
             .collect();
@@ -100,7 +100,7 @@ impl Reads {
         }
 
         // Also remove the expired reads from the queue and the batches, and drop empty batches.
-        let is_unexpired = |id: &RequestId| self.deadlines.contains_key(id);
+        let is_unexpired = |id: &RequestId| self.waiting.contains_key(id);
         self.queued.retain(is_unexpired);
         self.unconfirmed.retain(|_, batch| {
             batch.requests.retain(is_unexpired);
@@ -113,12 +113,16 @@ impl Reads {
         expired
     }
 
-    /// Removes and returns the reads that can be served, because the log is applied up to their read index.
+    /// Removes and returns the reads that can be answered at `applied_index`.
     fn take_answerable(&mut self, applied_index: u64) -> Vec<RequestId> {
+        // The leader confirms a batch of reads with a read index: its commit index at that time.
+        // Once we've applied the log up to that index, the reads see all earlier writes.
+        let is_applied = |batch: &mut ConfirmedBatch| batch.read_index <= applied_index;
         let mut answerable = Vec::new();
-        for batch in self.confirmed.extract_if(.., |batch| batch.read_index <= applied_index) {
+        for batch in self.confirmed.extract_if(.., is_applied) {
             for request in batch.requests {
-                let was_waiting = self.deadlines.remove(&request).is_some();
+                // Answer a read only if it is still waiting, so that none gets two responses.
+                let was_waiting = self.waiting.remove(&request).is_some();
                 if was_waiting {
                     answerable.push(request);
                 }
@@ -134,28 +138,32 @@ impl Node {
         if self.has_too_many_requests() {
             return self.respond(id, Err(Failure::without_effect(FailureReason::Busy)));
         }
-        self.reads.deadlines.insert(id, deadline_ms);
+        self.reads.waiting.insert(id, deadline_ms);
         self.reads.queued.push(id);
     }
 
-    /// Asks the leader for its commit index, in one ReadIndex request that serves all queued reads.
-    pub(super) fn send_read_index_request(&mut self, now: Now) {
+    /// Sends one ReadIndex request for all queued reads.
+    pub(super) fn ask_leader_to_confirm_reads(&mut self, now: Now) {
+        // A linearizable read must see all committed writes. So we ask the leader, which may be
+        // this node, to confirm its commit index. Raft calls this a ReadIndex request.
         if self.reads.queued.is_empty() || self.has_stopped() {
             return;
         }
 
-        // Keep the reads queued until there is a leader that can serve them.
+        // Keep the reads queued until there is a leader to ask.
         if self.leader_id().is_none() {
             return;
         }
 
-        // A new leader first applies the earlier terms, and removes the keys that expired while
-        // there was no leader. Until then, reads could return outdated entries.
+        // If we've just become leader, our state may be outdated. Reads must wait until we've
+        // applied the entries of earlier leaders, and removed the keys that expired in between.
         self.expire_keys_before_first_read(now);
         if self.must_delay_reads() {
             return;
         }
 
+        // All queued reads share one request. They stay unconfirmed until the leader's response
+        // arrives, which we recognize by the id of the batch.
         let batch_id = self.next_read_batch_id();
         let requests = std::mem::take(&mut self.reads.queued);
         let batch = UnconfirmedBatch { requests, sent_ms: now.monotonic_ms };

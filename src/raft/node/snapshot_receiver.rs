@@ -41,14 +41,14 @@ pub(super) struct ReceivedSnapshot {
 
 impl SnapshotReceiver {
     /// Removes and returns the received data of the snapshot that raft-rs has accepted.
-    pub fn take_complete(&mut self, accepted: &Snapshot) -> ReceivedSnapshot {
+    pub fn take_received(&mut self, accepted: &Snapshot) -> ReceivedSnapshot {
         let received = self.complete.take().expect("raft-rs accepts only received snapshots");
         let accepted_id = SnapshotId::from_raft_snapshot(accepted);
         assert_eq!(accepted_id, Some(received.id), "raft-rs accepts the last received snapshot");
         received
     }
 
-    fn has_complete(&self, id: SnapshotId) -> bool {
+    fn has_all_chunks(&self, id: SnapshotId) -> bool {
         self.complete.as_ref().is_some_and(|snapshot| snapshot.id == id)
     }
 }
@@ -64,7 +64,7 @@ impl Node {
         now: Now,
     ) {
         // If this node does not need the data, acknowledge all of it to end the transfer.
-        let is_unneeded = self.snapshot_receiver.has_complete(id) || id.index <= self.commit();
+        let is_unneeded = self.snapshot_receiver.has_all_chunks(id) || id.index <= self.commit();
         let acked_bytes =
             if is_unneeded { id.snapshot_size() } else { self.store_chunk(id, offset, chunk) };
         self.transmit(leader, Body::ChunkReceived { snapshot: id, offset: acked_bytes }, now);
@@ -109,20 +109,22 @@ impl Node {
         Some(ReceivedSnapshot { id, bytes, state })
     }
 
-    /// Returns true if the leader's message to install a snapshot must be dropped.
-    ///
-    /// This is the case if the snapshot's data has not arrived yet, or too many disk writes are pending.
-    pub(super) fn must_drop_snapshot_message(&self, message: &Message) -> bool {
-        // An outdated snapshot is harmless: raft-rs responds without installing it.
+    /// Returns true if the leader's message to install a snapshot may be passed to raft-rs.
+    pub(super) fn can_accept_snapshot_message(&self, message: &Message) -> bool {
+        // If we've already committed everything in the snapshot, we can always accept the message.
+        // raft-rs won't install the snapshot, and only replies to the leader with our commit index.
         let snapshot = message.get_snapshot();
-        let is_outdated = snapshot.get_metadata().index <= self.commit();
-        if is_outdated {
-            return false;
+        let commit_index = self.commit();
+        if snapshot.get_metadata().index <= commit_index {
+            return true;
         }
 
-        // The message carries only the snapshot's id. The data must have arrived before, in chunks.
-        let has_data = SnapshotId::from_raft_snapshot(snapshot)
-            .is_some_and(|id| self.snapshot_receiver.has_complete(id));
-        !has_data || self.is_disk_queue_full()
+        // Otherwise, we may have to install the snapshot. The message only carries its id, so we
+        // must already have received all of its data, which the leader sends ahead in chunks.
+        let has_all_data = SnapshotId::from_raft_snapshot(snapshot)
+            .is_some_and(|id| self.snapshot_receiver.has_all_chunks(id));
+
+        // Installing the snapshot writes it to disk, so we also need room in the disk queue.
+        has_all_data && !self.is_disk_queue_full()
     }
 }

@@ -54,6 +54,14 @@ struct Transfer {
     last_sent_ms: u64,
 }
 
+impl SnapshotSender {
+    /// Returns the snapshot that an install message names, or None if it is no longer cached.
+    fn cached_snapshot_for(&self, install_message: &Message) -> Option<EncodedSnapshot> {
+        let id = SnapshotId::from_raft_snapshot(install_message.get_snapshot())?;
+        self.cached.as_ref().filter(|cached| cached.id == id).cloned()
+    }
+}
+
 impl Transfer {
     /// Returns an empty chunk, which asks the follower how many bytes of the snapshot it has.
     fn probe(&self) -> Body {
@@ -80,25 +88,29 @@ impl Transfer {
 }
 
 impl Node {
-    /// Keeps a new snapshot in memory, so that the leader can send it to followers that are far behind.
-    ///
-    /// Without `bytes` (the encoded snapshot), the node only drops the previously cached snapshot.
+    /// Keeps a new snapshot in memory, so that the leader can send it to followers that lag.
     pub(super) fn cache_snapshot_for_followers(
         &mut self,
         meta: SnapshotMeta,
-        configuration: ConfState,
-        bytes: Option<Bytes>,
+        snapshot_configuration: ConfState,
+        bytes: Bytes,
     ) {
-        let Some(bytes) = bytes else { return self.drop_cached_snapshot() };
         let id = SnapshotId::new(meta.index, meta.term, &bytes);
         self.snapshot_sender.cached = Some(EncodedSnapshot { id, bytes });
 
-        // A member rejects a snapshot that does not list it. So let raft-rs send the snapshot only
-        // if no member was added since the snapshot was taken.
+        // A member rejects a snapshot that does not list it. So we let raft-rs send the snapshot
+        // only if no member was added since the snapshot was taken.
         let current_members = member_ids(self.configuration());
-        let lists_all_members = current_members.is_subset(&member_ids(&configuration));
-        let sendable = lists_all_members.then_some(SendableSnapshot { id, configuration });
-        self.raw_node.mut_store().set_sendable_snapshot(sendable);
+        let members_in_snapshot = member_ids(&snapshot_configuration);
+        let log = self.raw_node.mut_store();
+        if current_members.is_subset(&members_in_snapshot) {
+            log.set_sendable_snapshot(SendableSnapshot {
+                id,
+                configuration: snapshot_configuration,
+            });
+        } else {
+            log.clear_sendable_snapshot();
+        }
     }
 
     /// Starts to send a snapshot to a follower. `install_message` is sent after the last chunk.
@@ -108,12 +120,15 @@ impl Node {
         install_message: Message,
         now: Now,
     ) {
-        // If the requested snapshot has left memory, report a failure so that raft-rs retries.
-        let requested_id = SnapshotId::from_raft_snapshot(install_message.get_snapshot());
-        let snapshot = match &self.snapshot_sender.cached {
-            Some(cached) if requested_id == Some(cached.id) => cached.clone(),
-            _ => return self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure),
+        // raft-rs wants to send a message that makes the follower install a snapshot. The message
+        // contains only the snapshot's id, so we look up the data in our cache. If we've dropped or
+        // replaced it in the meantime, we report a failure, and raft-rs tries again later.
+        let Some(snapshot) = self.snapshot_sender.cached_snapshot_for(&install_message) else {
+            self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure);
+            return;
         };
+
+        // Hold the message back until we've transferred all of the data, in chunks.
         let transfer = Transfer {
             snapshot,
             install_message,
@@ -123,7 +138,7 @@ impl Node {
             last_sent_ms: now.monotonic_ms,
         };
 
-        // First ask how much of the snapshot the follower already has.
+        // Start with a probe, which asks the follower how much of the snapshot it already has.
         self.transmit(follower, transfer.probe(), now);
         self.snapshot_sender.transfers.insert(follower, transfer);
     }
@@ -197,8 +212,8 @@ impl Node {
         }
     }
 
-    fn drop_cached_snapshot(&mut self) {
+    pub(super) fn drop_cached_snapshot(&mut self) {
         self.snapshot_sender.cached = None;
-        self.raw_node.mut_store().set_sendable_snapshot(None);
+        self.raw_node.mut_store().clear_sendable_snapshot();
     }
 }

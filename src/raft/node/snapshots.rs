@@ -22,7 +22,7 @@ pub struct SnapshotJob {
     /// True if a follower waits for this snapshot.
     is_needed_by_follower: bool,
     /// Size in bytes of the largest snapshot that the node caches in memory for later transfers.
-    cache_limit_bytes: u64,
+    snapshot_kept_bytes: u64,
 }
 
 impl SnapshotJob {
@@ -55,7 +55,7 @@ impl SnapshotJob {
     /// follower waits for them, or if they are small enough to cache.
     #[must_use]
     pub const fn needs_bytes(&self, snapshot_size: u64) -> bool {
-        self.is_needed_by_follower || snapshot_size <= self.cache_limit_bytes
+        self.is_needed_by_follower || snapshot_size <= self.snapshot_kept_bytes
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) struct Snapshots {
     /// Size of the newest snapshot in bytes, or 0 without a snapshot.
     newest_size: u64,
     /// Snapshot that [`Node::poll_snapshot`] returns next.
-    job: Option<SnapshotJob>,
+    job_for_caller: Option<SnapshotJob>,
     /// Snapshot that is being saved to disk, or None.
     save_in_progress: Option<SaveInProgress>,
 }
@@ -91,7 +91,7 @@ struct SaveInProgress {
 
 impl Snapshots {
     pub fn new(newest_index: u64, newest_size: u64) -> Self {
-        Self { newest_index, newest_size, job: None, save_in_progress: None }
+        Self { newest_index, newest_size, job_for_caller: None, save_in_progress: None }
     }
 
     pub fn set_newest(&mut self, index: u64, size: u64) {
@@ -103,7 +103,7 @@ impl Snapshots {
 impl Node {
     /// Returns the state to save as a snapshot, or None if no snapshot is due.
     pub fn poll_snapshot(&mut self) -> Option<SnapshotJob> {
-        self.snapshots.job.take()
+        self.snapshots.job_for_caller.take()
     }
 
     /// Reports that a snapshot from [`Node::poll_snapshot`] is durable.
@@ -111,21 +111,30 @@ impl Node {
     /// Returns the index up to which the log on disk may be compacted, or None if a newer snapshot
     /// was installed in the meantime.
     pub fn handle_snapshot_saved(&mut self, saved: SavedSnapshot, now: Now) -> Option<u64> {
-        let SavedSnapshot { meta, length, bytes: encoded } = saved;
+        // The caller has saved our snapshot to disk. We return the index up to which it may now
+        // compact the log on disk, or None if we ignore the snapshot.
+        let SavedSnapshot { meta, length, bytes } = saved;
+
+        // End the save that is in progress. Without one, we never asked for this snapshot.
         let SaveInProgress { configuration } = self.snapshots.save_in_progress.take()?;
 
-        // The node may have installed a newer snapshot from the leader in the meantime.
+        // We may have installed a newer snapshot from the leader in the meantime.
         let is_outdated = meta.index < self.snapshots.newest_index;
         if self.has_stopped() || is_outdated {
             return None;
         }
 
+        // The snapshot replaces the older entries, so compact the log in memory.
         self.snapshots.set_newest(meta.index, length);
         self.compact_log(meta.index);
-        self.cache_snapshot_for_followers(meta, configuration, encoded);
-        self.process_pending_work(now);
 
-        // The log in memory is compacted. The caller compacts the log on disk up to this index.
+        // The caller passes the snapshot's bytes only if they're worth keeping in memory for
+        // followers that lag. Either way, the previously cached snapshot is now obsolete.
+        match bytes {
+            Some(bytes) => self.cache_snapshot_for_followers(meta, configuration, bytes),
+            None => self.drop_cached_snapshot(),
+        }
+        self.process_raft_output(now);
         Some(meta.index)
     }
 
@@ -143,6 +152,7 @@ impl Node {
     /// Starts a snapshot if enough entries were applied since the last one, or if a follower needs
     /// one.
     pub(super) fn start_snapshot_if_due(&mut self) {
+        // We take only one snapshot at a time.
         if self.has_stopped() || self.snapshots.save_in_progress.is_some() {
             return;
         }
@@ -150,21 +160,33 @@ impl Node {
         if !is_needed_by_follower && !self.is_snapshot_due() {
             return;
         }
+        let Some(state) = self.copy_applied_state() else { return };
 
-        let Some(term) = self.log().term_at(self.applied_index) else { return };
-        let configuration = self.configuration().clone();
-        let state = SnapshotState {
+        // The save counts as in progress from now until our caller reports that it is done.
+        let configuration = state.configuration.clone();
+        self.snapshots.save_in_progress = Some(SaveInProgress { configuration });
+
+        // Encoding and writing the state is slow, so we leave that job to our caller. We keep the
+        // encoded snapshot in memory if a follower needs it, or if it fits `snapshot_kept_bytes`.
+        self.snapshots.job_for_caller = Some(SnapshotJob {
+            state,
+            is_needed_by_follower,
+            snapshot_kept_bytes: self.options.snapshot_kept_bytes,
+        });
+    }
+
+    /// Returns a cheap copy of the applied state, or None if the last applied entry is not logged.
+    fn copy_applied_state(&self) -> Option<SnapshotState> {
+        let term = self.log().term_at(self.applied_index)?;
+        Some(SnapshotState {
             cluster: self.cluster,
             index: self.applied_index,
             term,
-            configuration: configuration.clone(),
+            configuration: self.configuration().clone(),
             members: self.members.clone(),
             members_changed_at: self.members_changed_at,
             machine: self.machine.clone(),
-        };
-        let cache_limit_bytes = self.options.snapshot_kept_bytes;
-        self.snapshots.job = Some(SnapshotJob { state, is_needed_by_follower, cache_limit_bytes });
-        self.snapshots.save_in_progress = Some(SaveInProgress { configuration });
+        })
     }
 
     /// Returns true if the log has grown enough since the last snapshot to justify a new one.
@@ -172,19 +194,23 @@ impl Node {
         let new_entry_count = self.applied_index - self.snapshots.newest_index;
         let log_bytes = self.log().bytes() as u64;
 
-        // Snapshots of a large state are expensive, so wait until the log is half as large. The
-        // limits are staggered by node id, so that the members do not all snapshot at once.
+        // Normally, we take a snapshot after a certain number of entries. But a snapshot of a large
+        // state is expensive, so the log must also be about half as large as the last snapshot.
+        // Each node reduces the size limits a little, so that not all nodes snapshot at once.
+        let half_of_last_snapshot = self.snapshots.newest_size / 2;
         let is_worth_its_cost = new_entry_count >= self.options.snapshot_threshold
-            && log_bytes >= self.stagger_limit(self.snapshots.newest_size / 2);
+            && log_bytes >= self.reduce_limit_by_node_id(half_of_last_snapshot);
+
+        // If the log takes too much memory, a single new entry is enough.
         let is_log_too_large = new_entry_count > 0
-            && log_bytes > self.stagger_limit(self.options.log_bytes_max as u64);
+            && log_bytes > self.reduce_limit_by_node_id(self.options.log_bytes_max as u64);
         is_worth_its_cost || is_log_too_large
     }
 
-    /// Lowers a log size that triggers snapshots by up to a quarter, depending on the node's id.
+    /// Reduces a log size that triggers snapshots by up to a quarter, depending on the node's id.
     ///
     /// This keeps the members from all taking their snapshots at the same time.
-    fn stagger_limit(&self, limit: u64) -> u64 {
+    fn reduce_limit_by_node_id(&self, limit: u64) -> u64 {
         // Each group of nodes gets a slightly different limit, so they snapshot at different times.
         let group = self.id.0 % STAGGER_GROUPS;
         let max_reduction = limit / 4;

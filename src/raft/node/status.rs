@@ -70,6 +70,11 @@ impl Node {
         // Count voters that are being demoted (`learners_next`) as learners.
         let mut learners = to_raft_ids(&configuration.learners);
         learners.extend(to_raft_ids(&configuration.learners_next));
+
+        // A new leader takes the time for its commands from the wall clocks of the voters. If no
+        // majority of them agreed, its clock is "unresolved", and keys may expire late.
+        let clock_unresolved = self.is_leader_with_unresolved_clock();
+
         Status {
             id: self.id,
             role: self.role(),
@@ -83,9 +88,8 @@ impl Node {
             voters: to_raft_ids(&configuration.voters),
             outgoing: to_raft_ids(&configuration.voters_outgoing),
             learners,
-            // No majority of the clocks agreed when this node was elected.
-            clock_unresolved: self.leads_without_agreed_time(),
-            unsynced: self.unsynced_batches.len(),
+            clock_unresolved,
+            unsynced: self.pending_readies.len(),
             waiting: self.waiting_request_count(),
             is_removed: self.is_removed,
         }

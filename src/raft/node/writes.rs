@@ -86,20 +86,23 @@ impl Writes {
         }
     }
 
-    /// Schedules a retry of the writes that this node proposed as leader, and that may have been lost.
-    ///
-    /// A write may be lost if a later leader has overwritten its log entry, or if this node has
-    /// skipped the entry by installing a snapshot.
+    /// Schedules a retry of the writes that this node proposed as leader, and that may be lost.
     pub fn retry_lost_proposals(&mut self, applied_index: u64, applied_term: u64) {
+        // As leader, we noted the log index and term at which we proposed each write. We're now
+        // applying the entry at `applied_index`, so we can settle all proposals up to that index.
         while let Some(oldest) = self.proposed.first_entry()
             && *oldest.key() <= applied_index
         {
             let (index, ProposedWrite { request, term }) = oldest.remove_entry();
 
-            // Unless the proposal is the entry being applied, a later leader has overwritten it or
-            // a snapshot has skipped it.
-            let is_being_applied = index == applied_index && term == applied_term;
-            if !is_being_applied && let Some(write) = self.waiting.get_mut(&request) {
+            // If both index and term match, the applied entry is our proposal, and all is well.
+            if index == applied_index && term == applied_term {
+                continue;
+            }
+
+            // Otherwise, we'll never apply the proposal. If the term differs, a later leader has
+            // overwritten it. If the index is lower, we've skipped it by installing a snapshot.
+            if let Some(write) = self.waiting.get_mut(&request) {
                 write.schedule_retry_if_safe();
             }
         }
@@ -177,8 +180,11 @@ impl Node {
     fn send_write(&mut self, id: RequestId, now: Now) {
         let Some(write) = self.writes.waiting.get(&id) else { return };
         let proposal = write.proposal.clone();
-        let origin = RequestOrigin { node: self.id, start: self.incarnation, request: id };
 
+        // The origin goes into the log entry, so that we recognize our request when we apply it.
+        let origin = self.origin_of_own_request(id);
+
+        // If we're the leader, append the write to our own log, and note where we've put it.
         if self.is_leader() {
             match self.append_proposal(origin, &proposal, now) {
                 Ok(ProposedEntry { index, term }) => {
@@ -190,7 +196,7 @@ impl Node {
             return;
         }
 
-        // Without a leader, the write keeps waiting, and a later tick tries again.
+        // Otherwise, forward the write to the leader. If we know none, a later tick tries again.
         let Some(leader) = self.leader_id() else { return };
         let body = match proposal {
             Proposal::Command(command) => Body::Forward { origin, command },
@@ -198,6 +204,12 @@ impl Node {
         };
         self.transmit(leader, body, now);
         self.record_sent(id, now);
+    }
+
+    const fn origin_of_own_request(&self, request: RequestId) -> RequestOrigin {
+        // Request ids can repeat after a restart, so the origin also names which start of this node
+        // (which incarnation) has received the request.
+        RequestOrigin { node: self.id, start: self.incarnation, request }
     }
 
     /// Records that a write was proposed or forwarded to the leader, and schedules a retry if that is safe.
@@ -212,13 +224,23 @@ impl Node {
         };
     }
 
-    /// Handles the leader's rejection of a write: fails the write or schedules a retry.
-    pub(super) fn process_rejection(
+    /// Handles another node's rejection of a write that this node has forwarded to it.
+    pub(super) fn process_declined_forward(
         &mut self,
+        incarnation: u64,
         id: RequestId,
         rejection: ForwardRejection,
         now: Now,
     ) {
+        // Our incarnation grows with each restart. If we've restarted since we forwarded the
+        // request, its id may now belong to a different request, so we ignore the rejection.
+        if incarnation == self.incarnation {
+            self.process_rejection(id, rejection, now);
+        }
+    }
+
+    /// Handles the leader's rejection of a write: fails the write or schedules a retry.
+    fn process_rejection(&mut self, id: RequestId, rejection: ForwardRejection, now: Now) {
         match rejection {
             // The write is invalid, so a retry cannot help.
             ForwardRejection::Refused(reason) => {
