@@ -59,7 +59,7 @@ pub struct ValueMetadata {
 pub struct Entry(ThinArc<(), u8>);
 
 impl Entry {
-    /// Creates the entry that a put stores. `sequence_number` numbers the writes of the writing replica.
+    /// Creates the entry that a put stores.
     #[must_use]
     pub fn put(
         key: &QualifiedKey,
@@ -68,10 +68,15 @@ impl Entry {
         value: &Encoded,
         deadline: Option<UnixMillis>,
     ) -> Self {
-        let mut writer =
-            Writer::with_capacity(ENTRY_OVERHEAD_BYTES + key.as_bytes().len() + value.len());
+        // Build the entry that represents a put, as a single buffer: a header, then the value.
+        let size_max = ENTRY_OVERHEAD_BYTES + key.as_bytes().len() + value.len();
+        let mut writer = Writer::with_capacity(size_max);
+
+        // The stamp is the put's timestamp, which decides who wins a conflict. The sequence number
+        // counts the writing replica's writes (1, 2, 3, ...), so that others can notice a gap.
         let metadata = ValueMetadata::new(value, deadline);
         encode_header(&mut writer, key, stamp, sequence_number, metadata);
+
         writer.byte(VALUE_FOLLOWS);
         writer.raw(value.as_bytes());
         Self::from_bytes(writer.as_slice())
@@ -214,16 +219,21 @@ impl Entry {
 
     /// Parses the entry's bytes into its fields.
     fn fields(&self) -> Fields<'_> {
+        // An entry is stored as encoded bytes, so we parse its fields on demand. The layout is:
+        //
+        //   key | stamp, sequence number, value metadata | marker byte, value
         let mut reader = FieldReader::new(self);
         let key = reader.read_key();
         let key_end = reader.position;
         let stamp = reader.read_stamp();
         let _sequence_number = reader.read_varint();
         let metadata = reader.read_value_metadata();
+        let header_end = reader.position;
 
-        // After the header, a marker byte indicates whether the value follows or is omitted.
-        let (header, marker_and_value) = self.bytes().split_at(reader.position);
-        Fields { key, stamp, metadata, header_after_key: &header[key_end..], marker_and_value }
+        // Also return the middle part as raw bytes, for hashing, and leave the last part unparsed.
+        let header_after_key = &self.bytes()[key_end..header_end];
+        let marker_and_value = &self.bytes()[header_end..];
+        Fields { key, stamp, metadata, header_after_key, marker_and_value }
     }
 
     /// Parses the entry, and computes the hashes of its key and of its whole header.
@@ -238,15 +248,20 @@ impl Entry {
     pub(super) fn is_replaced_by(&self, incoming: &Self) -> bool {
         let ours = self.fields();
         let theirs = incoming.fields();
+
         // The last writer wins.
         if ours.stamp != theirs.stamp {
             return ours.stamp < theirs.stamp;
         }
-        // Equal stamps with different values indicate a bug. Break the tie the same way on all replicas.
+
+        // Stamps are unique, so only a bug can give the same stamp to entries with different
+        // metadata (the value's deadline, length and hash). Break the tie alike on all replicas.
         if ours.metadata != theirs.metadata {
             return ours.metadata < theirs.metadata;
         }
-        // A duplicate of the same write replaces only a copy that was stored without its value.
+
+        // We've received the same write twice. That only helps if our copy came with its value
+        // omitted, which happens when the value had already expired on the sender.
         self.is_value_omitted() && self.is_duplicate_of(incoming)
     }
 
@@ -335,29 +350,33 @@ fn encode_header(
 
 /// Reads past an encoded entry, and checks that all of its fields are valid.
 fn validate_entry(reader: &mut Reader) -> Result<(), DecodeError> {
+    // Read the fields in order. The strings name what we expected, for the error message.
     let key = reader.bytes("a key")?;
     QualifiedKey::checked_text(&key).ok_or(reader.expected("a key"))?;
-    let _stamp = Stamp::decode(reader)?;
-    let _sequence_number = WriteId::decode_counter(reader)?;
+    Stamp::decode(reader)?;
+    WriteId::decode_counter(reader)?;
     let deadline = reader.optional("a deadline")?;
     let value_length = reader.unsigned("a length")?;
 
-    // Values are never empty, so the length 0 stands for a delete. A delete cannot have a deadline.
-    let is_delete = value_length == 0;
-    let is_too_long = value_length > VALUE_BYTES_MAX as u64;
-    if is_too_long || (is_delete && deadline.is_some()) {
+    // Values are never empty, so the length 0 stands for a delete, which ends here. A delete has
+    // no deadline, so an entry with a deadline must have a length of at least 1.
+    let is_delete = value_length == 0 && deadline.is_none();
+    if is_delete {
+        return Ok(());
+    }
+    if !(1..=VALUE_BYTES_MAX as u64).contains(&value_length) {
         return Err(reader.expected("a length within the limit"));
     }
-    if !is_delete {
-        validate_value(reader, value_length as usize)?;
-    }
-    Ok(())
+    validate_value(reader, value_length as usize)
 }
 
 /// Reads a value's hash and, unless it is omitted, the value. Fails if the value does not match the hash.
 fn validate_value(reader: &mut Reader, value_length: usize) -> Result<(), DecodeError> {
+    // The value's hash comes first, then a marker byte, and then the value unless it is omitted.
+    // The strings name what we expected to read, for the error message.
     let expected_hash = reader.raw(VALUE_HASH_BYTES, "the hash of a value")?;
-    match reader.byte("whether the value follows")? {
+    let marker = reader.byte("whether the value follows")?;
+    match marker {
         VALUE_IS_OMITTED => Ok(()),
         VALUE_FOLLOWS => {
             let value = Encoded::from_bytes(reader.raw(value_length, "a value")?)?;
@@ -386,16 +405,6 @@ impl Fields<'_> {
     pub const fn is_tombstone(&self) -> bool {
         self.marker_and_value.is_empty()
     }
-
-    /// Returns true if the entry is a put without a deadline, so that its value never expires.
-    pub const fn is_permanent_value(&self) -> bool {
-        !self.metadata.is_delete() && self.metadata.deadline.is_none()
-    }
-
-    /// Returns the time at which the value expires, or None for a tombstone or a permanent value.
-    pub const fn value_deadline(&self) -> Option<UnixMillis> {
-        if self.is_tombstone() { None } else { self.metadata.deadline }
-    }
 }
 
 /// An entry with its parsed fields and hashes, so that each index need not compute them again.
@@ -406,6 +415,18 @@ pub(super) struct HashedEntry<'a> {
     pub key_hash: u64,
     /// Hash of the entry's header: key, timestamp, sequence number and value metadata.
     pub header_hash: u128,
+}
+
+impl HashedEntry<'_> {
+    /// Returns true if the entry is a put without a deadline, so that its value never expires.
+    pub const fn is_permanent_value(&self) -> bool {
+        !self.fields.metadata.is_delete() && self.fields.metadata.deadline.is_none()
+    }
+
+    /// Returns the time at which the value expires, or None for a tombstone or a permanent value.
+    pub const fn value_deadline(&self) -> Option<UnixMillis> {
+        if self.fields.is_tombstone() { None } else { self.fields.metadata.deadline }
+    }
 }
 
 impl AsRef<[u8]> for Entry {

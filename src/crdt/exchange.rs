@@ -26,6 +26,7 @@ use imbl::Vector;
 use super::entry::{ENTRY_OVERHEAD_BYTES, Entry};
 use super::message::{
     ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse, ReplicaReport,
+    RequestId,
 };
 use super::rule::{DroppedTombstones, ReplicaState};
 use super::stamp::{Author, MemberId, WriteId};
@@ -44,11 +45,11 @@ pub(super) struct Exchange {
     /// Writes that the serving replica need not send.
     ///
     /// This replica already has them, or has postponed them because their timestamps are in the future.
-    excluded_writes: WriteIdSet,
+    writes_to_skip: WriteIdSet,
     /// Sequence number of the current request.
     request_number: u64,
     /// State that the serving replica reported in its first response, or None until that response arrives.
-    server_at_start: Option<ServerState>,
+    initial_server_state: Option<ServerState>,
     /// Last key that the server has sent. The next chunk continues after this key.
     last_received_key: Option<QualifiedKey>,
     /// Entries received before this replica has joined the cluster. They are merged when all have arrived.
@@ -64,11 +65,11 @@ pub(super) struct Exchange {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     /// The requester copies the entries that it lacks.
-    CopyEntries,
+    CopyMissingEntries,
     /// Both replicas compare their keys, to find deletes whose tombstones were garbage-collected.
     CompareKeys(TrieComparison),
     /// The requester copies the writes that the serving replica has received since its first response.
-    CopyWritesSinceStart,
+    CopyNewerWrites,
 }
 
 /// State of the replica from which entries are copied, as reported in each of its responses.
@@ -88,43 +89,52 @@ pub(super) enum NextStep {
 }
 
 impl Exchange {
-    /// Prepares to copy all writes except `excluded_writes` from the member `server`.
-    pub fn new(id: ExchangeId, server: MemberId, excluded_writes: WriteIdSet) -> Self {
+    /// Prepares to copy all writes except `writes_to_skip` from the member `server`.
+    pub fn new(id: ExchangeId, server: MemberId, writes_to_skip: WriteIdSet) -> Self {
+        // In an exchange, we copy the entries that we lack from another replica, the server. We
+        // ask it to skip the writes that we don't need, mostly because we already have them.
         Self {
             id,
             server,
-            excluded_writes,
+            writes_to_skip,
             request_number: 0,
-            server_at_start: None,
+            // We learn the server's state from its first response.
+            initial_server_state: None,
             last_received_key: None,
             buffered_entries: Vector::new(),
-            phase: Phase::CopyEntries,
+            phase: Phase::CopyMissingEntries,
             deleted_on_server: Vector::new(),
         }
     }
 
     /// Returns the next request to send to the replica from which entries are copied.
-    pub fn current_request(&self, state: &ReplicaState) -> ExchangeRequest {
+    pub fn current_request(&self, own_state: &ReplicaState) -> ExchangeRequest {
+        // We catch up with another replica, the server, in up to three phases.
         let query = match &self.phase {
-            Phase::CopyEntries => self.next_chunk_query(self.excluded_writes.clone()),
+            // First, we ask for all of its entries, skipping the writes that we don't need.
+            Phase::CopyMissingEntries => self.next_chunk_query(self.writes_to_skip.clone()),
+
+            // Second, we look for keys that the server has deleted. We send the hashes of some of
+            // our Merkle trie nodes, and the server returns the nodes that differ.
             Phase::CompareKeys(comparison) => {
-                // Send hashes of the local Merkle trie. The server returns the nodes that differ.
                 let node_hashes =
-                    comparison.next_nodes(state.map.trie(), CRDT_TRIE_NODES_PER_MESSAGE_MAX);
+                    comparison.next_nodes(own_state.map.trie(), CRDT_TRIE_NODES_PER_MESSAGE_MAX);
                 ExchangeQuery::Nodes(node_hashes)
             }
-            Phase::CopyWritesSinceStart => {
-                // The first phase has copied all writes that the server had at the start.
-                let mut excluded_writes = self.excluded_writes.clone();
-                excluded_writes.insert_all(self.server_at_start().received_writes());
-                self.next_chunk_query(excluded_writes)
+
+            // Third, we ask for the writes that have reached the server in the meantime. We skip
+            // the writes that it had initially, since we copied them in the first phase.
+            Phase::CopyNewerWrites => {
+                let mut writes_to_skip = self.writes_to_skip.clone();
+                writes_to_skip.insert_all(self.initial_server_state().received_writes());
+                self.next_chunk_query(writes_to_skip)
             }
         };
         ExchangeRequest::new(self.id, self.request_number, query)
     }
 
-    fn next_chunk_query(&self, excluded_writes: WriteIdSet) -> ExchangeQuery {
-        ExchangeQuery::Entries { known: excluded_writes, after: self.last_received_key.clone() }
+    fn next_chunk_query(&self, writes_to_skip: WriteIdSet) -> ExchangeQuery {
+        ExchangeQuery::Entries { known: writes_to_skip, after: self.last_received_key.clone() }
     }
 
     /// Returns true if `response` answers the request that this replica is waiting on.
@@ -135,18 +145,14 @@ impl Exchange {
     }
 
     /// Returns true if this replica has asked the server to skip a write that it needs from that server.
-    pub fn excludes_needed_write(
-        &self,
-        own_writes: &WriteIdSet,
-        server_writes: &WriteIdSet,
-    ) -> bool {
-        let excluded_but_missing = self.excluded_writes.difference(own_writes);
-        excluded_but_missing.overlaps(server_writes)
+    pub fn skips_needed_write(&self, own_writes: &WriteIdSet, server_writes: &WriteIdSet) -> bool {
+        let skipped_but_missing = self.writes_to_skip.difference(own_writes);
+        skipped_but_missing.overlaps(server_writes)
     }
 
     /// Returns true if the serving replica already had the write when it sent its first response.
     pub fn includes(&self, write_id: WriteId) -> bool {
-        let Some(server) = &self.server_at_start else { return false };
+        let Some(server) = &self.initial_server_state else { return false };
         server.received_writes().contains(write_id)
     }
 
@@ -155,56 +161,71 @@ impl Exchange {
     /// The caller must first check that the response's timestamps are not too far in the future.
     pub fn handle_response(
         &mut self,
-        state: &mut ReplicaState,
+        own_state: &mut ReplicaState,
         response: ExchangeResponse,
     ) -> NextStep {
+        // Copying from another replica, the server, takes many responses. Each one includes the
+        // server's current state. We remember the first, so that we notice what changes later.
         let (server, data) = split_response(response);
-        let server_at_start = self.server_at_start.get_or_insert_with(|| server.clone());
+        let initial = self.initial_server_state.get_or_insert_with(|| server.clone());
+        let has_dropped_more_tombstones = server.has_dropped_tombstones_since(initial);
 
-        // A server that has lost its data restarts as a new incarnation, and cannot send the rest.
-        let has_new_incarnation = server.report.from != server_at_start.report.from;
-        if has_new_incarnation {
+        // If the server has lost its data, it can't send us the rest, so we start over.
+        if server.has_lost_data_since(initial) {
             return NextStep::Restart;
         }
-        // A server that is still joining may hold deleted values, so stop requesting its entries.
-        if state.must_ignore_entries_from(&server.report) {
+
+        // If we've joined the cluster but the server hasn't, its entries may be stale. We don't
+        // want any of them, so there is nothing left to request.
+        if own_state.must_ignore_entries_from(&server.report) {
             return NextStep::Complete;
         }
 
-        let has_dropped_more_tombstones =
-            server.dropped_tombstones.count != server_at_start.dropped_tombstones.count;
         self.request_number += 1;
-        let next_step = match data {
-            ExchangeData::Entries { entries, is_last } => {
-                self.receive_entries(state, entries);
-                if is_last { self.finish_copying(state) } else { NextStep::SendNextRequest }
-            }
-            ExchangeData::Nodes(nodes) => self.compare_keys(state.map.trie(), nodes, &server),
-        };
+        let next_step = self.handle_requested_data(own_state, data, &server);
 
-        // Restart if the server has dropped a tombstone meanwhile that this replica may still need.
-        if has_dropped_more_tombstones && server.may_have_dropped_tombstone_unseen_by(state) {
+        // The server can't send a tombstone that it has dropped. If it has dropped one while we
+        // were copying, we may never hear of that delete, so we start over.
+        if has_dropped_more_tombstones && own_state.may_have_missed_delete(&server) {
             return NextStep::Restart;
         }
         next_step
     }
 
+    /// Handles a chunk of entries or a list of hash trie nodes that the server has sent.
+    fn handle_requested_data(
+        &mut self,
+        own_state: &mut ReplicaState,
+        data: ExchangeData,
+        server: &ServerState,
+    ) -> NextStep {
+        match data {
+            // The server sends entries in chunks. We keep requesting until the last chunk arrives.
+            ExchangeData::Entries { entries, is_last } => {
+                self.receive_entries(own_state, entries);
+                if is_last { self.finish_copying(own_state) } else { NextStep::SendNextRequest }
+            }
+            // It sends nodes of its Merkle trie when we're looking for keys that it has deleted.
+            ExchangeData::Nodes(nodes) => self.compare_keys(own_state.map.trie(), nodes, server),
+        }
+    }
+
     /// Finishes copying from another replica: merges the buffered entries, and applies its deletes.
-    pub fn complete(self, state: &mut ReplicaState) {
-        let server = self.server_at_start();
-        // Ignore the entries of a server that is still joining: they may include deleted values.
-        if !state.must_ignore_entries_from(&server.report) {
+    pub fn complete(self, own_state: &mut ReplicaState) {
+        // We've finished copying from another replica, the server. The copy is only sure to include
+        // the writes that the server had when we began, so we go by its initial state.
+        let ServerState { report, dropped_tombstones } = self.initial_server_state();
+
+        // Merge the entries that we've buffered, unless they may be stale. A server that hasn't
+        // joined the cluster yet may have started from an old snapshot, with values deleted since.
+        if !own_state.must_ignore_entries_from(report) {
             for entry in &self.buffered_entries {
-                state.merge_entry(entry);
+                own_state.merge_entry(entry);
             }
         }
 
-        // In either case, record that this replica has synchronized with the server.
-        state.complete_exchange(
-            &server.report,
-            &server.dropped_tombstones,
-            &self.deleted_on_server,
-        );
+        // In either case, record that the exchange with this server is complete.
+        own_state.complete_exchange(report, dropped_tombstones, &self.deleted_on_server);
     }
 
     /// Merges a chunk of entries, or buffers it if this replica has not joined the cluster yet.
@@ -223,18 +244,19 @@ impl Exchange {
     }
 
     /// Chooses the next step after the last chunk of entries has arrived.
-    fn finish_copying(&mut self, state: &ReplicaState) -> NextStep {
-        // The copy of the writes since the start is the last phase of an exchange.
-        if self.phase == Phase::CopyWritesSinceStart {
-            return NextStep::Complete;
-        }
-        // A replica without entries cannot hold a value that the server has deleted.
-        if state.map.is_empty() {
+    fn finish_copying(&mut self, own_state: &ReplicaState) -> NextStep {
+        // We've received the server's last chunk of entries. The phases are: copy missing entries,
+        // compare keys, copy newer writes. If this was the last phase, we're done.
+        if self.phase == Phase::CopyNewerWrites {
             return NextStep::Complete;
         }
 
-        // The server cannot send tombstones that it has dropped. Compare keys to find those deletes.
-        if self.server_at_start().may_have_dropped_tombstone_unseen_by(state) {
+        // The server can't send tombstones that it has garbage-collected, so we may have missed a
+        // delete, and still store the deleted value. If so, we find it by comparing our keys with
+        // the server's. An empty map has no such value.
+        let may_store_deleted_value = !own_state.map.is_empty()
+            && own_state.may_have_missed_delete(self.initial_server_state());
+        if may_store_deleted_value {
             self.phase = Phase::CompareKeys(TrieComparison::new());
             return NextStep::SendNextRequest;
         }
@@ -246,8 +268,10 @@ impl Exchange {
         &mut self,
         own_trie: &Trie,
         server_nodes: Vec<(TriePath, TrieNode)>,
-        latest_server_state: &ServerState,
+        current_server_state: &ServerState,
     ) -> NextStep {
+        // We only request trie nodes while comparing keys. In any other phase, we ignore them and
+        // ask the server again for what we need.
         let Phase::CompareKeys(comparison) = &mut self.phase else {
             return NextStep::SendNextRequest;
         };
@@ -255,37 +279,42 @@ impl Exchange {
             comparison.handle_nodes(own_trie, CRDT_TRIE_NODES_PER_MESSAGE_MAX, server_nodes);
         let is_comparison_over = comparison.is_over();
 
+        // A leaf lists all of the server's keys under its path. If we have a key there that isn't
+        // listed, the server may have deleted it, and then we must delete our entry too.
         for (path, server_keys) in differing_leaves {
             self.record_deleted_entries(own_trie.entries(path), &server_keys);
         }
-        if !is_comparison_over {
-            return NextStep::SendNextRequest;
+
+        if is_comparison_over {
+            self.finish_comparing(current_server_state)
+        } else {
+            NextStep::SendNextRequest
         }
-        self.finish_comparing(latest_server_state)
     }
 
     /// Chooses the next step after both replicas have compared all their keys.
-    ///
-    /// The comparison misses a deleted key that the server has written again in the meantime. The requester
-    /// must then copy that new write, to replace its old value.
-    fn finish_comparing(&mut self, latest_server_state: &ServerState) -> NextStep {
-        // Copy the writes that the server has received since the exchange began. One of those
-        // writes may have recreated a deleted key, whose old value this replica still holds.
-        let writes_at_start = self.server_at_start().received_writes();
-        let has_new_writes = !latest_server_state.received_writes().is_subset(writes_at_start);
-        if has_new_writes {
-            self.phase = Phase::CopyWritesSinceStart;
-            self.last_received_key = None;
-            return NextStep::SendNextRequest;
+    fn finish_comparing(&mut self, current_server_state: &ServerState) -> NextStep {
+        // We've compared keys with the server, to find the ones that it has deleted. That finds
+        // them all, provided the server has received no new writes since we began to copy from it.
+        let initial_writes = self.initial_server_state().received_writes();
+        let has_new_writes = !current_server_state.received_writes().is_subset(initial_writes);
+        if !has_new_writes {
+            return NextStep::Complete;
         }
-        NextStep::Complete
+
+        // A new write can hide a delete. Say we store x=1, and the server deleted x but has just
+        // received x=2. Both sides have the key x, so we'd keep x=1. To replace it, our next
+        // requests copy the server's newer writes, starting again from the first key.
+        self.phase = Phase::CopyNewerWrites;
+        self.last_received_key = None;
+        NextStep::SendNextRequest
     }
 
     /// Marks local entries for removal if the serving replica once received them, but now lacks their keys.
     fn record_deleted_entries(&mut self, own_entries: Vec<&Entry>, server_keys: &[QualifiedKey]) {
         for entry in own_entries {
             let was_received_by_server =
-                self.server_at_start().received_writes().contains(entry.write_id());
+                self.initial_server_state().received_writes().contains(entry.write_id());
             let is_stored_on_server = server_keys.contains(&entry.key());
             if was_received_by_server && !is_stored_on_server {
                 self.deleted_on_server.push_back(entry.clone());
@@ -293,8 +322,8 @@ impl Exchange {
         }
     }
 
-    fn server_at_start(&self) -> &ServerState {
-        self.server_at_start.as_ref().expect("the server's first response has arrived")
+    fn initial_server_state(&self) -> &ServerState {
+        self.initial_server_state.as_ref().expect("the server's first response has arrived")
     }
 }
 
@@ -303,35 +332,60 @@ impl ServerState {
         self.report.received_writes()
     }
 
-    /// Returns true if the server may have garbage-collected a tombstone that the requester never received.
-    fn may_have_dropped_tombstone_unseen_by(&self, requester: &ReplicaState) -> bool {
-        let unseen_writes = self.received_writes().difference(&requester.received_writes);
-        self.dropped_tombstones.may_include_any(&unseen_writes)
+    fn has_lost_data_since(&self, earlier: &Self) -> bool {
+        // A member that loses its data restarts with a greater incarnation number. That number is
+        // part of the identity under which it sends reports, so the identity changes.
+        self.report.from != earlier.report.from
+    }
+
+    const fn has_dropped_tombstones_since(&self, earlier: &Self) -> bool {
+        self.dropped_tombstones.count != earlier.dropped_tombstones.count
+    }
+}
+
+impl ReplicaState {
+    fn may_have_missed_delete(&self, server: &ServerState) -> bool {
+        // A write that the server has and we lack could be a delete. If the server has already
+        // dropped (garbage-collected) its tombstone, it can no longer send us that delete.
+        let writes_we_lack = server.received_writes().difference(&self.received_writes);
+        server.dropped_tombstones.may_include_any(&writes_we_lack)
     }
 }
 
 impl ExchangeResponse {
     /// Creates the response to a replica's request for missing entries.
     pub(super) fn new(
-        requester: Author,
-        exchange: ExchangeId,
-        request_number: u64,
+        request_id: RequestId,
         server_report: ReplicaReport,
         server_clock_time: HybridTime,
         dropped_tombstones: DroppedTombstones,
         requested_data: ExchangeData,
     ) -> Self {
-        // The public fields keep their older names for compatibility.
+        // The field names are public API and can't change, so several differ from our terms.
         Self {
-            asked_by: requester,
-            exchange,
-            step: request_number,
+            // The request that we're answering: who sent it, in which exchange, and at which step
+            // of that exchange (each request is one step).
+            asked_by: request_id.requester,
+            exchange: request_id.exchange_id,
+            step: request_id.request_number,
+
+            // An image of the responding server: the report of which writes it has, and its clock.
             image: server_report,
             time: server_clock_time,
+
+            // The server's garbage-collected tombstones: up to which write counter it has collected
+            // each writer's tombstones, and how many it has dropped in total.
             collected: dropped_tombstones.highest_counters,
             dropped: dropped_tombstones.count,
+
             reply: requested_data,
         }
+    }
+
+    pub(super) fn dropped_tombstones(&self) -> DroppedTombstones {
+        // Two public fields describe the garbage-collected tombstones: `collected` has the highest
+        // write counter for each writer, and `dropped` is the total count.
+        DroppedTombstones { highest_counters: self.collected.clone(), count: self.dropped }
     }
 }
 
@@ -347,28 +401,28 @@ fn split_response(response: ExchangeResponse) -> (ServerState, ExchangeData) {
 
 /// Builds the response to another replica's request for missing entries or hash trie nodes.
 pub(super) fn respond(
-    state: &ReplicaState,
+    own_state: &ReplicaState,
     clock_time: HybridTime,
     requester: Author,
     request: ExchangeRequest,
     chunk_bytes: usize,
 ) -> ExchangeResponse {
-    let ExchangeRequest { exchange: exchange_id, step: request_number, question: query } = request;
-    let requested_data = match query {
+    // Another replica, the requester, is catching up with us. Look up the data that it asks for.
+    let request_id = request.id(requester);
+    let requested_data = match request.into_query() {
+        // It wants the next chunk of our entries, without the writes that it already knows.
         ExchangeQuery::Entries { known: known_writes, after: after_key } => {
-            next_chunk(state, &known_writes, after_key.as_ref(), chunk_bytes)
+            next_chunk(own_state, &known_writes, after_key.as_ref(), chunk_bytes)
         }
-        ExchangeQuery::Nodes(node_hashes) => differing_nodes(state.map.trie(), node_hashes),
+        // It has sent hashes of its Merkle trie nodes, and wants our nodes that differ.
+        ExchangeQuery::Nodes(node_hashes) => differing_nodes(own_state.map.trie(), node_hashes),
     };
-    ExchangeResponse::new(
-        requester,
-        exchange_id,
-        request_number,
-        state.report(),
-        clock_time,
-        state.dropped_tombstones.clone(),
-        requested_data,
-    )
+
+    // Every response also reports which writes we have, and which tombstones we've dropped. From
+    // these, the requester can work out whether it may have missed a delete.
+    let report = own_state.report();
+    let dropped_tombstones = own_state.dropped_tombstones.clone();
+    ExchangeResponse::new(request_id, report, clock_time, dropped_tombstones, requested_data)
 }
 
 /// Returns the nodes of the hash trie whose hashes differ from the requester's hashes.
@@ -385,26 +439,31 @@ fn differing_nodes(trie: &Trie, requester_hashes: Vec<(TriePath, u128)>) -> Exch
 
 /// Returns the next chunk of entries that the requester lacks, sorted by key.
 fn next_chunk(
-    state: &ReplicaState,
-    excluded_writes: &WriteIdSet,
+    own_state: &ReplicaState,
+    writes_to_skip: &WriteIdSet,
     after_key: Option<&QualifiedKey>,
     chunk_bytes: usize,
 ) -> ExchangeData {
-    // Each entry counts as at least its overhead, and the last entry may overflow the chunk.
-    let chunk_entries_max = chunk_bytes / ENTRY_OVERHEAD_BYTES + 1;
-    // Look up one extra entry, to learn whether this chunk is the last.
-    let lookup_count = chunk_entries_max + 1;
-    let missing_writes = state.received_writes.difference(excluded_writes);
-    let mut missing_entries = state.map.entries_for_writes(missing_writes, after_key, lookup_count);
+    // Look up one more entry than a chunk can hold. If any is left over, another chunk must follow.
+    let lookup_count = entries_per_chunk_max(chunk_bytes) + 1;
+    let writes_to_send = own_state.received_writes.difference(writes_to_skip);
+    let mut unsent = own_state.map.entries_for_writes(writes_to_send, after_key, lookup_count);
 
-    // Add entries until the chunk is full. Even an oversized entry gets sent.
+    // Add entries until the chunk is full. The last one may overflow it, so that even an entry
+    // larger than a chunk gets sent.
     let mut entries = Vec::new();
     let mut bytes = 0;
     while bytes < chunk_bytes
-        && let Some(entry) = missing_entries.next()
+        && let Some(entry) = unsent.next()
     {
         bytes += entry.key_bytes().len() + entry.size();
         entries.push(entry.to_sendable());
     }
-    ExchangeData::Entries { entries, is_last: missing_entries.next().is_none() }
+    ExchangeData::Entries { entries, is_last: unsent.next().is_none() }
+}
+
+const fn entries_per_chunk_max(chunk_bytes: usize) -> usize {
+    // Each entry counts as at least its overhead. After those that fit, one more may overflow.
+    let fitting_entries = chunk_bytes / ENTRY_OVERHEAD_BYTES;
+    fitting_entries + 1
 }

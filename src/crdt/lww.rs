@@ -73,50 +73,54 @@ pub struct LwwMap {
     /// Time against which the deadlines of values are checked. It never goes back.
     expiry_clock: UnixMillis,
     /// Maximum difference between the clocks of two nodes, in milliseconds.
-    clock_bound_ms: u64,
+    clock_skew_max_ms: u64,
     /// Number of times that two different values had the same timestamp, which indicates a bug.
     conflict_count: u64,
 }
 
 impl LwwMap {
-    /// Creates an empty map. The clocks of two nodes may differ by up to `clock_bound_ms` milliseconds.
+    /// Creates an empty map. The clocks of two nodes may differ by up to `clock_skew_max_ms`.
     #[must_use]
-    pub fn new(clock_bound_ms: u64) -> Self {
+    pub fn new(clock_skew_max_ms: u64) -> Self {
         Self {
             trie: Trie::default(),
             by_key: OrdSet::new(),
             by_write_id: WriteIndex::default(),
             live_by_deadline: OrdSet::new(),
             expired_by_deadline: OrdSet::new(),
+            // This is the XOR of the hashes of all values without a deadline, so it starts at 0.
             permanent_values_hash: 0,
             expiry_clock: UnixMillis(0),
-            clock_bound_ms,
+            clock_skew_max_ms,
             conflict_count: 0,
         }
     }
 
     /// Merges an entry into the map. It replaces the stored entry of its key if its timestamp is newer.
-    pub fn merge(&mut self, entry: &Entry) -> MergeResult {
-        // Insert the entry optimistically: most keys are new, and this saves a lookup.
-        let Some(displaced) = self.insert_into_key_index(entry) else {
-            self.update_other_indexes(None, entry);
+    pub fn merge(&mut self, new: &Entry) -> MergeResult {
+        // Most keys aren't in the map yet. So instead of looking the key up first, we insert the
+        // new entry into the key index right away. If there was no old entry, the new one wins.
+        let Some(old_index_item) = self.insert_into_key_index(new) else {
+            self.update_other_indexes(None, new);
             return MergeResult::Changed;
         };
 
-        // The key index omits large values, so look up the complete old entry.
-        let old = self.full_entry(&displaced).clone();
-        if old.conflicts_with(entry) {
+        // Otherwise, the two entries compete. If the old one wins, put it back into the key index.
+        let old = self.full_entry(&old_index_item).clone();
+        if old.conflicts_with(new) {
             self.conflict_count += 1;
         }
-        // If the old entry wins, undo the insertion.
-        if !old.is_replaced_by(entry) {
-            self.by_key.insert(displaced);
+        if !old.is_replaced_by(new) {
+            self.by_key.insert(old_index_item);
             return MergeResult::Same;
         }
-        self.update_other_indexes(Some(&old), entry);
 
-        // A duplicate that only fills in an omitted value does not count as a change.
-        if old.is_same_write(entry) { MergeResult::Same } else { MergeResult::Changed }
+        // The new entry wins, so it must replace the old one in the other indexes too.
+        self.update_other_indexes(Some(&old), new);
+
+        // A write can arrive twice, first without its value and then with it. We store the second
+        // copy, but don't report a change, since the map already had that write.
+        if old.is_same_write(new) { MergeResult::Same } else { MergeResult::Changed }
     }
 
     /// Merges all entries of another map.
@@ -163,29 +167,45 @@ impl LwwMap {
     /// Adds an entry to the indexes by write id and by deadline.
     fn add_to_secondary_indexes(&mut self, new: &HashedEntry<'_>) {
         self.by_write_id.insert(new.entry.clone());
-        if new.fields.is_permanent_value() {
-            // XOR makes the combined hash independent of the order of writes.
+
+        if new.is_permanent_value() {
+            // Replicas detect divergence by comparing one combined hash of all permanent values
+            // (those without a deadline). With XOR, the order of the writes is irrelevant.
+            // The header includes a hash of the value, so hashing the header is enough.
             self.permanent_values_hash ^= new.header_hash;
-        } else if let Some(deadline) = new.fields.value_deadline() {
-            // The index needs only the key, and must not keep a large value in memory.
-            self.live_by_deadline.insert((deadline, EntryByKey(new.entry.without_large_value())));
-            // The deadline may have passed already.
-            self.expire_values();
+        } else if let Some(deadline) = new.value_deadline() {
+            self.add_to_deadline_index(deadline, new.entry);
         }
+    }
+
+    fn add_to_deadline_index(&mut self, deadline: UnixMillis, entry: &Entry) {
+        // The index sorts by deadline and then by key. It has no use for the entry's value, so we
+        // leave out a large value rather than keep it in memory.
+        self.live_by_deadline.insert((deadline, EntryByKey(entry.without_large_value())));
+
+        // The deadline may have passed already.
+        self.expire_values();
     }
 
     /// Removes an entry from the indexes by write id and by deadline.
     fn remove_from_secondary_indexes(&mut self, old: &HashedEntry<'_>) {
         self.by_write_id.remove(old.entry);
-        if old.fields.is_permanent_value() {
-            // A second XOR removes the entry from the combined hash.
+
+        if old.is_permanent_value() {
+            // We keep the XOR of the hashes of all permanent values (those without a deadline).
+            // XOR is its own inverse, so applying this entry's hash again takes it back out.
             self.permanent_values_hash ^= old.header_hash;
-        } else if let Some(deadline) = old.fields.value_deadline() {
-            // The entry is either still live or already expired.
-            let element = (deadline, EntryByKey(old.entry.clone()));
-            self.live_by_deadline.remove(&element);
-            self.expired_by_deadline.remove(&element);
+        } else if let Some(deadline) = old.value_deadline() {
+            self.remove_from_deadline_indexes(deadline, old.entry);
         }
+    }
+
+    fn remove_from_deadline_indexes(&mut self, deadline: UnixMillis, entry: &Entry) {
+        // Both indexes sort by deadline and then by key. The entry is in one of them, depending on
+        // whether it has expired yet, so we simply remove it from both.
+        let index_item = (deadline, EntryByKey(entry.clone()));
+        self.live_by_deadline.remove(&index_item);
+        self.expired_by_deadline.remove(&index_item);
     }
 
     /// Advances the map's clock to `now`, and expires the values that are due. The clock never goes back.
@@ -203,13 +223,19 @@ impl LwwMap {
             self.expired_by_deadline.insert((deadline, entry));
         }
 
-        // Replace the value by a tombstone once its deadline has passed on the clocks of all nodes.
+        // Replace the value by a tombstone once its deadline has passed on all other clocks too.
         while let Some((deadline, EntryByKey(entry))) = self.expired_by_deadline.get_min()
-            && deadline.after(self.clock_bound_ms) < self.expiry_clock
+            && self.has_passed_on_all_clocks(*deadline)
         {
             // Overwriting also removes the entry from `expired_by_deadline`.
             self.overwrite(&entry.to_tombstone());
         }
+    }
+
+    fn has_passed_on_all_clocks(&self, deadline: UnixMillis) -> bool {
+        // The slowest node's clock is at most the maximum skew behind ours.
+        let slowest_clock = UnixMillis(self.expiry_clock.0.saturating_sub(self.clock_skew_max_ms));
+        deadline < slowest_clock
     }
 
     /// Returns an entry including its value, given its copy in an index, which may omit a large value.
@@ -360,8 +386,11 @@ impl LwwMap {
         reader: &mut Reader,
         received_writes: &WriteIdSet,
     ) -> Result<(), DecodeError> {
+        // Given the minimum size of an entry, the reader rejects a count too large for the input.
+        let entry_count = reader.count(ENTRY_BYTES_MIN, "the number of entries")?;
+
         let mut previous = None;
-        for _ in 0..reader.count(ENTRY_BYTES_MIN, "the number of entries")? {
+        for _ in 0..entry_count {
             let entry = Entry::decode_and_check_order(reader, previous.as_ref())?;
             // An entry from a write that the replica never received indicates corrupt data.
             if !received_writes.contains(entry.write_id()) {
@@ -379,7 +408,7 @@ impl PartialEq for LwwMap {
     fn eq(&self, other: &Self) -> bool {
         self.trie == other.trie
             && self.expiry_clock == other.expiry_clock
-            && self.clock_bound_ms == other.clock_bound_ms
+            && self.clock_skew_max_ms == other.clock_skew_max_ms
             && self.conflict_count == other.conflict_count
     }
 }
@@ -388,8 +417,8 @@ impl Eq for LwwMap {}
 
 impl Hash for LwwMap {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { trie, expiry_clock, clock_bound_ms, conflict_count, .. } = self;
-        (trie, expiry_clock, clock_bound_ms, conflict_count).hash(state);
+        let Self { trie, expiry_clock, clock_skew_max_ms, conflict_count, .. } = self;
+        (trie, expiry_clock, clock_skew_max_ms, conflict_count).hash(state);
     }
 }
 

@@ -107,6 +107,15 @@ pub struct ExchangeRequest {
     pub question: ExchangeQuery,
 }
 
+/// Identifies a request for missing entries, so that its response can refer to it.
+#[derive(Clone, Copy)]
+pub(super) struct RequestId {
+    pub requester: Author,
+    pub exchange_id: ExchangeId,
+    /// Sequence number of the request within its exchange.
+    pub request_number: u64,
+}
+
 /// Data that one replica requests from another to catch up: a chunk of entries, or hash trie nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ExchangeQuery {
@@ -160,7 +169,39 @@ pub enum ExchangeData {
     Nodes(Vec<(TriePath, TrieNode)>),
 }
 
+impl Envelope {
+    pub(super) const fn member_list_version(&self) -> u64 {
+        self.epoch
+    }
+
+    pub(super) const fn sender_wall_clock(&self) -> UnixMillis {
+        self.wall
+    }
+}
+
 impl ReplicaReport {
+    pub(super) const fn new(
+        sender: Author,
+        received_writes: WriteIdSet,
+        incarnations: OrdMap<MemberId, Incarnation>,
+        has_joined: bool,
+        has_exchanged_with_all: bool,
+        permanent_values_hash: u128,
+    ) -> Self {
+        // The field names are public API and can't change, so three differ from our terms.
+        Self {
+            from: sender,
+            // A replica covers the writes that it has received.
+            coverage: received_writes,
+            incarnations,
+            has_joined,
+            // Its data is whole once it has exchanged data with all other members.
+            is_whole: has_exchanged_with_all,
+            // Lasting values are permanent values: they have no TTL.
+            lasting: permanent_values_hash,
+        }
+    }
+
     pub(super) const fn received_writes(&self) -> &WriteIdSet {
         &self.coverage
     }
@@ -175,6 +216,16 @@ impl ReplicaReport {
 }
 
 impl Summary {
+    pub(super) const fn new(
+        writes_hash: u128,
+        has_exchanged_with_all: bool,
+        permanent_values_hash: u128,
+    ) -> Self {
+        // The field names are public API and can't change. A replica is "whole" once it has
+        // exchanged data with all other members, and "lasting" values are permanent (have no TTL).
+        Self { hash: writes_hash, is_whole: has_exchanged_with_all, lasting: permanent_values_hash }
+    }
+
     /// Rebuilds the sender's full report from this summary and the receiver's own report.
     ///
     /// Both replicas must have received the same writes.
@@ -187,6 +238,13 @@ impl Summary {
     }
 }
 
+impl ExchangeId {
+    pub(super) const fn new(restart_counter: u64, exchange_number: u64) -> Self {
+        // The restart counter identifies the start of the process in which the exchange began.
+        Self { start: restart_counter, number: exchange_number }
+    }
+}
+
 impl ExchangeRequest {
     pub(super) const fn new(
         exchange: ExchangeId,
@@ -195,9 +253,34 @@ impl ExchangeRequest {
     ) -> Self {
         Self { exchange, step: request_number, question: query }
     }
+
+    pub(super) const fn id(&self, requester: Author) -> RequestId {
+        RequestId { requester, exchange_id: self.exchange, request_number: self.step }
+    }
+
+    pub(super) fn into_query(self) -> ExchangeQuery {
+        self.question
+    }
 }
 
 impl ExchangeResponse {
+    /// Returns the id of the request that this response answers.
+    pub(super) const fn request_id(&self) -> RequestId {
+        RequestId {
+            requester: self.asked_by,
+            exchange_id: self.exchange,
+            request_number: self.step,
+        }
+    }
+
+    pub(super) const fn server_clock_time(&self) -> HybridTime {
+        self.time
+    }
+
+    pub(super) const fn requested_data(&self) -> &ExchangeData {
+        &self.reply
+    }
+
     pub(super) const fn server_report(&self) -> &ReplicaReport {
         &self.image
     }

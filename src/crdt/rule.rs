@@ -33,7 +33,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use self::joining::UnjoinedMembers;
 use super::entry::Entry;
 use super::lww::{KeyState, LwwMap, MergeResult};
-use super::message::ReplicaReport;
+use super::message::{ReplicaReport, Summary};
 use super::stamp::{Author, Incarnation, MemberId, WriteId};
 use super::write_id_set::WriteIdSet;
 use crate::codec::Writer;
@@ -97,7 +97,7 @@ pub(super) enum MessageKind {
 }
 
 /// Writes that another member is known to have received.
-struct MemberReport<'a> {
+struct ConfirmedWrites<'a> {
     member: MemberId,
     /// Ids of the writes that the member has received, or None if it has not sent a usable report.
     writes: Option<&'a WriteIdSet>,
@@ -113,19 +113,19 @@ impl ReplicaState {
         clock_bound_ms: u64,
         previous: Option<Self>,
     ) -> Self {
+        // A member begins a new incarnation at its first start, and whenever it may have lost data.
+        // It must then join by copying the other members' data, unless it is the only member.
         let mut state = Self::new(author.member, member_list, LwwMap::new(clock_bound_ms));
-        // A replica joins by copying the data of other members. A sole member has nothing to copy.
         state.has_joined = state.is_only_member();
 
-        // Reuse the data on disk, so that fewer entries must be copied.
+        // Reuse the previous incarnation's data, if we have it, so that there is less to copy.
         if let Some(previous) = previous {
             state.map = previous.map;
             state.received_writes = previous.received_writes;
             state.incarnations = previous.incarnations;
-            // Remember which deletes were garbage-collected (the highest sequence number for
-            // each author). The count of dropped tombstones starts again in each incarnation.
-            state.dropped_tombstones.highest_counters =
-                previous.dropped_tombstones.highest_counters;
+            // Remember which tombstones are gone from that map, but count drops from 0 again.
+            state.dropped_tombstones =
+                DroppedTombstones { count: 0, ..previous.dropped_tombstones };
         }
         state.incarnations.insert(author.member, author.incarnation);
         state
@@ -154,12 +154,13 @@ impl ReplicaState {
 
     /// Switches to a new member list, and forgets what the other members have reported under the old list.
     pub fn set_member_list(&mut self, list: Arc<MemberList>) {
-        // Members report which writes they have, and whether they have joined. These reports are
-        // valid only for one member list, so discard both kinds.
+        // What the members have reported is only valid under the old list. So we forget which
+        // writes they have, and which of them haven't joined the cluster yet.
         self.reported_writes = OrdMap::new();
         self.unjoined_members = UnjoinedMembers::default();
 
-        // Forget removed members.
+        // `exchanged_with` holds the members whose data we've copied. We needn't copy it again, so
+        // we only forget the members that were removed.
         let is_listed = |member: &MemberId| list.members.contains(member);
         self.exchanged_with = self.exchanged_with.iter().copied().filter(is_listed).collect();
         self.member_list = list;
@@ -207,12 +208,16 @@ impl ReplicaState {
 
     /// Learns from a replica's report which other members have lost data and restarted.
     pub fn record_incarnations(&mut self, report: &ReplicaReport) {
+        // A member's incarnation is a number that grows each time it restarts without its data.
+        // The report names its sender together with the sender's incarnation, so record that first.
         self.record_incarnation(report.from);
+
+        // It also lists the incarnations that the sender knows. Usually, we know the same ones.
         if report.incarnations == self.incarnations {
             return;
         }
         for (&member, &incarnation) in &report.incarnations {
-            // Only a restart changes this replica's own incarnation.
+            // Our own incarnation only changes when we restart, never because of a report.
             if member != self.own_id {
                 self.record_incarnation(Author { member, incarnation });
             }
@@ -230,18 +235,22 @@ impl ReplicaState {
 
     /// Returns true if an entry must be merged although its write was received before.
     fn must_merge_again(&self, resent: &Entry) -> bool {
-        // An absent key was deleted, and its tombstone dropped. Merging would resurrect the value.
+        // We've received this write before, so we can usually ignore it. If its key is absent, the
+        // key was deleted and its tombstone dropped, and merging would resurrect the value.
         let Some(stored) = self.map.entry_with_same_key(resent) else { return false };
 
-        // A different stamp means that the write was overwritten or deleted since.
+        // If we store another timestamp for the key, the write was overwritten or deleted since.
         if stored.stamp() != resent.stamp() {
             return false;
         }
-        // If the first copy arrived without its value, the new copy may supply the value.
+
+        // A sender omits a value that has expired by its own clock. If that happened to the entry
+        // that we store, the resent entry may supply the value.
         if stored.is_value_omitted() {
             return true;
         }
-        // Only a bug gives two different writes the same stamp. The merge then picks the winner.
+
+        // Only a bug gives two different writes the same timestamp. The merge then picks a winner.
         !stored.is_duplicate_of(resent)
     }
 
@@ -255,30 +264,46 @@ impl ReplicaState {
         server_dropped_tombstones: &DroppedTombstones,
         deleted_on_server: &Vector<Entry>,
     ) {
+        // We've finished copying entries from another replica, the server. Record that, and learn
+        // from its report which members have restarted without their data (as new incarnations).
         self.record_incarnations(server_report);
         self.exchanged_with.insert(server_report.from.member);
 
-        // A server that is still joining may hold deleted values, so take nothing more from it.
+        // If we've joined the cluster but the server hasn't, its data may be stale. We've ignored
+        // its entries, so we must not count its writes as received either.
         if self.must_ignore_entries_from(server_report) {
             return;
         }
 
-        // Apply the deletes whose tombstones the server has already garbage-collected.
-        for entry in deleted_on_server {
-            self.drop_unless_overwritten(entry);
-        }
+        // Catch up on the deletes for which the server had no tombstones left to send.
+        self.apply_deletes_without_tombstones(deleted_on_server, server_dropped_tombstones);
 
-        // This replica cannot send those tombstones to others either, so record them as dropped.
-        for (&author, &counter) in &server_dropped_tombstones.highest_counters {
-            self.dropped_tombstones.record(WriteId { author, counter });
-        }
-
-        // This replica now has every write that the server had.
+        // We now have every write that the server had, which may be enough to join the cluster.
         self.received_writes.insert_all(server_report.received_writes());
         if !self.has_joined {
             self.try_to_join(server_report);
         }
+
+        // Remember which writes the server has, so that we know when to drop our own tombstones.
         self.record_reported_writes(server_report);
+    }
+
+    fn apply_deletes_without_tombstones(
+        &mut self,
+        deleted_on_server: &Vector<Entry>,
+        server_dropped_tombstones: &DroppedTombstones,
+    ) {
+        // The server from which we've copied had deleted some of our entries, and had already
+        // dropped (garbage-collected) their tombstones. So we remove these entries directly.
+        for entry in deleted_on_server {
+            self.drop_unless_overwritten(entry);
+        }
+
+        // We may never have stored the tombstones that the server dropped. Record them as dropped
+        // here too, so that a replica that later copies from us knows that it may miss deletes.
+        for (&author, &counter) in &server_dropped_tombstones.highest_counters {
+            self.dropped_tombstones.raise_highest_counter(WriteId { author, counter });
+        }
     }
 
     /// Returns true if this replica must ignore another replica's entries, because that one is still joining.
@@ -326,17 +351,18 @@ impl ReplicaState {
             return None;
         }
 
-        // Keep a tombstone until every member has it, or the deleted value could come back.
+        // Keep a tombstone until every other member has confirmed that it has received it.
+        // Otherwise, a member that missed the delete could bring the deleted value back.
         let examined = self.map.tombstones_after(cursor, examined_max);
-        let reports = self.member_reports();
-        let is_received_by_all =
-            |tombstone: &&Entry| reports.iter().all(|report| report.confirms(tombstone));
-        let droppable: Vec<_> = examined.iter().filter(is_received_by_all).collect();
+        let confirmations = self.confirmed_writes_of_other_members();
+        let is_confirmed_by_all = |tombstone: &&Entry| {
+            confirmations.iter().all(|confirmed| confirmed.contains(tombstone))
+        };
+        let droppable: Vec<_> = examined.iter().filter(is_confirmed_by_all).collect();
 
         for tombstone in droppable {
             debug_assert_eq!(self.map.key_state(tombstone), Some(KeyState::Tombstone));
             self.map.remove(tombstone);
-            self.dropped_tombstones.count += 1;
             self.dropped_tombstones.record(tombstone.write_id());
         }
 
@@ -348,30 +374,35 @@ impl ReplicaState {
     ///
     /// The result is empty until this replica is allowed to garbage-collect tombstones.
     pub fn known_to_all(&self) -> WriteIdSet {
-        // The result shows which tombstones can be dropped, so it is empty while none can.
+        // A tombstone may be dropped once all members have its write, so the set that we return
+        // says which tombstones may go. While we may not drop any at all, it must be empty.
         if !self.may_drop_tombstones() {
             return WriteIdSet::default();
         }
 
+        // Intersect our own writes with the writes that each other member has confirmed.
         let mut known_to_all = self.received_writes.clone();
-        for report in self.member_reports() {
-            let Some(reported_writes) = report.writes else { return WriteIdSet::default() };
-            known_to_all = known_to_all.intersection(reported_writes);
+        for confirmed in self.confirmed_writes_of_other_members() {
+            let Some(confirmed_writes) = confirmed.writes else { return WriteIdSet::default() };
+            known_to_all = known_to_all.intersection(confirmed_writes);
         }
         known_to_all
     }
 
     /// Returns which writes each of the other members is known to have received.
-    fn member_reports(&self) -> Vec<MemberReport<'_>> {
-        let mut reports = Vec::new();
+    fn confirmed_writes_of_other_members(&self) -> Vec<ConfirmedWrites<'_>> {
+        // Each member reports the writes that it has received, and we drop a tombstone once all of
+        // them have confirmed it this way.
+        let mut confirmations = Vec::new();
         for member in self.other_members() {
-            // Use a member's report for garbage collection only if this replica has every write in
-            // the report. A missing write could bring a deleted value back once the tombstone is gone.
+            // A member's writes only count as confirmed once we have all of them too. Say it has
+            // "put x" and a later "delete x", but we only have the delete. If we dropped the
+            // tombstone now, the put could still reach us and bring x back.
             let reported = self.reported_writes.get(&member);
-            let usable = reported.filter(|writes| writes.is_subset(&self.received_writes));
-            reports.push(MemberReport { member, writes: usable });
+            let confirmed = reported.filter(|writes| writes.is_subset(&self.received_writes));
+            confirmations.push(ConfirmedWrites { member, writes: confirmed });
         }
-        reports
+        confirmations
     }
 
     /// Returns the members that block the removal of tombstones, because they may not have received them.
@@ -381,14 +412,18 @@ impl ReplicaState {
         let from_beginning = None;
         let sampled_tombstones = self.map.tombstones_after(from_beginning, STATUS_TOMBSTONES_MAX);
 
-        // A tombstone must stay until every member has reported that it has received the tombstone.
         let mut blocking = Vec::new();
-        for report in self.member_reports() {
-            let has_exchanged = self.exchanged_with.contains(&report.member);
-            let has_reported = report.writes.is_some();
-            let has_all_tombstones = sampled_tombstones.iter().all(|entry| report.confirms(entry));
-            if !(has_exchanged && has_reported && has_all_tombstones) {
-                blocking.push(report.member);
+        for confirmed in self.confirmed_writes_of_other_members() {
+            // We drop no tombstone until we've copied the member's data in an exchange, since that
+            // data might include an old value of the deleted key.
+            let has_copied_its_data = self.exchanged_with.contains(&confirmed.member);
+
+            // The member must also have confirmed which writes it has, including our tombstones.
+            let has_confirmed_tombstones = confirmed.is_known()
+                && sampled_tombstones.iter().all(|tombstone| confirmed.contains(tombstone));
+
+            if !has_copied_its_data || !has_confirmed_tombstones {
+                blocking.push(confirmed.member);
             }
         }
         blocking
@@ -396,14 +431,26 @@ impl ReplicaState {
 
     /// Returns a report for other members that lists the writes which this replica has received.
     pub fn report(&self) -> ReplicaReport {
-        ReplicaReport {
-            from: self.author(),
-            coverage: self.received_writes.clone(),
-            incarnations: self.incarnations.clone(),
-            has_joined: self.has_joined,
-            is_whole: self.has_exchanged_with_all(),
-            lasting: self.map.permanent_values_hash(),
-        }
+        ReplicaReport::new(
+            self.author(),
+            self.received_writes.clone(),
+            self.incarnations.clone(),
+            self.has_joined,
+            self.has_exchanged_with_all(),
+            self.map.permanent_values_hash(),
+        )
+    }
+
+    /// Returns the short form of [`ReplicaState::report`].
+    pub fn summary(&self) -> Summary {
+        // The receiver compares these hashes with its own. The first shows whether we've received
+        // the same writes, and the second whether we store the same permanent values (no TTL).
+        let writes_hash = self.summary_hash();
+        let permanent_values_hash = self.map.permanent_values_hash();
+
+        // We also say whether we've exchanged data with all other members. Until we have, the
+        // receiver must not drop tombstones on the strength of our summary.
+        Summary::new(writes_hash, self.has_exchanged_with_all(), permanent_values_hash)
     }
 
     /// Returns a hash of the ids of all received writes, which replicas compare to detect missing writes.
@@ -439,7 +486,13 @@ impl ReplicaState {
 }
 
 impl DroppedTombstones {
+    /// Records a tombstone that this replica has dropped.
     fn record(&mut self, tombstone: WriteId) {
+        self.count += 1;
+        self.raise_highest_counter(tombstone);
+    }
+
+    fn raise_highest_counter(&mut self, tombstone: WriteId) {
         let highest = self.highest_counters.entry(tombstone.author).or_default();
         *highest = (*highest).max(tombstone.counter);
     }
@@ -453,9 +506,14 @@ impl DroppedTombstones {
     }
 }
 
-impl MemberReport<'_> {
+impl ConfirmedWrites<'_> {
+    /// Returns true if the member has sent a usable report of its writes.
+    const fn is_known(&self) -> bool {
+        self.writes.is_some()
+    }
+
     /// Returns true if the member is known to have received the entry.
-    fn confirms(&self, entry: &Entry) -> bool {
+    fn contains(&self, entry: &Entry) -> bool {
         self.writes.is_some_and(|writes| writes.contains(entry.write_id()))
     }
 }

@@ -79,11 +79,13 @@ impl SavedState {
     /// # Errors
     /// If the bytes are not a snapshot of this format version, or are corrupt.
     pub fn decode(bytes: &Bytes, clock_bound_ms: u64) -> Result<Self, DecodeError> {
+        // A snapshot ends with a checksum of everything before it.
         let checksum_start = bytes.len().saturating_sub(CHECKSUM_BYTES);
         let (body, checksum) = bytes.split_at(checksum_start);
         let mut reader = Reader::new(bytes.slice(..checksum_start));
 
-        // Check the version first, so that another version is not reported as corruption.
+        // Check the version first, so that another version is not reported as corruption. The
+        // strings name what we expected to read, for the error message.
         if reader.raw(MAGIC.len(), "a snapshot of a replica")? != MAGIC
             || reader.byte("a format version")? != FORMAT_VERSION
         {
@@ -94,13 +96,14 @@ impl SavedState {
         }
 
         let last_record_number = reader.unsigned("the number of a record")?;
-        let empty_map = LwwMap::new(clock_bound_ms);
-        let mut saved = Self::decode_metadata(&mut reader, empty_map, last_record_number)?;
-        saved.state.received_writes = WriteIdSet::decode(&mut reader)?;
-        saved.state.map.decode_entries(&mut reader, &saved.state.received_writes)?;
+        let metadata = Metadata::decode(&mut reader)?;
+        let received_writes = WriteIdSet::decode(&mut reader)?;
+        let mut map = LwwMap::new(clock_bound_ms);
+        map.decode_entries(&mut reader, &received_writes)?;
         reader.finish("the end of the snapshot")?;
 
-        saved.check_consistency().map_err(|what| DecodeError { what, offset: bytes.len() })?;
+        let saved = Self::from_parts(metadata, received_writes, map, last_record_number);
+        saved.check_consistency(bytes.len())?;
         Ok(saved)
     }
 
@@ -119,37 +122,43 @@ impl SavedState {
             return Err(reader.expected("the next record"));
         }
 
-        // Apply the record to a copy, so that an invalid record changes nothing.
-        let mut updated =
-            Self::decode_metadata(&mut reader, self.state.map.clone(), record_number)?;
-        let new_writes = WriteIdSet::decode(&mut reader)?;
-        updated.state.received_writes = self.state.received_writes.clone();
-        updated.state.received_writes.insert_all(&new_writes);
-        updated.apply_key_removals(&mut reader)?;
-        updated.state.map.decode_entries(&mut reader, &updated.state.received_writes)?;
+        // A log record contains the complete metadata, but only the changes to the received writes
+        // and to the map. We apply the changes to copies, so that an invalid record has no effect.
+        let metadata = Metadata::decode(&mut reader)?;
+
+        let mut received_writes = self.state.received_writes.clone();
+        received_writes.insert_all(&WriteIdSet::decode(&mut reader)?);
+
+        let mut map = self.state.map.clone();
+        apply_key_removals(&mut reader, &mut map)?;
+        map.decode_entries(&mut reader, &received_writes)?;
         reader.finish("the end of the record")?;
 
-        updated.check_consistency().map_err(|what| DecodeError { what, offset: end_offset })?;
+        let updated = Self::from_parts(metadata, received_writes, map, record_number);
+        updated.check_consistency(end_offset)?;
         *self = updated;
         Ok(())
     }
 
-    /// Reads a sorted list of keys from a log record, and removes them from the map.
-    fn apply_key_removals(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
-        let mut previous_key = None;
-        for _ in 0..reader.count(KEY_BYTES_MIN, "the number of dropped keys")? {
-            let key = decode_key(reader)?;
-            // Require sorted keys, so that each record has exactly one encoding.
-            if previous_key.is_some_and(|previous| previous >= key) {
-                return Err(reader.expected("keys in order"));
-            }
-            let Some(entry) = self.state.map.entry(&key).cloned() else {
-                return Err(reader.expected("a dropped key that exists"));
-            };
-            self.state.map.remove(&entry);
-            previous_key = Some(key);
-        }
-        Ok(())
+    /// Assembles the state from the decoded parts of a snapshot or log record.
+    fn from_parts(
+        metadata: Metadata,
+        received_writes: WriteIdSet,
+        map: LwwMap,
+        last_record_number: u64,
+    ) -> Self {
+        // The member list is saved separately, so it stays empty until the replica starts.
+        let member_list = Arc::default();
+        let state = ReplicaState {
+            received_writes,
+            incarnations: metadata.incarnations,
+            has_joined: metadata.has_joined,
+            exchanged_with: metadata.exchanged_with,
+            dropped_tombstones: metadata.dropped_tombstones,
+            ..ReplicaState::new(metadata.own_id, member_list, map)
+        };
+        let Metadata { write_counter, clock_time, .. } = metadata;
+        Self { state, write_counter, clock_time, last_record_number }
     }
 
     /// Returns the sequence number of the last log record that was applied to this state.
@@ -223,54 +232,85 @@ impl SavedState {
         encode_counters_by_author(writer, &state.dropped_tombstones.highest_counters);
     }
 
-    /// Decodes the metadata with which each snapshot and log record begins.
-    ///
-    /// In the result, the member list and the set of received writes are still empty.
-    fn decode_metadata(
-        reader: &mut Reader,
-        map: LwwMap,
-        last_record_number: u64,
-    ) -> Result<Self, DecodeError> {
-        let author = Author::decode(reader)?;
+    /// Checks the invariants of a decoded state. An error points at `end_offset` in the input.
+    fn check_consistency(&self, end_offset: usize) -> Result<(), DecodeError> {
+        // Like all decoding errors, ours name what we expected to find in the input.
+        let error_expecting = |what| DecodeError { what, offset: end_offset };
+
+        // The replica must have received its own latest write.
+        let last_own_counter = self.state.received_writes.last(self.author());
+        if last_own_counter != self.write_counter {
+            return Err(error_expecting("the replica's last write among the received writes"));
+        }
+
+        // A write changes exactly one key, so no two entries may have the same write id.
+        if !self.state.map.has_unique_write_ids() {
+            return Err(error_expecting("one key for each write"));
+        }
+        Ok(())
+    }
+}
+
+/// Fields with which each snapshot and log record begins; see [`SavedState`] and [`ReplicaState`].
+struct Metadata {
+    own_id: MemberId,
+    write_counter: u64,
+    clock_time: HybridTime,
+    has_joined: bool,
+    exchanged_with: OrdSet<MemberId>,
+    incarnations: OrdMap<MemberId, Incarnation>,
+    dropped_tombstones: DroppedTombstones,
+}
+
+impl Metadata {
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        // The author is the replica that saved this data: its member id and its incarnation, a
+        // number that grows each time the member loses data.
+        let Author { member: own_id, incarnation: own_incarnation } = Author::decode(reader)?;
         let write_counter = reader.unsigned("the number of a write")?;
         let clock_time = HybridTime::decode(reader)?;
         let has_joined = decode_bool(reader, "whether the member has joined")?;
         let dropped_count = reader.unsigned("the number of dropped entries")?;
         let exchanged_with = decode_members(reader)?;
+
+        // The list of all members' incarnations repeats the replica's own, so the two must agree.
         let incarnations = decode_incarnations(reader)?;
-        if incarnations.get(&author.member) != Some(&author.incarnation) {
+        if incarnations.get(&own_id) != Some(&own_incarnation) {
             return Err(reader.expected("the incarnation of the replica"));
         }
-        let highest_counters = decode_counters_by_author(reader)?;
 
-        // The member list is saved separately, and set when the replica starts.
-        let member_list = Arc::default();
-        let state = ReplicaState {
-            incarnations,
+        // For each author, the replica remembers the highest write counter of a dropped tombstone.
+        let highest_counters = decode_counters_by_author(reader)?;
+        let dropped_tombstones = DroppedTombstones { highest_counters, count: dropped_count };
+
+        Ok(Self {
+            own_id,
+            write_counter,
+            clock_time,
             has_joined,
             exchanged_with,
-            dropped_tombstones: DroppedTombstones { highest_counters, count: dropped_count },
-            ..ReplicaState::new(author.member, member_list, map)
+            incarnations,
+            dropped_tombstones,
+        })
+    }
+}
+
+/// Reads a sorted list of keys from a log record, and removes them from the map.
+fn apply_key_removals(reader: &mut Reader, map: &mut LwwMap) -> Result<(), DecodeError> {
+    let mut previous_key = None;
+    for _ in 0..reader.count(KEY_BYTES_MIN, "the number of dropped keys")? {
+        let key = decode_key(reader)?;
+        // Require sorted keys, so that each record has exactly one encoding.
+        if previous_key.is_some_and(|previous| previous >= key) {
+            return Err(reader.expected("keys in order"));
+        }
+        let Some(entry) = map.entry(&key).cloned() else {
+            return Err(reader.expected("a dropped key that exists"));
         };
-        Ok(Self { state, write_counter, clock_time, last_record_number })
+        map.remove(&entry);
+        previous_key = Some(key);
     }
-
-    /// Checks the invariants of a decoded state. The error describes what was expected.
-    fn check_consistency(&self) -> Result<(), &'static str> {
-        // The replica must have received its own latest write.
-        let last_own_counter = self.state.received_writes.last(self.author());
-        if last_own_counter != self.write_counter {
-            let expected = "the replica's last write among the received writes";
-            return Err(expected);
-        }
-
-        // A write changes exactly one key, so no two entries may have the same write id.
-        if !self.state.map.has_unique_write_ids() {
-            let expected = "one key for each write";
-            return Err(expected);
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 /// Decodes a byte that must be 0 or 1. `what` describes the flag in error messages.
@@ -296,13 +336,19 @@ pub(super) fn encode_incarnations(
 pub(super) fn decode_incarnations(
     reader: &mut Reader,
 ) -> Result<OrdMap<MemberId, Incarnation>, DecodeError> {
+    // Given the minimum size of an item, the reader rejects a count too large for the input.
+    let count = reader.count(INCARNATION_BYTES_MIN, "the number of incarnations")?;
+
     let mut incarnations = OrdMap::new();
-    for _ in 0..reader.count(INCARNATION_BYTES_MIN, "the number of incarnations")? {
+    let mut previous_member = None;
+    for _ in 0..count {
         let Author { member, incarnation } = Author::decode(reader)?;
-        if incarnations.get_max().is_some_and(|(previous, _)| *previous >= member) {
+        // Require ascending member ids, so that each map has exactly one encoding.
+        if previous_member.is_some_and(|previous| previous >= member) {
             return Err(reader.expected("members in order"));
         }
         incarnations.insert(member, incarnation);
+        previous_member = Some(member);
     }
     Ok(incarnations)
 }

@@ -68,15 +68,15 @@ pub enum TrieNode {
 enum EnclosingNode<'a> {
     /// The node contains exactly the entries with the prefix.
     Exact(&'a Node),
-    /// The node is a leaf that may also contain entries with other prefixes.
-    Wider(&'a Node),
+    /// The node is a bucket that may also contain entries with other prefixes.
+    Superset(&'a Node),
 }
 
 impl Trie {
     /// Replaces the entry of one key: removes `old` if given, and inserts `new` if given.
     pub(super) fn replace(&mut self, old: Option<&HashedEntry<'_>>, new: Option<&HashedEntry<'_>>) {
         if let Some(entry) = new.or(old) {
-            Node::replace(&mut self.root, entry.key_hash, old, new, ROOT_DEPTH);
+            Node::update_entry(&mut self.root, entry.key_hash, old, new, ROOT_DEPTH);
         }
     }
 
@@ -102,7 +102,7 @@ impl Trie {
     pub fn entries(&self, path: TriePath) -> Vec<&Entry> {
         let mut entries = match self.enclosing_node(path) {
             EnclosingNode::Exact(node) => node.entries(),
-            EnclosingNode::Wider(node) => entries_with_prefix(node, path),
+            EnclosingNode::Superset(node) => entries_with_prefix(node, path),
         };
         entries.sort_by_cached_key(|entry| (entry.key_hash(), entry.key_bytes()));
         entries
@@ -136,9 +136,9 @@ impl Trie {
         count_max: usize,
     ) -> Vec<Entry> {
         // Search from the root, which covers all hashes.
-        let root_hashes = 0..=u64::MAX;
+        let root_range = 0..=u64::MAX;
         let mut found = Vec::new();
-        self.root.collect_tombstones(&key_hashes, root_hashes, count_max, &mut found);
+        self.root.collect_tombstones(&key_hashes, root_range, count_max, &mut found);
 
         // The search adds whole leaves, so it may have found too many.
         found.truncate(count_max);
@@ -156,7 +156,7 @@ impl Trie {
     fn subtree_stats(&self, path: TriePath) -> SubtreeStats {
         match self.enclosing_node(path) {
             EnclosingNode::Exact(node) => node.stats,
-            EnclosingNode::Wider(node) => {
+            EnclosingNode::Superset(node) => {
                 SubtreeStats::from_entries(entries_with_prefix(node, path).into_iter())
             }
         }
@@ -164,15 +164,16 @@ impl Trie {
 
     /// Returns the smallest in-memory node that contains all entries whose key hashes start with `path`.
     fn enclosing_node(&self, path: TriePath) -> EnclosingNode<'_> {
-        // The path is a hash prefix in hexadecimal digits. Each level of the trie consumes some bits.
-        let prefix_bits = path.depth * BITS_PER_DIGIT;
-        let level_count = prefix_bits / BITS_PER_LEVEL;
+        // A path is a prefix of key hashes. Each level of the trie picks a child by the next few
+        // bits of the prefix. At 2 bits per level, say, an 8-bit prefix leads 4 levels down.
+        let level_count = path.prefix_bits() / BITS_PER_LEVEL;
         let mut node = &*self.root;
         for level in 0..level_count {
             match &node.content {
                 Content::Branch(children) => node = &children[child_index(path.prefix, level)],
-                // The trie ends before the path does, so this leaf also serves other paths.
-                Content::Bucket(_) => return EnclosingNode::Wider(node),
+                // A bucket has no children, so we must stop early. It holds all entries with our
+                // prefix, but possibly also entries that only share the bits used so far.
+                Content::Bucket(_) => return EnclosingNode::Superset(node),
             }
         }
         EnclosingNode::Exact(node)
@@ -201,11 +202,18 @@ impl Hash for Trie {
 }
 
 impl TriePath {
+    pub(super) const ROOT: Self = Self { depth: 0, prefix: 0 };
+
+    /// Returns the length of the hash prefix in bits.
+    const fn prefix_bits(self) -> u8 {
+        self.depth * BITS_PER_DIGIT
+    }
+
     fn is_prefix_of(self, key_hash: u64) -> bool {
         if self.depth == 0 {
             return true;
         }
-        let suffix_bits = KEY_HASH_BITS - BITS_PER_DIGIT * self.depth;
+        let suffix_bits = KEY_HASH_BITS - self.prefix_bits();
         (key_hash >> suffix_bits) == (self.prefix >> suffix_bits)
     }
 
@@ -214,12 +222,14 @@ impl TriePath {
         if self.depth == DEPTH_MAX {
             return Vec::new();
         }
-        // The prefix is left-aligned in its integer. Each child appends one hexadecimal digit.
-        let depth = self.depth + 1;
-        let suffix_bits = KEY_HASH_BITS - BITS_PER_DIGIT * depth;
-        (0x0..=0xf)
-            .map(|digit| Self { depth, prefix: self.prefix | (digit << suffix_bits) })
-            .collect()
+
+        // A path is a hash prefix of `depth` hex digits, padded with zeros on the right. Each child
+        // appends one digit: the children of 0xAB00... are 0xAB00..., 0xAB10..., up to 0xABF0....
+        let child_depth = self.depth + 1;
+        let padding_bits = KEY_HASH_BITS - BITS_PER_DIGIT * child_depth;
+        let append_digit =
+            |digit: u64| Self { depth: child_depth, prefix: self.prefix | (digit << padding_bits) };
+        (0x0..=0xf).map(append_digit).collect()
     }
 
     pub(super) fn encode(self, writer: &mut Writer) {
@@ -228,14 +238,17 @@ impl TriePath {
     }
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        // A path is a hash prefix of `depth` hex digits, padded with zeros to 64 bits. For example,
+        // the path "AB" has depth 2 and the prefix 0xAB00_0000_0000_0000.
         let depth = reader.byte("a depth")?;
         let prefix = reader.fixed("digits of a path")?;
+        if depth > DEPTH_MAX {
+            return Err(reader.expected("a path"));
+        }
 
-        // The prefix is left-aligned in its integer, so shifting it out leaves the unused bits.
-        // They must be 0, so that each path has only one encoding.
-        let prefix_bits = u32::from(BITS_PER_DIGIT) * u32::from(depth);
-        let unused_bits = prefix.checked_shl(prefix_bits).unwrap_or(0);
-        if depth > DEPTH_MAX || unused_bits != 0 {
+        // Require the padding to be all zeros, so that each path has only one encoding.
+        let padding_bits = KEY_HASH_BITS - BITS_PER_DIGIT * depth;
+        if prefix.trailing_zeros() < u32::from(padding_bits) {
             return Err(reader.expected("a path"));
         }
         Ok(Self { depth, prefix })
@@ -260,7 +273,7 @@ mod tests {
     }
 
     /// Returns a trie that contains a tombstone for each of the numbered keys.
-    fn trie_with_keys(key_numbers: impl IntoIterator<Item = u64>) -> Trie {
+    fn trie_with_tombstones(key_numbers: impl IntoIterator<Item = u64>) -> Trie {
         let mut trie = Trie::default();
         for key_number in key_numbers {
             trie.replace(None, Some(&tombstone(key_number, OLD_TIME_MS).hashed()));
@@ -289,7 +302,7 @@ mod tests {
         let node_unless_empty = |path| trie.node_if_different(path, empty_node_hash);
 
         let mut nodes = Vec::new();
-        let mut paths_to_visit = vec![TriePath::default()];
+        let mut paths_to_visit = vec![TriePath::ROOT];
         while let Some(path) = paths_to_visit.pop() {
             let Some(node) = node_unless_empty(path) else { continue };
             if matches!(node, TrieNode::Branch(_)) {
@@ -302,8 +315,8 @@ mod tests {
 
     #[test]
     fn equal_contents_have_equal_tries_after_any_changes() {
-        let expected = trie_with_keys(0..500);
-        let mut changed = trie_with_keys((0..2_000).rev());
+        let expected = trie_with_tombstones(0..500);
+        let mut changed = trie_with_tombstones((0..2_000).rev());
         assert_ne!(expected, changed);
 
         // Remove the entries that the expected trie does not contain.
@@ -325,29 +338,30 @@ mod tests {
         }
         assert_eq!(changed, Trie::default());
         assert_eq!(changed.root(), 0);
-        assert_eq!(expected.entries(TriePath::default()).len(), 500, "the other trie is unchanged");
+        assert_eq!(expected.entries(TriePath::ROOT).len(), 500, "the other trie is unchanged");
     }
 
     #[test]
-    fn node_with_few_keys_is_a_leaf() {
+    fn small_nodes_are_leaves_and_large_nodes_are_branches() {
         for key_count in [1, 8, 9, 40, 700] {
-            let trie = trie_with_keys(0..key_count);
+            let trie = trie_with_tombstones(0..key_count);
             let mut keys_in_leaves = 0;
             for (path, node) in non_empty_nodes(&trie) {
                 let entries = trie.entries(path);
                 match node {
-                    // A leaf lists up to 8 keys.
+                    // A node with up to 8 entries is a leaf, which lists their keys.
                     TrieNode::Leaf(keys) => {
                         assert!(keys.len() <= 8);
                         let expected: Vec<_> = entries.iter().map(|entry| entry.key()).collect();
                         assert_eq!(keys, expected);
                         keys_in_leaves += keys.len() as u64;
                     }
-                    // The hash of a branch is the XOR of its entries, and also of its children.
+                    // A larger node is a branch. Its hash is the XOR of the header hashes of all
+                    // entries below it, and therefore also the XOR of its children's hashes.
                     TrieNode::Branch(child_hashes) => {
                         assert!(entries.len() > 8);
-                        let entries_xor =
-                            entries.iter().fold(0, |xor, entry| xor ^ entry.hashed().header_hash);
+                        let header_hashes = entries.iter().map(|entry| entry.hashed().header_hash);
+                        let entries_xor = header_hashes.fold(0, |xor, hash| xor ^ hash);
                         let children_xor = child_hashes.iter().fold(0_u128, |xor, hash| xor ^ hash);
                         assert_eq!(children_xor, entries_xor);
                         assert_eq!(trie.hash(path), entries_xor);
@@ -361,7 +375,7 @@ mod tests {
     #[test]
     fn changes_list_removed_and_added_entries() {
         // Remove one entry, and overwrite another.
-        let old = trie_with_keys(0..3_000);
+        let old = trie_with_tombstones(0..3_000);
         let mut new = old.clone();
         let removed = remove(&mut new, 5);
         let replacement = tombstone(6, NEW_TIME_MS);
@@ -386,13 +400,14 @@ mod tests {
 
     #[test]
     fn tombstones_are_sorted_by_key_hash() {
-        // All entries of this trie are tombstones.
-        let trie = trie_with_keys(0..1_000);
+        let trie = trie_with_tombstones(0..1_000);
         assert_eq!(trie.tombstones_len(), 1_000);
+
+        // Searching the whole range of hashes returns every entry of the trie, in order.
         let no_limit = usize::MAX;
         let all = trie.tombstones(0..=u64::MAX, no_limit);
         assert!(all.is_sorted_by_key(Entry::key_hash));
-        assert!(all.iter().eq(trie.entries(TriePath::default())));
+        assert!(all.iter().eq(trie.entries(TriePath::ROOT)));
 
         // A range of hashes includes both ends, and the result can be limited.
         let hashes = all[100].key_hash()..=all[200].key_hash();
@@ -403,55 +418,61 @@ mod tests {
     #[test]
     fn comparison_finds_different_keys_in_few_rounds() {
         // Only the local trie has the keys 0, 1 and 2. Only the remote trie has the key 70,000.
-        let local = trie_with_keys(0..20_000);
-        let remote = trie_with_keys((3..20_000).chain([70_000]));
+        let local = trie_with_tombstones(0..20_000);
+        let remote = trie_with_tombstones((3..20_000).chain([70_000]));
         let mut differing_keys = Vec::new();
         let mut rounds = 0;
         let mut node_count = 0;
 
         let mut comparison = TrieComparison::new();
         while !comparison.is_over() {
-            // The local replica sends node hashes, and the remote replica returns the nodes that differ.
+            // In each round, we send the hashes of some local trie nodes, and get back the remote
+            // trie nodes that differ.
             let request = comparison.next_nodes(&local, NODES_MAX);
             rounds += 1;
             node_count += request.len();
             let mut response = Vec::new();
             for (path, local_hash) in request {
-                response
-                    .extend(remote.node_if_different(path, local_hash).map(|node| (path, node)));
+                if let Some(remote_node) = remote.node_if_different(path, local_hash) {
+                    response.push((path, remote_node));
+                }
             }
 
             // In each differing leaf, collect the keys that only one of the tries contains.
-            for (path, remote_keys) in comparison.handle_nodes(&local, NODES_MAX, response) {
+            let differing_leaves = comparison.handle_nodes(&local, NODES_MAX, response);
+            for (path, remote_keys) in differing_leaves {
                 let local_keys: Vec<_> = local.entries(path).into_iter().map(Entry::key).collect();
-                differing_keys
-                    .extend(local_keys.iter().filter(|key| !remote_keys.contains(key)).cloned());
-                differing_keys
-                    .extend(remote_keys.iter().filter(|key| !local_keys.contains(key)).cloned());
+                let only_local = local_keys.iter().filter(|key| !remote_keys.contains(key));
+                let only_remote = remote_keys.iter().filter(|key| !local_keys.contains(key));
+                differing_keys.extend(only_local.chain(only_remote).cloned());
             }
         }
-
         differing_keys.sort();
         assert_eq!(differing_keys, [0, 1, 2, 70_000].map(key));
+
+        // Each round descends one level. With 16 children per node, 6 levels are plenty for 20,000
+        // keys. On each level, we compare at most one node for each of the 4 differing keys.
         assert!(rounds <= 6, "{rounds} rounds");
-        assert!(node_count <= 24, "{node_count} nodes compared");
+        assert!(node_count <= 6 * 4, "{node_count} nodes compared");
     }
 
     #[test]
     fn comparison_ignores_a_duplicate_node() {
-        let local = trie_with_keys(0..300);
-        let remote = trie_with_keys(3..300);
+        let local = trie_with_tombstones(0..300);
+        let remote = trie_with_tombstones(3..300);
 
-        // The comparison begins with the root, whose hash differs in the remote trie.
+        // A new comparison first asks about the root. The two root hashes differ, so the remote
+        // trie responds with its root node.
         let mut comparison = TrieComparison::new();
-        let (root_path, local_root_hash) = comparison.next_nodes(&local, NODES_MAX)[0];
-        let remote_root =
-            (root_path, remote.node_if_different(root_path, local_root_hash).unwrap());
+        let local_root_hash = local.hash(TriePath::ROOT);
+        let remote_root = remote.node_if_different(TriePath::ROOT, local_root_hash).unwrap();
+        let root_once = vec![(TriePath::ROOT, remote_root.clone())];
+        let root_twice = vec![(TriePath::ROOT, remote_root.clone()), (TriePath::ROOT, remote_root)];
 
         // Receiving the remote root twice has the same effect as receiving it once.
         let mut with_duplicate = comparison.clone();
-        comparison.handle_nodes(&local, NODES_MAX, vec![remote_root.clone()]);
-        with_duplicate.handle_nodes(&local, NODES_MAX, vec![remote_root.clone(), remote_root]);
+        comparison.handle_nodes(&local, NODES_MAX, root_once);
+        with_duplicate.handle_nodes(&local, NODES_MAX, root_twice);
         assert_eq!(with_duplicate, comparison);
         assert!(!comparison.is_over());
     }

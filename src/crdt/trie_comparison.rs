@@ -22,7 +22,7 @@ impl TrieComparison {
     /// Starts to compare the hash tries of two replicas, beginning at the root.
     #[must_use]
     pub fn new() -> Self {
-        Self { pending_paths: vec![TriePath::default()] }
+        Self { pending_paths: vec![TriePath::ROOT] }
     }
 
     /// Returns the next nodes to compare: their paths, and their hashes on this replica.
@@ -34,17 +34,18 @@ impl TrieComparison {
 
     /// Handles the other replica's differing trie nodes, and returns the keys of the leaves among them.
     ///
-    /// The response lists only the requested nodes that differ. `count_max` must have the same value as in
-    /// the preceding call of [`TrieComparison::next_nodes`].
+    /// The response lists only the requested nodes that differ. `request_size_max` must equal
+    /// `count_max` in the preceding call of [`TrieComparison::next_nodes`].
     pub fn handle_nodes(
         &mut self,
         trie: &Trie,
-        count_max: usize,
+        request_size_max: usize,
         differing_nodes: Vec<(TriePath, TrieNode)>,
     ) -> Vec<(TriePath, Vec<QualifiedKey>)> {
-        // The request contained the top `count_max` pending paths. Those that the response omits
-        // are equal on both replicas, and need no further comparison.
-        let mut requested_paths = self.pop_pending_paths(count_max);
+        // Our last request asked the remote replica about the paths on top of the pending stack,
+        // but left them there in case we had to resend it. Now that it is answered, we pop them.
+        // The response lists only the nodes that differ, so we're done with all the others.
+        let mut requested_paths = self.pop_pending_paths(request_size_max);
 
         let mut differing_leaves = Vec::new();
         for (path, node) in differing_nodes {

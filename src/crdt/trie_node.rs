@@ -70,34 +70,37 @@ impl Node {
         }
     }
 
-    /// Replaces the entry of one key in a subtree: removes `old` if given, and inserts `new` if given.
-    pub fn replace(
+    /// Inserts, replaces or removes the entry of one key in a subtree.
+    pub fn update_entry(
         node: &mut Arc<Self>,
         key_hash: u64,
-        old: Option<&HashedEntry<'_>>,
-        new: Option<&HashedEntry<'_>>,
+        to_remove: Option<&HashedEntry<'_>>,
+        to_insert: Option<&HashedEntry<'_>>,
         depth: u8,
     ) {
-        // Copy the node if a clone of the trie shares it.
+        // We remove a key's old entry, insert its new one, or both. On the way down to its bucket,
+        // we update each node's statistics. If a clone of the trie shares a node, we copy it first.
         let node = Arc::make_mut(node);
-        if let Some(new) = new {
+        if let Some(new) = to_insert {
             node.stats.add(new);
         }
-        if let Some(old) = old {
+        if let Some(old) = to_remove {
             node.stats.remove(old);
         }
 
         match &mut node.content {
             Content::Branch(children) => {
                 let child = &mut children[child_index(key_hash, depth)];
-                Self::replace(child, key_hash, old, new, depth + 1);
+                Self::update_entry(child, key_hash, to_remove, to_insert, depth + 1);
                 // Collapse a small subtree into one bucket, to save memory.
                 if node.stats.entry_count < BRANCH_ENTRIES_MIN {
                     node.content = Content::Bucket(node.entries().into_iter().cloned().collect());
                 }
             }
             Content::Bucket(entries) => {
-                replace_in_bucket(entries, old.map(|old| old.entry), new.map(|new| new.entry));
+                let old_entry = to_remove.map(|old| old.entry);
+                let new_entry = to_insert.map(|new| new.entry);
+                replace_in_bucket(entries, old_entry, new_entry);
                 if entries.len() > BUCKET_ENTRIES_MAX && depth < DEPTH_MAX {
                     node.content = split_bucket(entries, depth);
                 }
@@ -131,19 +134,20 @@ impl Node {
         }
     }
 
-    /// Appends the tombstones with key hashes in `searched_hashes` to `found`, sorted by key hash.
+    /// Appends the tombstones with key hashes in `search_range` to `found`, sorted by key hash.
     ///
-    /// `node_hashes` is the range of hashes that this node is responsible for. The search stops once `found`
-    /// has at least `enough_count` entries.
+    /// The search stops once `found` has at least `enough_count` entries.
     pub fn collect_tombstones(
         &self,
-        searched_hashes: &RangeInclusive<u64>,
-        node_hashes: RangeInclusive<u64>,
+        search_range: &RangeInclusive<u64>,
+        node_range: RangeInclusive<u64>,
         enough_count: usize,
         found: &mut Vec<Entry>,
     ) {
-        let is_outside_search = node_hashes.end() < searched_hashes.start()
-            || node_hashes.start() > searched_hashes.end();
+        // This node holds the entries whose key hashes are in `node_range`. Skip it if that is
+        // outside the search range, if it has no tombstones, or if we've already found enough.
+        let is_outside_search =
+            node_range.end() < search_range.start() || node_range.start() > search_range.end();
         if is_outside_search || self.stats.tombstone_count == 0 || found.len() >= enough_count {
             return;
         }
@@ -151,19 +155,17 @@ impl Node {
         match &self.content {
             Content::Branch(children) => {
                 for (index, child) in children.iter().enumerate() {
-                    let child_range = child_hash_range(&node_hashes, index);
-                    child.collect_tombstones(searched_hashes, child_range, enough_count, found);
+                    let child_range = child_hash_range(&node_range, index);
+                    child.collect_tombstones(search_range, child_range, enough_count, found);
                 }
             }
             Content::Bucket(entries) => {
-                let mut tombstones: Vec<_> = entries
-                    .iter()
-                    .filter(|entry| {
-                        entry.is_tombstone() && searched_hashes.contains(&entry.key_hash())
-                    })
-                    .collect();
+                let is_match = |entry: &&Entry| {
+                    entry.is_tombstone() && search_range.contains(&entry.key_hash())
+                };
+                let mut tombstones: Vec<_> = entries.iter().filter(is_match).collect();
                 tombstones.sort_by_cached_key(|entry| entry.key_hash());
-                // Add the whole bucket, even if that yields more than enough tombstones.
+                // Add all matches in the bucket, even if that yields more than enough tombstones.
                 found.extend(tombstones.into_iter().cloned());
             }
         }
@@ -188,11 +190,13 @@ impl Node {
             }
             return;
         }
-        // At least one of the nodes is a leaf, so compare the entries one by one.
-        changes
-            .removed
-            .extend(old.entries().into_iter().filter(|entry| !new.contains(entry, depth)));
-        changes.added.extend(new.entries().into_iter().filter(|entry| !old.contains(entry, depth)));
+
+        // At least one version has no children, so look up each entry in the other version. The
+        // lookup needs our depth in the trie, to know which bits of the key hash select a child.
+        let removed = old.entries().into_iter().filter(|entry| !new.contains(entry, depth));
+        changes.removed.extend(removed);
+        let added = new.entries().into_iter().filter(|entry| !old.contains(entry, depth));
+        changes.added.extend(added);
     }
 
     /// Returns true if this node's subtree contains `entry` or a clone of it. An equal copy does not count.

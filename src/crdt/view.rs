@@ -43,17 +43,20 @@ impl Replica {
         now: UnixMillis,
         may_read_key: impl Fn(&str) -> bool,
     ) -> Result<KeyPage<VisibleValue>, ReplicaRejection> {
+        // `query.fill` walks our entries in key order until the page is full. It takes each entry
+        // with its borrowed key, for filtering. None would mean expired, but ours are all live.
         let live_entries = self.range(query.start(), now)?;
-        // `fill` expects None in place of an expired entry, but all of these entries are live.
-        let entries_by_key = live_entries.map(|entry| (entry.key_str(), Some(entry)));
+        let candidates = live_entries.map(|entry| (entry.key_str(), Some(entry)));
 
-        let to_page_item = |entry: &Entry| {
+        // For each entry that it puts on the page, it needs an owned key, the item to return, and
+        // the value's size, which counts towards the size limit of the page.
+        let to_key_item_and_size = |entry: &Entry| {
+            let owned_key = entry.key();
             let item = VisibleValue::from_entry(entry).expect("a live entry has a value");
-            let value_bytes = item.value.len();
-            // The size of the value counts towards the size limit of the page.
-            (entry.key(), item, value_bytes)
+            let value_size = item.value.len();
+            (owned_key, item, value_size)
         };
-        Ok(query.fill(entries_by_key, may_read_key, to_page_item))
+        Ok(query.fill(candidates, may_read_key, to_key_item_and_size))
     }
 }
 

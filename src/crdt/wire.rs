@@ -36,7 +36,7 @@ use bytes::Bytes;
 use super::entry::Entry;
 use super::message::{
     Body, Envelope, ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse,
-    PushedWrite, ReplicaReport, Summary,
+    PushedWrite, ReplicaReport, RequestId, Summary,
 };
 use super::rule::DroppedTombstones;
 use super::saved_state::{
@@ -66,7 +66,7 @@ const WANT_DIGEST_TAG: u8 = 6;
 // Types of queries and their results in an exchange.
 const ENTRIES_TAG: u8 = 1;
 const NODES_TAG: u8 = 2;
-const LAST_ENTRIES_TAG: u8 = 3;
+const FINAL_ENTRIES_TAG: u8 = 3;
 
 // Types of nodes in the hash trie.
 const BRANCH_TAG: u8 = 1;
@@ -91,14 +91,15 @@ impl Envelope {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let Self { from, epoch, to: MemberId(receiver_id), wall: UnixMillis(sent_at_ms), body } =
-            self;
+        // The header names the sender and the receiver. `unsigned` writes a variable-length
+        // integer, while `fixed` always writes 8 bytes, which we use for member ids.
         let mut writer = Writer::new();
-        from.encode(&mut writer);
-        writer.unsigned(*epoch);
-        writer.fixed(*receiver_id);
-        writer.unsigned(*sent_at_ms);
-        body.encode(&mut writer);
+        self.from.encode(&mut writer);
+        writer.unsigned(self.member_list_version());
+        writer.fixed(self.to.0);
+        writer.unsigned(self.sender_wall_clock().0);
+
+        self.body.encode(&mut writer);
         writer.finish()
     }
 
@@ -148,18 +149,20 @@ impl Body {
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
-        Ok(match reader.byte("a kind of message")? {
-            PUSH_TAG => {
-                // The reader rejects a count if that many writes cannot fit into the remaining input.
-                let count = reader.count(PUSHED_WRITE_BYTES_MIN, "the number of writes")?;
-                Self::Push(decode_list(reader, count, PushedWrite::decode)?)
-            }
-            // A digest is the sender's full report of the writes that it has received.
+        let tag = reader.byte("a kind of message")?;
+        Ok(match tag {
+            PUSH_TAG => Self::Push(decode_pushed_writes(reader)?),
+
+            // Replicas report to each other which writes they have. A digest carries the full
+            // report, and a summary only a hash of it.
             DIGEST_TAG => Self::Digest(Box::new(ReplicaReport::decode(reader)?)),
             SUMMARY_TAG => Self::Summary(Summary::decode(reader)?),
             WANT_DIGEST_TAG => Self::WantDigest,
+
+            // In an exchange, one replica asks for the entries that it lacks, and another answers.
             ASK_TAG => Self::Ask(ExchangeRequest::decode(reader)?),
             ANSWER_TAG => Self::Answer(Box::new(ExchangeResponse::decode(reader)?)),
+
             _ => return Err(reader.expected("a kind of message")),
         })
     }
@@ -193,28 +196,34 @@ impl ReplicaReport {
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
-        let from = Author::decode(reader)?;
+        let sender = Author::decode(reader)?;
         let received_writes = WriteIdSet::decode(reader)?;
+
+        // Each member has an incarnation, a number that grows when it loses data. The list of all
+        // incarnations repeats the sender's own, so the two must agree.
         let incarnations = decode_incarnations(reader)?;
-        if incarnations.get(&from.member) != Some(&from.incarnation) {
+        if incarnations.get(&sender.member) != Some(&sender.incarnation) {
             return Err(reader.expected("the incarnation of the sender"));
         }
+
+        // The flags say whether the sender has joined the cluster, and whether it has exchanged
+        // data with all other members.
         let flags = reader.byte("flags of the sender")?;
         if (flags & !KNOWN_FLAGS) != 0 {
             return Err(reader.expected("flags of the sender"));
         }
+        let has_joined = (flags & JOINED_FLAG) != 0;
+        let has_exchanged_with_all = (flags & EXCHANGED_WITH_ALL_FLAG) != 0;
+
         let permanent_values_hash = decode_hash(reader)?;
-        Ok(Self {
-            from,
-            // The sender's state covers all writes that it has received.
-            coverage: received_writes,
+        Ok(Self::new(
+            sender,
+            received_writes,
             incarnations,
-            has_joined: (flags & JOINED_FLAG) != 0,
-            // The sender's data is whole once it has copied the missing entries of every member.
-            is_whole: (flags & EXCHANGED_WITH_ALL_FLAG) != 0,
-            // Hash of the lasting values, that is, those that never expire.
-            lasting: permanent_values_hash,
-        })
+            has_joined,
+            has_exchanged_with_all,
+            permanent_values_hash,
+        ))
     }
 }
 
@@ -231,7 +240,7 @@ impl Summary {
         let has_exchanged_with_all =
             decode_bool(reader, "whether the sender has exchanged with all members")?;
         let permanent_values_hash = decode_hash(reader)?;
-        Ok(Self { hash, is_whole: has_exchanged_with_all, lasting: permanent_values_hash })
+        Ok(Self::new(hash, has_exchanged_with_all, permanent_values_hash))
     }
 }
 
@@ -285,38 +294,28 @@ impl ExchangeQuery {
 
 impl ExchangeResponse {
     fn encode(&self, writer: &mut Writer) {
-        // Identify the request.
-        self.asked_by.encode(writer);
-        self.exchange.encode(writer);
-        writer.unsigned(self.step);
+        // This is a server's response to a replica that copies missing entries from it. It begins
+        // by identifying the request that it answers.
+        self.request_id().encode(writer);
 
-        // Describe the server's state and clock.
+        // Then it describes the server: which writes it has, its clock, and which tombstones it has
+        // dropped (garbage-collected). The requested data comes last.
         self.server_report().encode(writer);
-        self.time.encode(writer);
-
-        // For each author, the highest sequence number of a garbage-collected tombstone.
-        encode_counters_by_author(writer, &self.collected);
-        // Total number of garbage-collected tombstones.
-        writer.unsigned(self.dropped);
-
-        // Append the requested data.
-        self.reply.encode(writer);
+        self.server_clock_time().encode(writer);
+        self.dropped_tombstones().encode(writer);
+        self.requested_data().encode(writer);
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
-        // The response begins by identifying the request that it answers.
-        let requester = Author::decode(reader)?;
-        let exchange_id = ExchangeId::decode(reader)?;
-        let request_number = reader.unsigned("a step")?;
-
+        // A server's response first identifies the request that it answers, then describes the
+        // server, and ends with the requested data.
+        let request_id = RequestId::decode(reader)?;
         let server_report = ReplicaReport::decode(reader)?;
         let server_clock_time = HybridTime::decode(reader)?;
         let dropped_tombstones = DroppedTombstones::decode(reader)?;
         let requested_data = ExchangeData::decode(reader)?;
         Ok(Self::new(
-            requester,
-            exchange_id,
-            request_number,
+            request_id,
             server_report,
             server_clock_time,
             dropped_tombstones,
@@ -325,7 +324,29 @@ impl ExchangeResponse {
     }
 }
 
+impl RequestId {
+    fn encode(self, writer: &mut Writer) {
+        self.requester.encode(writer);
+        self.exchange_id.encode(writer);
+        writer.unsigned(self.request_number);
+    }
+
+    fn decode(reader: &mut Reader) -> DecodeResult<Self> {
+        // A request is identified by the replica that sent it (replicas are named by their `Author`
+        // id), the exchange that it belongs to, and its number. Errors call that number a step.
+        let requester = Author::decode(reader)?;
+        let exchange_id = ExchangeId::decode(reader)?;
+        let request_number = reader.unsigned("a step")?;
+        Ok(Self { requester, exchange_id, request_number })
+    }
+}
+
 impl DroppedTombstones {
+    fn encode(&self, writer: &mut Writer) {
+        encode_counters_by_author(writer, &self.highest_counters);
+        writer.unsigned(self.count);
+    }
+
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
         let highest_counters = decode_counters_by_author(reader)?;
         let count = reader.unsigned("the number of dropped entries")?;
@@ -337,7 +358,7 @@ impl ExchangeData {
     fn encode(&self, writer: &mut Writer) {
         match self {
             Self::Entries { entries, is_last } => {
-                writer.byte(if *is_last { LAST_ENTRIES_TAG } else { ENTRIES_TAG });
+                writer.byte(if *is_last { FINAL_ENTRIES_TAG } else { ENTRIES_TAG });
                 writer.count(entries.len());
                 entries.iter().for_each(|entry| entry.encode(writer));
             }
@@ -353,14 +374,12 @@ impl ExchangeData {
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
+        // Entries are sent in chunks, and the final chunk has a tag of its own.
         let tag = reader.byte("a reply")?;
         match tag {
-            ENTRIES_TAG | LAST_ENTRIES_TAG => {
-                let mut entries = Vec::new();
-                for _ in 0..reader.count(ENTRY_BYTES_MIN, "the number of entries")? {
-                    entries.push(Entry::decode_and_check_order(reader, entries.last())?);
-                }
-                Ok(Self::Entries { entries, is_last: tag == LAST_ENTRIES_TAG })
+            ENTRIES_TAG | FINAL_ENTRIES_TAG => {
+                let entries = decode_sorted_entries(reader)?;
+                Ok(Self::Entries { entries, is_last: tag == FINAL_ENTRIES_TAG })
             }
             NODES_TAG => Ok(Self::Nodes(decode_trie_nodes(reader, TrieNode::decode)?)),
             _ => Err(reader.expected("a reply")),
@@ -406,6 +425,25 @@ impl ExchangeId {
         let number = reader.unsigned("the number of an exchange")?;
         Ok(Self { start, number })
     }
+}
+
+fn decode_pushed_writes(reader: &mut Reader) -> DecodeResult<Vec<PushedWrite>> {
+    // Given the minimum size of a write, the reader rejects a count too large for the input.
+    let count = reader.count(PUSHED_WRITE_BYTES_MIN, "the number of writes")?;
+    decode_list(reader, count, PushedWrite::decode)
+}
+
+fn decode_sorted_entries(reader: &mut Reader) -> DecodeResult<Vec<Entry>> {
+    // Given the minimum size of an entry, the reader rejects a count too large for the input.
+    let count = reader.count(ENTRY_BYTES_MIN, "the number of entries")?;
+
+    let mut entries = Vec::new();
+    for _ in 0..count {
+        let previous = entries.last();
+        let entry = Entry::decode_and_check_order(reader, previous)?;
+        entries.push(entry);
+    }
+    Ok(entries)
 }
 
 fn encode_child_hashes(writer: &mut Writer, child_hashes: &[u128; FANOUT]) {

@@ -25,7 +25,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 const FIRST_COUNTER: u64 = 1;
 
 // Minimum encoded sizes in bytes. The decoder rejects a list that cannot fit into the remaining input.
-const AUTHOR_WITH_RANGE_BYTES_MIN: usize = 12;
+const AUTHOR_ITEM_BYTES_MIN: usize = 12;
 const RANGE_BYTES_MIN: usize = 2;
 
 /// Compact set of write ids, stored as ranges of sequence numbers for each writing replica.
@@ -87,7 +87,7 @@ impl WriteIdSet {
     /// Returns true if `other` contains every write id in this set.
     #[must_use]
     pub fn is_subset(&self, other: &Self) -> bool {
-        self.differing_authors(other).all(|(_, own_counters, other_counters)| {
+        self.own_authors_that_differ(other).all(|(_, own_counters, other_counters)| {
             other_counters.is_some_and(|other_counters| own_counters.is_subset(other_counters))
         })
     }
@@ -96,7 +96,7 @@ impl WriteIdSet {
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         let mut by_author = OrdMap::new();
-        for (author, own_counters, other_counters) in self.differing_authors(other) {
+        for (author, own_counters, other_counters) in self.own_authors_that_differ(other) {
             let remaining = match other_counters {
                 Some(other_counters) => own_counters.difference(other_counters),
                 None => own_counters.clone(),
@@ -119,21 +119,22 @@ impl WriteIdSet {
         self.difference(other) != *self
     }
 
-    /// Returns the writing replicas in this set for which `other` has different sequence numbers.
-    ///
-    /// Each comes with its sequence numbers in this set and in `other`.
-    fn differing_authors<'a>(
+    /// Returns each author in this set for which `other` has different counters, with both sides'.
+    fn own_authors_that_differ<'a>(
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (Author, &'a CounterSet, Option<&'a CounterSet>)> {
-        // `diff` lists the edits that would turn this map into the other map. It skips shared subtrees.
+        // Both sets store the write counters of each author. `diff` lists the edits that would turn
+        // our set into the other set, and is fast because it skips the memory that they share.
         self.by_author.diff(&other.by_author).filter_map(|edit| match edit {
+            // Both sets have the author, but with different counters.
             DiffItem::Update { old: (author, ours), new: (_, theirs) } => {
                 Some((*author, ours, Some(theirs)))
             }
-            // Only this set has the author.
+            // Only our set has the author.
             DiffItem::Remove(author, ours) => Some((*author, ours, None)),
-            // Only the other set has the author.
+            // Only the other set has the author. Our callers look for writes of ours that the other
+            // set lacks, and we have none by this author.
             DiffItem::Add(..) => None,
         })
     }
@@ -192,8 +193,12 @@ impl WriteIdSet {
     /// # Errors
     /// If the bytes are invalid.
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        // The set is a list of authors, each followed by the counters of its writes. Given the
+        // minimum size of such an item, the reader rejects a count too large for the input.
+        let author_count = reader.count(AUTHOR_ITEM_BYTES_MIN, "the number of authors")?;
+
         let mut by_author = OrdMap::new();
-        for _ in 0..reader.count(AUTHOR_WITH_RANGE_BYTES_MIN, "the number of authors")? {
+        for _ in 0..author_count {
             let author = Author::decode(reader)?;
             // Require sorted authors, so that each set has exactly one encoding.
             if by_author.get_max().is_some_and(|(previous, _)| *previous >= author) {
@@ -269,12 +274,19 @@ impl CounterSet {
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // Each range is delta-encoded: its start relative to the earliest possible start, then its span.
+        // Given the minimum size of a range, the reader rejects a count too large for the input.
+        let range_count = reader.count(RANGE_BYTES_MIN, "the number of ranges")?;
+
+        // Ranges are sorted and never touch, so after 1..=3 the next one starts at 5 at the
+        // earliest. Each range is encoded as its offset from that earliest start, and its span.
+        // For example, offset 2 and span 1 would then mean 7..=8.
         let mut ranges = Vec::new();
         let mut earliest_start = FIRST_COUNTER;
-        for _ in 0..reader.count(RANGE_BYTES_MIN, "the number of ranges")? {
-            let first = earliest_start.saturating_add(reader.unsigned("the start of a range")?);
-            let last = first.saturating_add(reader.unsigned("the span of a range")?);
+        for _ in 0..range_count {
+            let offset = reader.unsigned("the start of a range")?;
+            let span = reader.unsigned("the span of a range")?;
+            let first = earliest_start.saturating_add(offset);
+            let last = first.saturating_add(span);
             // Reject overflows, which saturate at `u64::MAX`.
             if last == u64::MAX {
                 return Err(reader.expected("a range of valid counters"));

@@ -28,18 +28,21 @@ pub(super) struct WriteIndex {
 impl WriteIndex {
     /// Adds an entry, or replaces the entry with the same write id.
     pub fn insert(&mut self, entry: Entry) {
+        // Like a B-tree's leaves, the index keeps each author's entries in small blocks, sorted by
+        // write id. Find the block for this entry, or else start the author's first block.
         let id = entry.write_id();
         let Some((_, block)) = self.block_for(id) else {
-            // Start the author's first block at counter 0, because earlier writes may still arrive.
-            self.blocks.insert(WriteId { counter: 0, ..id }, Arc::new(vec![entry]));
-            self.len += 1;
+            self.insert_first_block_of_author(entry);
             return;
         };
 
-        // Writes usually arrive in order, so most entries are appended without a search.
-        let is_append = block.last().is_none_or(|last| last.write_id() < id);
-        let position =
-            if is_append { block.len() } else { block.partition_point(|old| old.write_id() < id) };
+        // Writes usually arrive in order, so most entries belong at the end and need no search.
+        let belongs_at_end = block.last().is_none_or(|last| last.write_id() < id);
+        let position = if belongs_at_end {
+            block.len()
+        } else {
+            block.partition_point(|old| old.write_id() < id)
+        };
 
         if let Some(old) = block.get_mut(position)
             && old.write_id() == id
@@ -48,10 +51,10 @@ impl WriteIndex {
         } else if block.len() < BLOCK_ENTRIES_MAX {
             block.insert(position, entry);
             self.len += 1;
-        } else if is_append {
-            // The entry belongs after a full block. Put it at the front of the following block, which
-            // is created if needed. Unlike a split, this keeps the blocks of sequential writes full.
-            self.prepend_to_next_block(entry);
+        } else if belongs_at_end {
+            // The block is full, so the entry spills over into the next block. A split would work
+            // too, but sequential writes would then leave every block half empty.
+            self.spill_into_next_block(entry);
         } else {
             // Split the full block, and try again.
             let second_half = block.split_off(BLOCK_ENTRIES_MAX / 2);
@@ -60,8 +63,16 @@ impl WriteIndex {
         }
     }
 
+    fn insert_first_block_of_author(&mut self, entry: Entry) {
+        // A block is stored under the lowest write id that it may hold. We use the author's lowest
+        // possible id, so that any earlier writes that are still on their way land here too.
+        let lowest_id = WriteId { author: entry.write_id().author, counter: 0 };
+        self.blocks.insert(lowest_id, Arc::new(vec![entry]));
+        self.len += 1;
+    }
+
     /// Inserts an entry at the front of the next block, or into a new block if the next block has no room.
-    fn prepend_to_next_block(&mut self, entry: Entry) {
+    fn spill_into_next_block(&mut self, entry: Entry) {
         let id = entry.write_id();
         let mut block = self.take_next_block_with_room(id).unwrap_or_default();
         Arc::make_mut(&mut block).insert(0, entry);
@@ -121,14 +132,17 @@ impl WriteIndex {
 
     /// Merges the block at `start` into its predecessor, if the predecessor has room.
     fn merge_into_previous_block(&mut self, start: WriteId) {
-        // Removing the block makes the previous block responsible for its range.
+        // Blocks are stored under their start ids, and `block_for` finds the last block that starts
+        // at or before an id. So once we've taken this block out, it finds the previous block.
         let Some(block) = self.blocks.remove(&start) else { return };
-        if let Some((_, previous)) = self.block_for(start)
+        let previous_block = self.block_for(start);
+
+        if let Some((_, previous)) = previous_block
             && previous.len() + block.len() <= BLOCK_ENTRIES_MAX
         {
             previous.extend(block.iter().cloned());
         } else if !block.is_empty() {
-            // The entries fit nowhere else, so put the block back.
+            // There is no previous block with enough room, so put this block back.
             self.blocks.insert(start, block);
         }
     }
@@ -160,12 +174,14 @@ mod tests {
         let stride = 331;
         let shuffled = (0..WRITES_PER_AUTHOR).map(|n| 1 + n * stride % WRITES_PER_AUTHOR).collect();
 
-        // The index stores entries in blocks of limited size. Fill the first block, then insert the
-        // rest in descending order, so that each number belongs directly after the full block.
+        // The index stores entries in blocks of limited size. To test inserting right behind a full
+        // block, we fill one block and then count down: 1, 2, ..., 32, and then 700, 699, ..., 33.
         let block_size = BLOCK_ENTRIES_MAX as u64;
-        let after_full_block =
-            (1..=block_size).chain((block_size + 1..=WRITES_PER_AUTHOR).rev()).collect();
-        [ascending, descending, shuffled, after_full_block]
+        let first_block = 1..=block_size;
+        let rest_descending = (block_size + 1..=WRITES_PER_AUTHOR).rev();
+        let behind_full_block = first_block.chain(rest_descending).collect();
+
+        [ascending, descending, shuffled, behind_full_block]
     }
 
     #[test]
@@ -198,15 +214,17 @@ mod tests {
 
     /// Asserts that the index contains exactly the expected entries, in few blocks.
     fn assert_index_matches(index: &WriteIndex, expected: &BTreeMap<WriteId, Entry>) {
-        assert_eq!(index.len(), expected.len());
+        let entry_count = expected.len();
+        assert_eq!(index.len(), entry_count);
 
-        // Small blocks are merged, which limits the number of blocks. Allow one small block per author.
+        // The index stores entries in blocks, and merges a block that falls below the minimum size
+        // into the author's previous block. Each author's first block has none, so it may be small.
+        let regular_blocks_max = entry_count / BLOCK_ENTRIES_MIN;
+        let small_blocks_max = authors().len();
         let block_count = index.blocks.len();
-        let block_count_max = expected.len() / BLOCK_ENTRIES_MIN + authors().len();
         assert!(
-            block_count <= block_count_max,
-            "{block_count} blocks of {} entries",
-            expected.len()
+            block_count <= regular_blocks_max + small_blocks_max,
+            "{block_count} blocks of {entry_count} entries"
         );
 
         // Range queries return the same entries as in the reference map.
@@ -223,7 +241,8 @@ mod tests {
 
     #[test]
     fn new_entry_replaces_old_entry_of_the_same_write() {
-        // Create two separate entries with the same write id.
+        // Create two entries with the same write id. An entry is a reference-counted pointer, so
+        // these two have different addresses, while a clone has the address of its original.
         let counter = 1;
         let old = entry(author(1), counter);
         let new = entry(author(1), counter);
@@ -233,7 +252,7 @@ mod tests {
         index.insert(new.clone());
         assert_eq!(index.len(), 1);
 
-        // Removal compares entries by pointer, so only the new entry can be removed.
+        // `remove` compares addresses, so it shows us which of the two entries the index has kept.
         index.remove(&old);
         assert_eq!(index.len(), 1, "the old entry was already replaced");
         index.remove(&new);

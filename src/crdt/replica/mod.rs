@@ -79,7 +79,7 @@ impl Replica {
     /// incarnation number, so that other members forget which writes it had before.
     ///
     /// `saved` is the state on disk, if there is any, and reduces the data to copy. The replica uses it only
-    /// if it was saved under `last_incarnation`, the member's previous incarnation number.
+    /// if it was saved under `previous_incarnation`.
     ///
     /// # Panics
     /// If `saved` belongs to another member.
@@ -87,21 +87,23 @@ impl Replica {
     pub fn begin(
         start: StartOptions,
         saved: Option<SavedState>,
-        last_incarnation: Incarnation,
+        previous_incarnation: Incarnation,
     ) -> Self {
+        // A member that may have lost data starts a new life, called an incarnation. Its number is
+        // part of every write id, so we can count writes from 0 again without reusing an id.
         assert_same_member(&start, saved.as_ref());
-
-        // Discard saved state from older incarnations: it may contain values that were deleted long ago.
-        let saved = saved.filter(|saved| saved.author().incarnation == last_incarnation);
-        let clock_time = saved.as_ref().map(|saved| saved.clock_time).unwrap_or_default();
-        let previous_state = saved.map(|saved| saved.state);
-
-        // Begin a new incarnation, numbered by the member's restart counter. Write ids contain the
-        // incarnation, so the write counter can start again at 0.
         let author = Author { member: start.member, incarnation: start.new_incarnation() };
+
+        // Saved data spares us some copying, but only if it is from the incarnation right before
+        // this one. Anything older may contain values that were deleted long ago.
+        let saved = saved.filter(|saved| saved.author().incarnation == previous_incarnation);
+        let clock_time = saved.as_ref().map(|saved| saved.clock_time).unwrap_or_default();
+        let reusable_data = saved.map(|saved| saved.state);
+
+        // Build the new incarnation's state, and start from it as if we had read it from disk.
         let members = Arc::new(start.members.clone());
         let clock_bound_ms = start.options.clock_bound_ms;
-        let state = ReplicaState::new_incarnation(author, members, clock_bound_ms, previous_state);
+        let state = ReplicaState::new_incarnation(author, members, clock_bound_ms, reusable_data);
         let initial = SavedState { state, write_counter: 0, clock_time, last_record_number: 0 };
         Self::from_saved_state(&start, initial)
     }
@@ -119,17 +121,20 @@ impl Replica {
         Self::from_saved_state(&start, saved)
     }
 
-    fn from_saved_state(start: &StartOptions, mut saved: SavedState) -> Self {
-        // Start the clock after every timestamp that was used or seen before the restart.
+    fn from_saved_state(start: &StartOptions, saved: SavedState) -> Self {
+        // New timestamps must be later than all from before the restart. The member keeps an upper
+        // limit for its own timestamps on disk, and the saved state has the latest one it had seen.
         let mut clock =
             HybridClock::new(start.options.clock_bound_ms, start.saved_timestamp_limit());
         clock.resume(saved.clock_time);
-        saved.clock_time = clock.latest();
+
+        // A durable replica has a journal, which tracks the changes on top of the saved state.
+        let journal = start.is_durable.then(|| Journal::new(saved.clone()));
 
         Self {
             options: start.options,
             restart_counter: start.restart_counter(),
-            journal: start.is_durable.then(|| Journal::new(saved.clone())),
+            journal,
             state: saved.state,
             write_counter: saved.write_counter,
             clock,
@@ -158,6 +163,8 @@ impl Replica {
         }
         assert!(old_list.epoch < list.epoch, "a new member list has a greater epoch");
 
+        // Expiry checks our clock against our peers' clocks. Expire what is due while we still know
+        // all of these clocks, and then forget the clocks of the removed members.
         self.expire_values(now);
         for removed_member in old_list.members.difference(&list.members) {
             self.peer_clocks.forget(removed_member.0);
@@ -169,10 +176,13 @@ impl Replica {
             journal.set_member_list(&list);
         }
 
-        // Abort any running exchange: members ignore messages from the old epoch.
+        // If we're in an exchange (copying missing entries from a peer), abort it. It began under
+        // the old list, and members ignore messages that were sent under another list.
         self.exchange = None;
-        let has_push_receivers = self.state.is_member() && !self.state.is_only_member();
-        if !has_push_receivers {
+
+        // The push queue holds new writes to send to our peers. Without peers, we can discard it.
+        let has_peers = self.state.is_member() && !self.state.is_only_member();
+        if !has_peers {
             self.push_queue = OrdMap::new();
         }
     }
@@ -215,7 +225,7 @@ impl Replica {
         self.expire_values(now);
         self.check_tombstone_limit(key)?;
 
-        // Create the entry, with the next timestamp and sequence number.
+        // Create the entry, with the next timestamp and the next value of our write counter.
         let stamp = self.next_stamp(now)?;
         self.write_counter += 1;
         let deadline = ttl.map(|ttl| self.deadline_after(ttl));
@@ -224,23 +234,17 @@ impl Replica {
             None => Entry::delete(key, stamp, self.write_counter),
         };
 
-        // Apply the write locally, and queue it for the other members.
+        // Apply the write locally, and queue it to be pushed to the other members.
         let had_value = self.state.map.get(key, now.wall).is_some();
         let merged = self.state.merge_entry(&entry);
         assert_eq!(merged, MergeResult::Changed, "a new stamp is greater than all merged stamps");
         let write_id = entry.write_id();
-        self.queue_push(key, [write_id]);
+        self.add_to_push_queue(key, [write_id]);
 
-        Ok(WriteResult {
-            stamp,
-            // "Dot" is the CRDT term for the unique id of a write.
-            dot: write_id,
-            deadline,
-            // True if readers saw a value for the key before this write.
-            was_shown: had_value,
-            // The log record that will make the write durable, or None for an in-memory replica.
-            record: self.journal.as_ref().map(Journal::next_record_number),
-        })
+        // A durable replica saves the write in its journal's next log record. We return that
+        // record's number, so that the caller can wait for it to reach the disk.
+        let record_number = self.journal.as_ref().map(Journal::next_record_number);
+        Ok(WriteResult::new(stamp, write_id, deadline, had_value, record_number))
     }
 
     /// Rejects a write to a new key if the replica has too many tombstones.
@@ -381,16 +385,21 @@ impl Replica {
 
     /// Expires the values whose deadlines have passed.
     fn expire_values(&mut self, now: Now) {
-        if now.wall <= self.state.map.expiry_clock() {
+        // There is nothing to do unless the wall clock has advanced since we last expired values.
+        let last_expiry_time = self.state.map.expiry_clock();
+        if now.wall <= last_expiry_time {
             return;
         }
-        // Expiry is irreversible, so do not trust a local clock that is far ahead of the peers' clocks.
+
+        // Expiry is irreversible, so don't trust our clock if it is far ahead of our peers' clocks.
         let mut trusted_time = now.wall;
         if let Some(peers_median) = self.peer_clocks.median(now) {
             let clock_skew_max_ms = self.clock.bound_ms();
             let latest_plausible_time = peers_median.after(clock_skew_max_ms);
             trusted_time = trusted_time.min(latest_plausible_time);
         }
+
+        // Advancing the map's clock expires every value whose deadline is at or before that time.
         self.state.map.advance(trusted_time);
     }
 
@@ -413,6 +422,10 @@ impl Replica {
 impl PostponedWrites {
     fn ids(&self) -> impl Iterator<Item = WriteId> {
         self.retry_times.keys().copied()
+    }
+
+    fn stop_postponing(&mut self, writes: &WriteIdSet) {
+        self.remove_if(|write_id, _retry_time| writes.contains(write_id));
     }
 
     /// Stops postponing the writes that match a predicate, so that the replica may request them again.

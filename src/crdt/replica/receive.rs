@@ -13,38 +13,41 @@ use crate::crdt::message::{
     Body, Envelope, ExchangeRequest, ExchangeResponse, PushedWrite, ReplicaReport, Summary,
 };
 use crate::crdt::rule::MessageKind;
-use crate::crdt::stamp::Author;
+use crate::crdt::stamp::{Author, WriteId};
 use crate::crdt::write_id_set::WriteIdSet;
 use crate::limits::CRDT_REFUSED_MAX;
 
 impl Replica {
     /// Handles a message from another replica.
     pub fn handle(&mut self, envelope: Envelope, now: Now) -> MessageResult {
-        let Envelope { from, epoch, to, wall: sender_clock, body } = envelope;
-        // Ignore messages for other members, and from senders with a different member list.
-        if to != self.state.own_id || !self.state.accepts_sender(from.member, epoch) {
+        // Ignore messages for other members, and from senders with another member list than ours.
+        let sender = envelope.from;
+        let list_version = envelope.member_list_version();
+        let is_for_us = envelope.to == self.state.own_id;
+        if !is_for_us || !self.state.accepts_sender(sender.member, list_version) {
             return MessageResult::default();
         }
 
         // Track the sender's clock, unless the message is a delayed one from before its restart.
-        if !self.is_outdated(from) {
-            self.peer_clocks.report(from.member.0, sender_clock, now);
+        if !self.is_outdated(sender) {
+            self.peer_clocks.report(sender.member.0, envelope.sender_wall_clock(), now);
         }
         self.expire_values(now);
 
         let reply_with = |reply| MessageResult { reply, ..MessageResult::default() };
-        match body {
+        match envelope.body {
             Body::Push(pushes) => {
-                self.handle_push(from, pushes, now);
+                self.handle_push(sender, pushes, now);
                 MessageResult::default()
             }
-            // A digest lists the ids of the sender's writes. A summary is only a hash of that list.
-            Body::Digest(report) => self.handle_report(from, &report),
-            Body::Summary(summary) => self.handle_summary(from, summary, now),
-            Body::WantDigest => reply_with(self.digest(from.member, now)),
-            // A replica asks for the entries that it lacks, and the other replica answers with them.
-            Body::Ask(request) => reply_with(self.handle_request(from, request, now)),
-            Body::Answer(response) => reply_with(self.handle_response(from, *response, now)),
+            // Replicas report to each other which writes they have. A digest carries the full
+            // report, and a summary only a hash of it.
+            Body::Digest(full_report) => self.handle_report(sender, &full_report),
+            Body::Summary(summary) => self.handle_summary(sender, summary, now),
+            Body::WantDigest => reply_with(self.digest(sender.member, now)),
+            // A replica asks for the entries that it lacks, and the other one answers with them.
+            Body::Ask(request) => reply_with(self.handle_request(sender, request, now)),
+            Body::Answer(response) => reply_with(self.handle_response(sender, *response, now)),
         }
     }
 
@@ -65,11 +68,9 @@ impl Replica {
         let write_id = entry.write_id();
         let is_new = !self.state.received_writes.contains(write_id);
 
-        // Skip a write that this replica is already copying from another one (in an exchange).
-        // The push may be stale: the other replica may have deleted the key since.
-        let is_part_of_exchange =
-            self.exchange.as_ref().is_some_and(|exchange| exchange.includes(write_id));
-        if is_new && is_part_of_exchange {
+        // If we're copying from a peer that already has this write, leave the write to that copy.
+        // The peer may have deleted the key since, and this push would bring the value back.
+        if is_new && self.is_copying_from_peer_with(write_id) {
             return;
         }
 
@@ -81,22 +82,28 @@ impl Replica {
         }
         let merged = self.state.merge_entry(&entry);
 
-        // The write supersedes earlier writes of its key, so those count as received too.
-        let mut new_ids = Vec::new();
+        // The write supersedes earlier writes of its key, so those count as received too. We'll
+        // forward the ids that are new to us, since other members may lack them as well.
+        let mut ids_to_forward = Vec::new();
         for superseded_id in superseded_ids {
             let was_missing = self.state.received_writes.insert(superseded_id);
             if was_missing {
-                new_ids.push(superseded_id);
+                ids_to_forward.push(superseded_id);
             }
         }
         if is_new {
-            new_ids.push(write_id);
+            ids_to_forward.push(write_id);
         }
 
-        // Gossip the write on to other members.
+        // Forward the write to other members, but only if it has changed our map.
         if merged == MergeResult::Changed {
-            self.queue_push(&entry.key(), new_ids);
+            self.add_to_push_queue(&entry.key(), ids_to_forward);
         }
+    }
+
+    /// Returns true if this replica is copying entries from a peer that had the write at the start.
+    fn is_copying_from_peer_with(&self, write_id: WriteId) -> bool {
+        self.exchange.as_ref().is_some_and(|exchange| exchange.includes(write_id))
     }
 
     /// Handles a report that lists the writes which another replica has received.
@@ -104,8 +111,12 @@ impl Replica {
         if !self.state.accepts_message(sender, MessageKind::Report) || report.from != sender {
             return MessageResult::default();
         }
-        // Learn which members have restarted without their data, and which writes the sender has.
-        self.detect_newer_process_with_own_id(report);
+
+        // The report may reveal that a newer process has taken over our own member id.
+        self.stop_serving_if_superseded(report);
+
+        // It also shows which members have restarted without their data (each such restart begins
+        // a new incarnation), and which writes the sender has.
         self.state.record_incarnations(report);
         self.state.record_reported_writes(report);
 
@@ -135,21 +146,28 @@ impl Replica {
         !missing.is_subset(&postponed)
     }
 
-    /// Handles a summary, which is a hash of the writes that another replica has received.
+    /// Handles the short form of another replica's report.
     fn handle_summary(&mut self, sender: Author, summary: Summary, now: Now) -> MessageResult {
+        // A report lists all writes that its sender has received. A summary is a short report, with
+        // only a hash of that list, so we accept it whenever we would accept a report.
         if !self.state.accepts_message(sender, MessageKind::Report) {
             return MessageResult::default();
         }
 
-        // If the hashes differ, request the sender's full list of writes (its digest).
+        // If the hash differs from ours, we need the full list to see which writes differ.
         if summary.hash != self.state.summary_hash() {
-            let request = self.envelope(sender.member, Body::WantDigest, now);
-            return MessageResult { reply: Some(request), ..MessageResult::default() };
+            return self.request_full_report(sender, now);
         }
 
-        // Both replicas have the same writes, so the sender's report can be rebuilt from the local one.
+        // Otherwise, the sender's list equals ours, so we can rebuild its report from our own.
         let sender_report = summary.expand_to_report(sender, self.state.report());
         self.handle_report(sender, &sender_report)
+    }
+
+    fn request_full_report(&self, peer: Author, now: Now) -> MessageResult {
+        // The message that carries a full report is called a digest.
+        let request = self.envelope(peer.member, Body::WantDigest, now);
+        MessageResult { reply: Some(request), ..MessageResult::default() }
     }
 
     /// Responds to another replica's request for missing entries.
@@ -159,28 +177,26 @@ impl Replica {
         request: ExchangeRequest,
         now: Now,
     ) -> Option<Envelope> {
-        // A member that loses its data restarts as a new incarnation. Ignore its older requests.
+        // An `Author` identifies a replica by its member id and its incarnation, a number that
+        // grows whenever the member loses its data. Ignore requests from an older incarnation.
         if self.is_outdated(requester) {
             return None;
         }
 
-        // A new incarnation invalidates the requester's earlier reports of the writes that it has.
+        // If the incarnation is new to us, record it. This makes us forget which writes the
+        // requester had confirmed, since it may have lost them.
         self.state.record_incarnation(requester);
 
-        // Respond from the state on disk, and only once that state includes the new incarnation.
-        // Until then, the requester retries.
+        // We respond from the committed state, which a crash can't take back. If the incarnation
+        // isn't committed yet, we don't respond, and the requester will retry.
         let state = self.committed_state();
         if state.incarnation_of(requester.member) < requester.incarnation {
             return None;
         }
 
-        let response = exchange::respond(
-            state,
-            self.clock.latest(),
-            requester,
-            request,
-            self.options.chunk_bytes,
-        );
+        let chunk_bytes = self.options.chunk_bytes;
+        let response =
+            exchange::respond(state, self.clock.latest(), requester, request, chunk_bytes);
         Some(self.envelope(requester.member, Body::Answer(Box::new(response)), now))
     }
 
@@ -193,35 +209,49 @@ impl Replica {
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
+        // In an exchange, we copy missing entries from another replica, the server. We take the
+        // exchange out of `self` here, so it ends unless `continue_exchange` puts it back.
+        let exchange = self.take_exchange_waiting_for(server, &response)?;
+
+        // The server may know that a newer process has taken over our member id.
         let report = response.server_report();
-        if !self.state.accepts_message(server, MessageKind::ExchangeResponse)
-            || report.from != server
-        {
-            return None;
-        }
-        // Ignore responses to an earlier incarnation of this replica, and to earlier requests.
-        if response.asked_by != self.state.author() {
-            return None;
-        }
+        self.stop_serving_if_superseded(report);
 
-        // Take the exchange out of the replica. It ends unless `continue_exchange` puts it back.
-        let exchange = self.exchange.take_if(|exchange| exchange.expects(&response))?;
-        self.detect_newer_process_with_own_id(report);
-
-        // Advance the clock to the newest timestamp in the response.
+        // Advance our clock to the latest time in the response. If that is too far in the future,
+        // we postpone the entries from the future, merge the others, and end the exchange.
         let clock_update = self.clock.observe(response.latest_time(), now.wall);
         if clock_update.is_err() {
-            // A timestamp is too far in the future. Keep the usable entries, and end the exchange.
             self.future_timestamp_count += 1;
             self.postpone_future_entries(response.entries(), now);
             self.merge_usable_entries(&response, now);
             return None;
         }
 
-        // None of the server's writes is later than its clock, so none is too far in the future.
-        let server_writes = report.received_writes();
-        self.postponed_writes.remove_if(|write_id, _| server_writes.contains(write_id));
+        // Our clock has now caught up with all of the server's writes. If we've postponed any of
+        // them earlier, we can accept them now.
+        self.postponed_writes.stop_postponing(report.received_writes());
         self.continue_exchange(exchange, response, now)
+    }
+
+    /// Takes the running exchange out of the replica, or returns None if the response is ignored.
+    fn take_exchange_waiting_for(
+        &mut self,
+        server: Author,
+        response: &ExchangeResponse,
+    ) -> Option<Exchange> {
+        // Ignore a response from a sender that we don't accept, or one that names another sender.
+        let is_accepted = self.state.accepts_message(server, MessageKind::ExchangeResponse);
+        if !is_accepted || response.server_report().from != server {
+            return None;
+        }
+
+        // Our identity changes when we lose our data. Ignore responses to our former identities.
+        if response.asked_by != self.state.author() {
+            return None;
+        }
+
+        // The running exchange only expects the response to its latest request.
+        self.exchange.take_if(|exchange| exchange.expects(response))
     }
 
     /// Applies a valid response with missing data. Returns the next request, or None if the copying is over.
@@ -231,10 +261,11 @@ impl Replica {
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // At its start, an exchange excludes writes whose timestamps are too far in the future.
-        // If this replica now needs one of those writes from the server, start a new exchange.
+        // When we began this exchange (copying entries from a server), we asked the server to skip
+        // writes whose timestamps were too far in our future. If we still lack such a write and the
+        // server has it, we start over. Otherwise, we'd finish without ever receiving that write.
         let server_writes = response.server_report().received_writes();
-        if exchange.excludes_needed_write(&self.state.received_writes, server_writes) {
+        if exchange.skips_needed_write(&self.state.received_writes, server_writes) {
             return Some(self.start_exchange(exchange.server, now));
         }
 
@@ -298,7 +329,7 @@ impl Replica {
     /// Detects from a peer's report that a newer process runs with this replica's member id.
     ///
     /// From then on, calls fail with [`ReplicaRejection::Superseded`](super::ReplicaRejection::Superseded).
-    fn detect_newer_process_with_own_id(&mut self, report: &ReplicaReport) {
+    fn stop_serving_if_superseded(&mut self, report: &ReplicaReport) {
         let Some(&reported) = report.incarnations.get(&self.state.own_id) else { return };
         if reported > self.state.author().incarnation {
             self.superseded_by = self.superseded_by.max(Some(reported));

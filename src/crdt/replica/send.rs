@@ -4,7 +4,7 @@ use super::Replica;
 use crate::clock::Now;
 use crate::crdt::entry::Entry;
 use crate::crdt::exchange::Exchange;
-use crate::crdt::message::{Body, Envelope, ExchangeId, PushedWrite, Summary};
+use crate::crdt::message::{Body, Envelope, ExchangeId, PushedWrite};
 use crate::crdt::stamp::{MemberId, WriteId};
 use crate::kv::QualifiedKey;
 use crate::limits::{CRDT_QUEUE_KEYS_MAX, CRDT_QUEUED_IDS_PER_KEY_MAX};
@@ -15,10 +15,11 @@ const WRITE_ID_BYTES: usize = 12;
 impl Replica {
     /// Takes the next batch of new writes from the push queue, or returns None if no write is ready.
     pub fn poll_push(&mut self) -> Option<Vec<PushedWrite>> {
+        // For each key, the push queue lists the ids of the writes that we have yet to send.
         let committed_state = self.committed_state();
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        let mut ids_to_keep_queued = Vec::new();
+        let mut handled_keys = Vec::new();
         for (key, write_ids) in &self.push_queue {
             if batch_bytes >= self.options.chunk_bytes {
                 break;
@@ -29,20 +30,21 @@ impl Replica {
             if committed_ids.is_empty() {
                 continue;
             }
-            ids_to_keep_queued.push((key.clone(), uncommitted_ids));
+            handled_keys.push((key.clone(), uncommitted_ids));
 
             // The entry is gone if the key was deleted, and all members already have the tombstone.
             let Some(entry) = committed_state.map.entry(key) else { continue };
 
-            // Push the newest entry, with only the ids of the older writes that it supersedes.
+            // One push covers all committed writes of the key. It carries the newest entry, and
+            // just names the other ids as superseded, since their values no longer matter.
             let push = PushedWrite::new(entry, committed_ids);
             let superseded_id_bytes = push.superseded.len() * WRITE_ID_BYTES;
             batch_bytes += key.as_bytes().len() + entry.size() + superseded_id_bytes;
             batch.push(push);
         }
 
-        // Keep the uncommitted writes in the queue for a later batch.
-        for (key, uncommitted_ids) in ids_to_keep_queued {
+        // Take the handled keys out of the queue, unless they have uncommitted writes left.
+        for (key, uncommitted_ids) in handled_keys {
             if uncommitted_ids.is_empty() {
                 self.push_queue.remove(&key);
             } else {
@@ -82,19 +84,14 @@ impl Replica {
     /// not joined the cluster yet, or was removed.
     #[must_use]
     pub fn summary(&self, to: MemberId, now: Now) -> Option<Envelope> {
+        // Replicas regularly report to each other which writes they have. A summary is the short
+        // form of such a report, with hashes that the receiver compares with its own.
         if !self.may_send_reports() {
             return None;
         }
-        // Report only committed writes, which a crash cannot take back.
-        let state = self.committed_state();
-        let summary = Summary {
-            // Hash over the ids of the received writes.
-            hash: state.summary_hash(),
-            // The data is whole once this replica has copied the missing entries of every member.
-            is_whole: state.has_exchanged_with_all(),
-            // Hash of the values that never expire. The receiver uses it to detect divergence.
-            lasting: state.map.permanent_values_hash(),
-        };
+
+        // Report only the committed state, which a crash cannot take back.
+        let summary = self.committed_state().summary();
         Some(self.envelope(to, Body::Summary(summary), now))
     }
 
@@ -104,22 +101,21 @@ impl Replica {
         state.has_joined && state.is_member()
     }
 
-    /// Starts to copy all missing entries from the member `server`, and returns the first request.
-    ///
-    /// Any copy that is still running is abandoned.
+    /// Starts an exchange with `server`, abandons any running one, and returns the first request.
     pub fn start_exchange(&mut self, server: MemberId, now: Now) -> Envelope {
+        // In an exchange, we copy all entries that we lack from another member, the server. Its id
+        // includes our restart counter, because we count exchanges from 1 again after a restart.
         self.exchanges_started += 1;
-        // The member's restart counter keeps the id unique across restarts.
-        let id = ExchangeId { start: self.restart_counter, number: self.exchanges_started };
+        let id = ExchangeId::new(self.restart_counter, self.exchanges_started);
 
-        // Exclude the writes that this replica already has, and those that it has postponed because
-        // their timestamps are too far in the future.
-        let mut excluded_writes = self.state.received_writes.clone();
+        // The server can skip the writes that we already have, and those that we've postponed
+        // because their timestamps are too far in the future.
+        let mut writes_to_skip = self.state.received_writes.clone();
         for write_id in self.postponed_writes.ids() {
-            excluded_writes.insert(write_id);
+            writes_to_skip.insert(write_id);
         }
 
-        let exchange = Exchange::new(id, server, excluded_writes);
+        let exchange = Exchange::new(id, server, writes_to_skip);
         let request = self.request_envelope(&exchange, now);
         self.exchange = Some(exchange);
         request
@@ -151,7 +147,7 @@ impl Replica {
     }
 
     /// Queues writes of a key to be pushed to other members.
-    pub(super) fn queue_push(
+    pub(super) fn add_to_push_queue(
         &mut self,
         key: &QualifiedKey,
         write_ids: impl IntoIterator<Item = WriteId>,

@@ -41,20 +41,24 @@ impl Replica {
             author: state.author(),
             epoch: state.member_list.epoch,
             has_joined: state.has_joined,
-            // True once this replica has copied the missing entries of every other member.
+            // Our data is whole once we've exchanged data with every other member.
             is_whole: state.has_exchanged_with_all(),
-            // Members that keep this replica from garbage-collecting its tombstones.
-            blocking: state.members_blocking_tombstone_removal(),
-            // Number of keys. Each key is a last-writer-wins register.
+
+            // The map holds one last-writer-wins register per key, so its length counts registers.
             registers: state.map.len(),
+
+            // The tombstones that we still store, how many we've garbage-collected, and the members
+            // that keep us from collecting more.
             tombstones: state.map.tombstones_len(),
-            // Number of garbage-collected tombstones.
             dropped: state.dropped_tombstones.count,
-            // Number of times that two different values had the same timestamp.
+            blocking: state.members_blocking_tombstone_removal(),
+
+            // Timestamps must be unique, so two values that conflict on one timestamp are a fault.
             faults: state.map.conflict_count(),
-            // Number of timestamps rejected as too far in the future.
-            from_future: self.future_timestamp_count,
+            // How often a peer had received the same writes as we had, yet stored different values.
             divergences: self.divergence_count,
+            // How often we've rejected a timestamp as too far in the future.
+            from_future: self.future_timestamp_count,
         }
     }
 }

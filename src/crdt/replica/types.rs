@@ -101,6 +101,20 @@ impl StartOptions {
     }
 }
 
+impl WriteResult {
+    pub(super) const fn new(
+        stamp: Stamp,
+        write_id: WriteId,
+        deadline: Option<UnixMillis>,
+        had_value: bool,
+        record_number: Option<u64>,
+    ) -> Self {
+        // The field names are public API and can't change. "Dot" is the CRDT literature's term for
+        // a write id, and a key "was shown" to readers if it had a value before this write.
+        Self { stamp, dot: write_id, deadline, was_shown: had_value, record: record_number }
+    }
+}
+
 impl MessageResult {
     /// Creates the result for a message in which the sender lists the writes that it has received.
     pub(super) const fn for_report(sender_writes: WriteIdSet, is_behind_sender: bool) -> Self {
