@@ -169,12 +169,13 @@ fn check_model<G: ModelGroup>(
     named_model: &NamedModel<G::Bounds>,
     custom_bounds: Option<G::Bounds>,
 ) -> Verdict {
+    // Visit every state that the model can reach within its bounds on writes and faults.
     let preset = if args.deep { named_model.deep } else { named_model.standard };
-    let no_mutant = None;
-    let model = G::for_search(no_mutant, custom_bounds.unwrap_or(preset.bounds));
+    let model = correct_model::<G>(custom_bounds.unwrap_or(preset.bounds));
     let result = search(model.clone(), args.search_options());
 
-    // The expected number of states is only known for the preset bounds.
+    // No state may violate an invariant. We also know how many states the preset bounds give, so a
+    // different count reveals an unintended change to the model.
     let has_wrong_state_count =
         custom_bounds.is_none() && result.unique_states != preset.unique_states;
     if let Some(violation) = &result.violation {
@@ -185,15 +186,17 @@ fn check_model<G: ModelGroup>(
             result.unique_states, preset.unique_states
         );
     }
-    // A model must also reach its listed situations. Otherwise, its invariants could hold vacuously.
+
+    // Each model names situations that must occur, for example that a replica drops a tombstone. If
+    // one never occurs, the invariants may hold only because nothing has put them to the test.
     for situation in &result.unreached_situations {
         println!("it never happened that {situation}");
     }
-    let is_vacuous = !result.unreached_situations.is_empty();
+    let has_unreached_situation = !result.unreached_situations.is_empty();
 
     let name = named_model.name;
     let statistics = format_statistics(&result);
-    if result.violation.is_some() || has_wrong_state_count || is_vacuous {
+    if result.violation.is_some() || has_wrong_state_count || has_unreached_situation {
         println!("{name} {statistics} violated");
         print_rerun_command(name, if args.deep { " --deep" } else { "" });
         return Verdict::Failed;
@@ -208,31 +211,42 @@ fn check_mutant<G: ModelGroup>(
     test: &MutantTest<G::Mutant, G::Bounds>,
     custom_bounds: Option<G::Bounds>,
 ) -> Verdict {
-    // Use a single thread, which always finds the shortest counterexample.
+    // We test the model checker by giving it a model with a deliberate bug (a mutant). We search on
+    // a single thread, because only that is sure to find the shortest counterexample.
+    let buggy_model = model_with_bug::<G>(test.mutant, custom_bounds.unwrap_or(test.bounds));
     let options = SearchOptions { threads: 1, ..args.search_options() };
-    let buggy_model = G::for_search(Some(test.mutant), custom_bounds.unwrap_or(test.bounds));
     let result = search(buggy_model.clone(), options);
-
     let summary = format!("{} mutant={} {}", test.model, test.name, format_statistics(&result));
-    // The test passes only if the model checker detects the injected bug as a violation.
-    let verdict = if let Some(violation) = &result.violation {
-        print_counterexample(&buggy_model, violation);
-        // The expected counterexample is only known for the test's own bounds.
-        let verdict = match custom_bounds {
-            Some(_) => Verdict::Passed,
-            None => compare_with_expected(test, violation.invariant, result.depth),
-        };
-        println!("{summary} {BUG_DETECTED}");
-        verdict
-    } else {
-        println!("{summary} {BUG_UNDETECTED}");
-        Verdict::Failed
-    };
+    let mutant_option = format!(" --mutant {}", test.name);
 
-    if verdict == Verdict::Failed {
-        print_rerun_command(test.model, &format!(" --mutant {}", test.name));
+    // If no invariant is violated, the checker has overlooked the bug.
+    let Some(violation) = &result.violation else {
+        println!("{summary} {BUG_UNDETECTED}");
+        print_rerun_command(test.model, &mutant_option);
+        return Verdict::Failed;
+    };
+    print_counterexample(&buggy_model, violation);
+
+    // The counterexample must also be the one that the test expects. Custom bounds can lead to a
+    // different one, so with custom bounds we accept any counterexample.
+    let is_wrong_counterexample = custom_bounds.is_none()
+        && compare_with_expected(test, violation.invariant, result.depth) == Verdict::Failed;
+    println!("{summary} {BUG_DETECTED}");
+    if is_wrong_counterexample {
+        print_rerun_command(test.model, &mutant_option);
+        return Verdict::Failed;
     }
-    verdict
+    Verdict::Passed
+}
+
+/// Creates a model without a deliberate bug.
+fn correct_model<G: ModelGroup>(bounds: G::Bounds) -> G {
+    G::for_search(None, bounds)
+}
+
+/// Creates a model that contains the deliberate bug `mutant`.
+fn model_with_bug<G: ModelGroup>(mutant: G::Mutant, bounds: G::Bounds) -> G {
+    G::for_search(Some(mutant), bounds)
 }
 
 fn print_rerun_command(model_name: &str, options: &str) {

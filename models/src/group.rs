@@ -104,8 +104,9 @@ pub fn parse_bounds<B>(
     text: &str,
     valid_names: &str,
     bounds: &mut B,
-    field_by_name: for<'a> fn(&'a mut B, &str) -> Option<&'a mut u8>,
+    field_by_name: FieldLookup<B>,
 ) -> Result<(), String> {
+    // The text looks like `puts=1,deletes=2`. Each assignment sets one field of `bounds`.
     for assignment in text.split(',') {
         let error = || {
             format!("{assignment:?}: use NAME=0 to NAME={BOUND_MAX}, where NAME is {valid_names}")
@@ -120,6 +121,9 @@ pub fn parse_bounds<B>(
     }
     Ok(())
 }
+
+/// A function that returns the field with the given name in the bounds `B`, if there is one.
+type FieldLookup<B> = for<'a> fn(&'a mut B, &str) -> Option<&'a mut u8>;
 
 /// Largest number that the option `--bounds` accepts.
 const BOUND_MAX: u8 = 5;

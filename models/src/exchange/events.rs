@@ -41,46 +41,58 @@ pub enum Event {
 
 /// Appends all events that can happen next to `events`. Some of the events may have no effect.
 pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>) {
-    // An exchange copies the server's state. The requester can abandon it and start again at any time.
+    // The model checker tries every event that we list here. The model has two replicas: in an
+    // "exchange", the requester copies the state of the server. The requester can start an exchange
+    // at any time, even if it must abandon a running one.
     events.push(Event::StartExchange);
 
-    // Pause the server while its answer is in transit, to shrink the state space.
-    // No behavior is lost: the server can take the same steps after the answer has arrived.
+    // Pause the server while its answer is in transit, to shrink the state space. No behavior is
+    // lost, because the server can take the same steps after the answer has arrived.
     if state.answer.is_some() {
         events.push(Event::ReceiveAnswer);
     } else {
         add_possible_server_events(state, rules, events);
     }
-    // A stale answer belongs to a request for which the requester no longer waits.
+
+    // A stale answer, to a request for which the requester no longer waits, can arrive too.
     if state.stale_answer.is_some() {
         events.push(Event::ReceiveStaleAnswer);
     }
+
+    // The requester can crash and restart from a snapshot, but only a limited number of times.
     if state.remaining_budget.snapshot_restarts > 0 {
         events.push(Event::RestartRequesterFromSnapshot);
     }
 
-    // The requester accepts writes and drops tombstones only after it has joined the cluster.
-    let requester = state.requester();
-    if requester.has_joined {
-        add_possible_requester_events(state, events);
+    // After such a restart, the requester must join the cluster again before it can receive writes
+    // from its peers or drop tombstones.
+    if state.requester().has_joined {
+        add_possible_pushes_to_requester(state, events);
+        add_possible_tombstone_drops_at_requester(state, events);
     }
 }
 
-/// Appends to `events` each write that the requester could receive, and each tombstone that it could drop.
-fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
-    // The requester copies the server's state. Meanwhile, other replicas can push any write to the requester.
-    let requester = state.requester();
+fn add_possible_pushes_to_requester(state: &State, events: &mut Vec<Event>) {
+    // A peer can push any client's write to the requester (one of the model's two replicas) at any
+    // time. We list each push that would bring something new, for the model checker to try.
+    let requester_map = &state.requester().map;
     for write in state.history.writes() {
-        if !requester.map.has_received(write) {
+        // A plain push carries only the write itself.
+        if !requester_map.has_received(write) {
             events
                 .push(Event::RequesterReceivesWrite { write, marks_older_writes_received: false });
         }
-        // A push can also list the older writes to its key. Those writes then count as received too.
-        if !requester.map.has_received_all(state.history.writes_overwritten_by(write)) {
+
+        // A push can also name the older writes that its write has overwritten. For example, a push
+        // of x=2 can name the older x=1, which the requester then marks as received too.
+        let older_writes = state.history.writes_overwritten_by(write);
+        if !requester_map.has_received_all(older_writes) {
             events.push(Event::RequesterReceivesWrite { write, marks_older_writes_received: true });
         }
     }
+}
 
+fn add_possible_tombstone_drops_at_requester(state: &State, events: &mut Vec<Event>) {
     for key in 0..KEYS {
         if can_requester_drop_tombstone(state, key) {
             events.push(Event::RequesterDropsTombstone { key });
@@ -94,7 +106,8 @@ fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Even
     let State { server, history, remaining_budget, .. } = state;
     let requester = state.requester();
 
-    // Answer each request that the requester could have sent.
+    // During an exchange, the requester copies the server's state. The server can then answer any
+    // request that the requester could have sent.
     if let Some(exchange) = &requester.exchange {
         for request in exchange.possible_requests(&requester.map) {
             let answer = server.answer(rules, history, request);
@@ -102,6 +115,8 @@ fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Even
         }
     }
 
+    // The history holds all writes that clients have made in the cluster. Each of them can reach
+    // the server at any time. If the write is a delete, the server may also drop its tombstone.
     for write in history.writes() {
         if !server.map.has_received(write) {
             events.push(Event::ServerReceivesWrite { write });
@@ -110,6 +125,8 @@ fn add_possible_server_events(state: &State, rules: Rules, events: &mut Vec<Even
             events.push(Event::ServerDropsTombstone { write });
         }
     }
+
+    // The server can lose its data, but only a limited number of times.
     if remaining_budget.server_data_losses > 0 {
         events.push(Event::RestartServerWithoutData);
     }
@@ -121,12 +138,16 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
         return false;
     }
 
-    // The requester is the replica that copies the server's state. The server can be set to wait for it.
-    let requester = state.requester();
-    if state.drops_only_tombstones_known_to_requester() && requester.has_joined {
-        return requester.map.has_received(tombstone);
+    // By default, the model lets the server drop a tombstone at any time.
+    if !state.drops_only_tombstones_known_to_requester() {
+        return true;
     }
-    true
+
+    // With this option, the server keeps the tombstone until the other replica, the requester, has
+    // received it. But the server waits only for replicas that have joined the cluster, so it
+    // doesn't wait for a requester that is still joining after a restart.
+    let requester = state.requester();
+    !requester.has_joined || requester.map.has_received(tombstone)
 }
 
 /// Returns true if the requester stores a tombstone for the key, and has received all older writes to the key.
@@ -189,24 +210,24 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     next
 }
 
-/// Delivers the server's answer to the replica that copies its state.
-///
-/// Sets `has_missed_write` if the transfer ends without delivering all writes that it should.
+/// Delivers the server's answer, and sets `has_missed_write` if it ends an incomplete exchange.
 fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
-    // An exchange copies the server's state in a series of answers.
+    // In an exchange, the requester copies the server's state through a series of requests and
+    // answers. If no exchange is running, the answer has no effect.
     let requester = state.requester_mut();
     let Some(exchange) = requester.exchange else { return };
 
-    // The exchange must deliver all writes that the server had at its first answer.
-    let expected_writes = match exchange.initial_server_status {
-        Some(initial_status) => initial_status.received_writes(),
-        // This is the first answer.
-        None => answer.server_status.received_writes(),
-    };
+    // The exchange must deliver all writes that the server had when it sent its first answer. The
+    // exchange stores the server's status from that answer, unless this answer is the first.
+    let status_in_first_answer = exchange.initial_server_status.unwrap_or(answer.server_status);
+    let expected_writes = status_in_first_answer.received_writes();
 
-    // The last answer ends the exchange.
+    // Let the requester handle the answer according to the rules of the protocol.
     rules.receive_answer(requester, answer);
     let has_exchange_ended = requester.exchange.is_none();
+
+    // If the exchange has ended without an expected write, record that for the model checker, which
+    // reports it as a violation.
     if has_exchange_ended && !requester.map.has_received_all(expected_writes) {
         state.has_missed_write = true;
     }
@@ -217,20 +238,23 @@ fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
 ///
 /// The server need not have received the tombstone: it can also learn that another replica has dropped it.
 fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
-    // Remove the key's entry, unless the entry is newer than the tombstone.
+    // The model represents each write, including a tombstone, by its timestamp (`Stamp`). We remove
+    // the key's entry if it is the tombstone or an older write. A newer write stays.
     let key = state.history.key_of(tombstone);
     let server = &mut state.server;
-    if server.map.entries[key].is_some_and(|stored_stamp| stored_stamp <= tombstone) {
-        server.map.entries[key] = None;
+    if server.map.stored_write(key).is_some_and(|stored_write| stored_write <= tombstone) {
+        server.map.remove_entry(key);
         server.drop_count += 1;
     }
 
-    // Mark all older writes to the key as received, so that a late one cannot revive the value.
-    server.map.mark_received(state.history.same_key_up_to(tombstone));
+    // Without the tombstone, an older write that arrives late could revive the key. We mark the
+    // tombstone and all older writes as received, so that the server ignores them as duplicates.
+    let tombstone_and_older_writes = state.history.same_key_up_to(tombstone);
+    server.map.mark_received(tombstone_and_older_writes);
 
-    // The server reports its dropped tombstones in its answers.
+    // Record the drop twice. The server forgets its own record when it loses its data, so the model
+    // checker keeps a permanent one, to tell a dropped tombstone from a lost write.
     server.dropped_tombstones.insert(tombstone);
-    // Only the invariants read this second set. A restart of the server does not clear it.
     state.tombstones_dropped_anywhere.insert(tombstone);
 }
 

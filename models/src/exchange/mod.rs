@@ -95,6 +95,6 @@ impl ModelGroup for ExchangeModel {
     }
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {
-        trace::describe(self, states, violated)
+        trace::describe_counterexample(self, states, violated)
     }
 }

@@ -35,7 +35,7 @@ const EXCHANGE_TERMINATES: &str = "ends";
 // Names of the required situations in the output.
 const DELETED_KEY_FOUND: &str = "something is held that the server has dropped";
 const NEW_WRITES_REQUESTED: &str = "more is asked for after the walk";
-const CONCURRENT_DROP: &str = "the server drops what the asker lacks during the exchange";
+const NEEDED_TOMBSTONE_DROPPED: &str = "the server drops what the asker lacks during the exchange";
 
 /// Number of requests after which the model concludes that a state transfer never ends.
 const REQUESTS_MAX: usize = 16;
@@ -44,7 +44,8 @@ const REQUESTS_MAX: usize = 16;
 #[must_use]
 pub fn properties() -> Vec<Property<ExchangeModel>> {
     vec![
-        // These invariants must hold in every state.
+        // These invariants must hold in every state. Each result passes through `check_invariant`,
+        // which makes a search report only its first violation: the one with the shortest trace.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &ExchangeModel, state| {
             model.run_mode.check_invariant(is_newest_write_stored(state))
         }),
@@ -54,10 +55,13 @@ pub fn properties() -> Vec<Property<ExchangeModel>> {
         Property::always(EXCHANGE_TERMINATES, |model: &ExchangeModel, state| {
             model.run_mode.check_invariant(exchange_terminates(model.rules, state))
         }),
-        // These situations must be reachable, so that the invariants do not hold vacuously.
+        // Each of these situations must occur in at least one state. Otherwise, the invariants
+        // might hold only because the model never reaches the difficult cases.
         Property::sometimes(DELETED_KEY_FOUND, |_, state| has_found_deleted_key(state)),
         Property::sometimes(NEW_WRITES_REQUESTED, |_, state| is_requesting_new_writes(state)),
-        Property::sometimes(CONCURRENT_DROP, |_, state| has_server_dropped_needed_tombstone(state)),
+        Property::sometimes(NEEDED_TOMBSTONE_DROPPED, |_, state| {
+            has_server_dropped_needed_tombstone(state)
+        }),
     ]
 }
 
@@ -77,18 +81,22 @@ fn is_newest_write_stored(state: &State) -> bool {
 
 /// Returns true if the running state transfer finishes, provided that no further writes or faults happen.
 fn exchange_terminates(rules: Rules, state: &State) -> bool {
-    // Simulate requests and answers on a copy of the requester.
+    // In an exchange, the requester copies the server's state through a series of requests. We play
+    // the rest of the exchange on a copy of the requester, without any new writes or faults.
     let mut requester = *state.requester();
+    let State { server, history: client_writes, .. } = state;
     for _ in 0..REQUESTS_MAX {
-        // The requester clears `exchange` when the state transfer is complete.
+        // The requester clears `exchange` when the exchange is complete.
         let Some(exchange) = &requester.exchange else { return true };
 
         // Any possible request will do, because their order does not matter.
         let requests = exchange.possible_requests(&requester.map);
         let request = requests.first().expect("an exchange in progress has a next request");
-        let answer = state.server.answer(rules, &state.history, *request);
+        let answer = server.answer(rules, client_writes, *request);
         rules.receive_answer(&mut requester, &answer);
     }
+
+    // A correct exchange needs fewer requests, so we conclude that this one never ends.
     false
 }
 

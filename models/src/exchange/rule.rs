@@ -25,6 +25,9 @@ pub use crate::old_names::exchange_rule::*;
 /// Number of keys in the model.
 pub const KEYS: usize = 2;
 
+/// The model identifies a key by a number below [`KEYS`].
+pub(super) type KeyIndex = usize;
+
 /// The entries of a replica, and the writes that it has received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Map {
@@ -56,13 +59,27 @@ pub struct Exchange {
     last_key: Option<usize>,
     /// Entries held back until the transfer completes, if the receiving replica has not joined the cluster.
     buffered: Map,
-    /// For each key, true if it still has to be compared with the server. None outside the comparison phase.
-    uncompared_keys: Option<[bool; KEYS]>,
+    /// Whether the requester is fetching entries or comparing keys.
+    phase: Phase,
     /// True in the final phase, which fetches the writes that reached the server during the transfer.
     pub requests_new_writes: bool,
     /// The requester's entries that the server has deleted. They are removed when the transfer completes.
     pub deleted_on_server: [Option<Stamp>; KEYS],
 }
+
+/// The kind of requests that the requester currently sends to the server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Phase {
+    /// The requester fetches the entries that it lacks.
+    #[default]
+    FetchingEntries,
+    /// The requester asks for each key whether the server still has it.
+    ComparingKeys { remaining_keys: KeySet },
+}
+
+/// A set of keys, stored as one flag for each key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct KeySet([bool; KEYS]);
 
 /// Status of the serving replica, which it attaches to every answer during a state transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -139,38 +156,45 @@ enum Progress {
 }
 
 /// Merges a write that a peer has pushed, possibly in the middle of a state transfer.
-///
-/// `overwritten` lists older writes to the same key, which then count as received too.
-pub fn receive_push(requester: &mut Requester, key: usize, write: Stamp, overwritten: WriteSet) {
-    // Leave the server's writes to the running state transfer.
-    // A push could revive a write that the server has deleted since.
-    let is_new = !requester.map.has_received(write);
-    let is_part_of_transfer =
-        requester.exchange.is_some_and(|exchange| exchange.server_at_start().has_received(write));
-    if is_new && is_part_of_transfer {
+pub fn receive_push(
+    requester: &mut Requester,
+    key: KeyIndex,
+    write: Stamp,
+    overwritten_writes: WriteSet,
+) {
+    // A peer has pushed a write to the requester, which may be busy copying the server's state. If
+    // the server had this write when the copying began, we ignore the push. The server may have
+    // deleted the key and dropped the tombstone, so the push could revive a deleted value. A
+    // duplicate can safely pass, because merging it changes nothing.
+    let is_duplicate = requester.map.has_received(write);
+    if requester.is_copying_state_that_includes(write) && !is_duplicate {
         return;
     }
-
     requester.map.merge(key, write);
-    // The push can list older writes to the key that this write has overwritten. They count as received.
-    requester.map.mark_received(overwritten);
+
+    // A push can also list the older writes that its write has overwritten. We no longer need their
+    // values, so we count them as received.
+    requester.map.mark_received(overwritten_writes);
 }
 
 /// Computes the server's reply to a request during a state transfer.
 #[must_use]
 pub fn reply(server_map: &Map, request: Request) -> Reply {
     match request {
-        // Send the next entry in key order. Skip the writes that the requester already has.
-        Request::NextEntry { known: requester_writes, last_key } => {
-            let mut remaining = entries_to_send(server_map, requester_writes, last_key);
+        // The requester copies the server's entries one at a time, in key order. We send the next
+        // entry after `last_key`, and skip the writes that the requester already knows.
+        Request::NextEntry { known: known_writes, last_key } => {
+            let mut remaining = entries_to_send(server_map, known_writes, last_key);
             let entry = remaining.next();
             let is_last = remaining.next().is_none();
             Reply::NextEntry { entry, is_last }
         }
-        // Report whether a key of the requester is missing on the server.
+        // The requester is looking for deletes that it has missed, so it asks whether one of its
+        // keys is missing on the server. The opposite case needs no report, because `NextEntry`
+        // delivers the keys that only the server has.
         Request::CompareKey { key, requester_entry } => {
             let requester_has_key = requester_entry.is_some();
-            let server_has_key = server_map.entries[key].is_some();
+            let server_has_key = server_map.stored_write(key).is_some();
             Reply::ComparedKey { key, is_missing: requester_has_key && !server_has_key }
         }
     }
@@ -182,14 +206,16 @@ pub fn reply(server_map: &Map, request: Request) -> Reply {
 pub(super) fn entries_to_send(
     server_map: &Map,
     requester_writes: WriteSet,
-    last_sent_key: Option<usize>,
-) -> impl Iterator<Item = (usize, Stamp)> {
+    last_sent_key: Option<KeyIndex>,
+) -> impl Iterator<Item = (KeyIndex, Stamp)> {
+    // Keys are numbered from 0, and we continue after the last key that we've sent.
     let first_key = last_sent_key.map_or(0, |key| key + 1);
-    (first_key..KEYS).filter_map(move |key| {
-        let write = server_map.entries[key]?;
-        let is_new_to_requester = !requester_writes.contains(write);
-        is_new_to_requester.then_some((key, write))
-    })
+
+    // An entry is a key and its stored write, which the model represents only by its timestamp
+    // (`Stamp`). We send an entry only if the requester lacks its write.
+    (first_key..KEYS)
+        .filter_map(|key| server_map.stored_write(key).map(|write| (key, write)))
+        .filter(move |(_key, write)| !requester_writes.contains(*write))
 }
 
 /// Handles the server's answer, and then continues, restarts or completes the state transfer.
@@ -209,11 +235,13 @@ fn process_answer(
     exchange: &mut Exchange,
     answer: &Answer,
 ) -> Progress {
-    // Remember the server's status from its first answer, to detect changes during the transfer.
+    // In an exchange, the requester copies the server's state over many answers. We remember the
+    // server's status from its first answer, so that we notice when the server changes.
     let current_server_status = &answer.server_status;
     let server_at_start = *exchange.initial_server_status.get_or_insert(*current_server_status);
-    let has_server_lost_data = server_at_start.incarnation != current_server_status.incarnation;
-    if has_server_lost_data {
+
+    // If the server has lost its data, it can't send us the rest of that state, so we start over.
+    if current_server_status.has_lost_data_since(&server_at_start) {
         return Progress::Restart;
     }
 
@@ -221,12 +249,18 @@ fn process_answer(
         Reply::NextEntry { entry, is_last } => {
             receive_entry(rules, requester, exchange, entry, is_last)
         }
-        Reply::ComparedKey { key, is_missing } => {
-            receive_comparison(rules, requester, exchange, current_server_status, key, is_missing)
-        }
+        Reply::ComparedKey { key, is_missing } => receive_key_comparison(
+            rules,
+            requester,
+            exchange,
+            current_server_status,
+            key,
+            is_missing,
+        ),
     };
 
-    // Start over if the server has meanwhile dropped a tombstone that the requester may need.
+    // We also start over if the server has meanwhile garbage-collected a tombstone that we may not
+    // have received. The server can no longer send it, so we could miss that delete.
     if rules.must_restart(requester, &server_at_start, current_server_status) {
         return Progress::Restart;
     }
@@ -234,29 +268,31 @@ fn process_answer(
 }
 
 /// Stores an entry that the server has sent during a state transfer.
-///
-/// After the last entry, the requester may have to compare its keys with the server's to find missed deletes.
 fn receive_entry(
     rules: Rules,
     requester: &mut Requester,
     exchange: &mut Exchange,
-    entry: Option<(usize, Stamp)>,
+    entry: Option<(KeyIndex, Stamp)>,
     is_last: bool,
 ) -> Progress {
-    if let Some((key, stamp)) = entry {
+    // The requester copies the server's state one entry at a time. We store this entry, and
+    // remember its key so that the next request continues after it.
+    if let Some((key, write)) = entry {
         exchange.last_key = Some(key);
         if requester.has_joined {
-            requester.map.merge(key, stamp);
+            requester.map.merge(key, write);
         } else {
             // A joining replica must not use a partial copy, so buffer the entry until the end.
-            exchange.buffered.merge(key, stamp);
+            exchange.buffered.merge(key, write);
         }
     }
     if !is_last {
         return Progress::Continue;
     }
 
-    // The server cannot send tombstones that it has dropped. Compare the keys to find those deletes.
+    // We have all entries, but we may still have missed a delete. If the server has deleted a key
+    // and garbage-collected the tombstone, it has no entry to send, and we'd keep the old value.
+    // When that is possible, we go on to ask the server which of our keys it still has.
     if rules.must_compare_keys(requester, exchange) {
         exchange.start_comparing_keys();
         return Progress::Continue;
@@ -275,36 +311,44 @@ pub fn must_compare_keys(requester: &Requester, exchange: &Exchange) -> bool {
 }
 
 /// Handles the server's answer to a key comparison, and ends the comparison phase after the last key.
-fn receive_comparison(
+fn receive_key_comparison(
     rules: Rules,
     requester: &mut Requester,
     exchange: &mut Exchange,
     current_server_status: &ServerStatus,
-    key: usize,
+    key: KeyIndex,
     is_missing_on_server: bool,
 ) -> Progress {
-    // Ignore a stray answer outside the comparison phase.
-    let Some(uncompared_keys) = &mut exchange.uncompared_keys else { return Progress::Continue };
-    uncompared_keys[key] = false;
-    let has_more_keys = uncompared_keys.contains(&true);
-    rules.mark_if_deleted(requester, exchange, key, is_missing_on_server);
-    if has_more_keys {
+    // To find deletes that it has missed, the requester asks for each key whether the server still
+    // has it. This is the answer for one key. We ignore it if we aren't comparing keys right now.
+    let Phase::ComparingKeys { remaining_keys } = &mut exchange.phase else {
         return Progress::Continue;
+    };
+    remaining_keys.remove(key);
+    let was_last_key = remaining_keys.is_empty();
+
+    // If the answer shows that the server has deleted the key, mark our own entry for removal.
+    rules.mark_if_deleted(requester, exchange, key, is_missing_on_server);
+
+    if was_last_key {
+        return finish_key_comparison(rules, exchange, current_server_status);
     }
-    finish_comparison(rules, exchange, current_server_status)
+    Progress::Continue
 }
 
 /// Ends the comparison of keys with the server, and goes on to fetch the server's new writes, if any.
-fn finish_comparison(
+fn finish_key_comparison(
     rules: Rules,
     exchange: &mut Exchange,
     current_server_status: &ServerStatus,
 ) -> Progress {
-    exchange.uncompared_keys = None;
+    // We've asked the server about each of our keys, to find out which ones it has deleted.
+    exchange.phase = Phase::FetchingEntries;
 
-    // The comparison overlooks a key that was deleted and then written again.
-    // Fetch the new writes, so that they replace the deleted values.
-    if rules.has_new_writes(&exchange.server_at_start(), current_server_status) {
+    // A new write can hide such a delete. For example, we store x=1, and the server has deleted x.
+    // If the server then receives x=2, it reports that x exists, and we'd keep the deleted x=1. The
+    // rules therefore make us fetch any writes that have reached the server since its first answer.
+    if rules.must_fetch_new_writes(&exchange.server_at_start(), current_server_status) {
         exchange.start_requesting_new_writes();
         return Progress::Continue;
     }
@@ -315,20 +359,25 @@ fn finish_comparison(
 pub fn mark_if_deleted(
     requester: &Requester,
     exchange: &mut Exchange,
-    key: usize,
+    key: KeyIndex,
     is_missing_on_server: bool,
 ) {
-    // A missing key was deleted only if the server had received the write. Otherwise, the write is just new.
-    let entry = requester.map.entries[key];
-    let had_server_received_entry =
-        entry.is_some_and(|write| exchange.server_at_start().has_received(write));
-    let was_deleted = is_missing_on_server && had_server_received_entry;
-    exchange.deleted_on_server[key] = if was_deleted { entry } else { None };
+    // In an exchange, the requester copies the server's state, including its deletes. A key can be
+    // missing on the server for two reasons. If the server once had the write that we store, then
+    // it has deleted the key. Otherwise, our write just hadn't reached the server, and we keep it.
+    if is_missing_on_server
+        && let Some(write) = requester.map.stored_write(key)
+        && exchange.server_had_write_at_start(write)
+    {
+        exchange.mark_for_removal(key, write);
+    } else {
+        exchange.clear_removal_mark(key);
+    }
 }
 
 /// Returns true if the server has received writes since the state transfer began.
 #[must_use]
-pub fn has_new_writes(
+pub fn must_fetch_new_writes(
     server_at_start: &ServerStatus,
     current_server_status: &ServerStatus,
 ) -> bool {
@@ -351,25 +400,41 @@ pub fn must_restart(
 
 /// Completes a state transfer: applies the buffered changes, and lets the requester join the cluster.
 pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
+    // The requester has finished copying the server's state. We now apply the changes that we've
+    // held back during this exchange.
     let map = &mut requester.map;
     for key in 0..KEYS {
-        // Apply the entry that was buffered during the transfer.
-        if let Some(write) = exchange.buffered.entries[key] {
+        if let Some(write) = exchange.buffered.stored_write(key) {
             map.merge(key, write);
         }
-        // Remove the entry that the server has deleted, unless a newer write has replaced it since.
-        if let Some(deleted_write) = exchange.deleted_on_server[key]
-            && map.entries[key] == Some(deleted_write)
+        // Remove a write that the server has deleted, unless a newer write has replaced it since.
+        if let Some(deleted_write) = exchange.write_marked_for_removal(key)
+            && map.stored_write(key) == Some(deleted_write)
         {
-            map.entries[key] = None;
+            map.remove_entry(key);
         }
     }
-
-    // Every buffered write now counts as received.
     map.mark_received(exchange.buffered.received_writes());
-    // So does every write that the server had at the start, even if it was overwritten and never sent.
+
+    // The server sends only the newest write to each key: if it had x=1 and then x=2, we got only
+    // x=2. We'll never need x=1, so we count all writes that the server had at the start as
+    // received.
     map.mark_received(exchange.server_at_start().received_writes());
+
+    // With a complete copy, the requester can take part in the cluster.
     requester.has_joined = true;
+}
+
+impl Requester {
+    /// Creates a replica that has joined the cluster, but has not received any writes yet.
+    pub(super) fn empty_cluster_member() -> Self {
+        Self { map: Map::default(), has_joined: true, exchange: None }
+    }
+
+    /// Returns true if an exchange is running, and the server had `write` at its first answer.
+    fn is_copying_state_that_includes(&self, write: Stamp) -> bool {
+        self.exchange.is_some_and(|exchange| exchange.server_had_write_at_start(write))
+    }
 }
 
 impl Exchange {
@@ -382,16 +447,17 @@ impl Exchange {
     /// Returns every request that the requester could send next.
     #[must_use]
     pub fn possible_requests(&self, requester_map: &Map) -> Vec<Request> {
-        // The requester fetches entries, unless it is comparing its keys with the server's.
-        let Some(uncompared_keys) = self.uncompared_keys else {
-            return vec![self.next_entry_request()];
-        };
+        match self.phase {
+            // The requester copies the server's entries in key order, so it has only one choice.
+            Phase::FetchingEntries => vec![self.next_entry_request()],
 
-        // Any remaining key can be compared next.
-        (0..KEYS)
-            .filter(|key| uncompared_keys[*key])
-            .map(|key| Request::CompareKey { key, requester_entry: requester_map.entries[key] })
-            .collect()
+            // To find deletes that it has missed, the requester asks for each key whether the
+            // server still has it. It can ask in any order, so each remaining key is a choice.
+            Phase::ComparingKeys { remaining_keys } => remaining_keys
+                .iter()
+                .map(|key| Request::CompareKey { key, requester_entry: requester_map.entries[key] })
+                .collect(),
+        }
     }
 
     fn next_entry_request(&self) -> Request {
@@ -406,8 +472,7 @@ impl Exchange {
 
     /// Begins the phase in which the requester compares each of its keys with the server.
     fn start_comparing_keys(&mut self) {
-        // Each key has a flag that stays true until the key has been compared.
-        self.uncompared_keys = Some([true; KEYS]);
+        self.phase = Phase::ComparingKeys { remaining_keys: KeySet::ALL };
     }
 
     /// Begins a second pass over all keys, for the writes that reached the server during the transfer.
@@ -420,9 +485,54 @@ impl Exchange {
     fn server_at_start(&self) -> ServerStatus {
         self.initial_server_status.unwrap_or_default()
     }
+
+    fn server_had_write_at_start(&self, write: Stamp) -> bool {
+        self.server_at_start().has_received(write)
+    }
+
+    /// Marks the requester's write to a key for removal at the end of the exchange.
+    pub(super) fn mark_for_removal(&mut self, key: KeyIndex, write: Stamp) {
+        self.deleted_on_server[key] = Some(write);
+    }
+
+    fn clear_removal_mark(&mut self, key: KeyIndex) {
+        self.deleted_on_server[key] = None;
+    }
+
+    pub(super) fn write_marked_for_removal(&self, key: KeyIndex) -> Option<Stamp> {
+        self.deleted_on_server[key]
+    }
+}
+
+impl KeySet {
+    const ALL: Self = Self([true; KEYS]);
+
+    fn remove(&mut self, key: KeyIndex) {
+        let Self(is_in_set) = self;
+        is_in_set[key] = false;
+    }
+
+    fn is_empty(self) -> bool {
+        self.iter().next().is_none()
+    }
+
+    fn iter(self) -> impl Iterator<Item = KeyIndex> {
+        let Self(is_in_set) = self;
+        (0..KEYS).filter(move |key| is_in_set[*key])
+    }
 }
 
 impl Map {
+    /// Returns the write that the replica stores for a key, which can be a tombstone.
+    pub(super) fn stored_write(&self, key: KeyIndex) -> Option<Stamp> {
+        self.entries[key]
+    }
+
+    /// Removes the entry of a key without leaving a tombstone.
+    pub(super) fn remove_entry(&mut self, key: KeyIndex) {
+        self.entries[key] = None;
+    }
+
     /// Merges a write into a key, where the last writer wins, and marks the write as received.
     pub fn merge(&mut self, key: usize, write: Stamp) {
         self.entries[key] = merged_entry(self.entries[key], self.received_writes(), write);
@@ -474,5 +584,10 @@ impl ServerStatus {
 
     fn has_received(&self, write: Stamp) -> bool {
         self.received_writes().contains(write)
+    }
+
+    fn has_lost_data_since(&self, earlier_status: &Self) -> bool {
+        // The incarnation counts how often the server has restarted without its data.
+        self.incarnation != earlier_status.incarnation
     }
 }

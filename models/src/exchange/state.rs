@@ -5,7 +5,7 @@
 //! arrivals.
 
 use super::bounds::Bounds;
-use super::rule::{Answer, KEYS, Map, Request, Requester, ServerStatus};
+use super::rule::{Answer, KEYS, KeyIndex, Map, Request, Requester, ServerStatus};
 use super::weakened_rules::Rules;
 use crate::collection::types::{Incarnation, Stamp, WriteSet};
 
@@ -58,16 +58,22 @@ impl State {
     /// Creates the initial state: two empty replicas, at which no write of `history` has arrived yet.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
+        // This is the state from which the model checker starts. It has two empty replicas, and the
+        // clients' writes in `history` have not reached either of them yet.
         Self {
             history,
-            // The asker will request a copy of the server's state.
-            asker: Requester { map: Map::default(), has_joined: true, exchange: None },
+            // The asker, also called the requester, will copy the state of the server.
+            asker: Requester::empty_cluster_member(),
             server: Server::default(),
-            // No answer of the server is in transit yet.
+            // The network holds neither an answer to the latest request, nor a stale answer to an
+            // earlier one.
             answer: None,
             stale_answer: None,
+            // The invariants check these two records of the past. So far, no replica has dropped a
+            // tombstone, and no copy of the server's state has missed a write.
             tombstones_dropped_anywhere: WriteSet::default(),
             has_missed_write: false,
+            // All restarts that the bounds allow can still happen.
             remaining_budget: *bounds,
         }
     }
@@ -111,28 +117,16 @@ impl History {
     /// Returns every history of writes that the bounds allow, with any kinds, keys and authors.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<Self> {
-        // Build every possible history of writes. The writes are numbered from 1 in timestamp order.
-        let mut all_writes = WriteSet::default();
-        for number in 1..=bounds.puts + bounds.deletes {
-            all_writes.insert(Stamp(number));
-        }
-        let has_required_size =
-            |deletes: &WriteSet| deletes.iter().count() == usize::from(bounds.deletes);
+        // A history describes the writes that clients make. Each write is a put or a delete, goes
+        // to one of two keys, and has one of two authors (the replicas that accept writes).
+        let all_writes = numbered_writes(bounds.puts + bounds.deletes);
 
-        // Choose which writes are deletes, which go to the second key, and which the second author makes.
+        // Build one history for each combination of these three choices.
         let mut histories = Vec::new();
-        for deletes in subsets(all_writes).filter(has_required_size) {
-            for second_key_writes in subsets(all_writes) {
-                let first_key_writes = all_writes.difference(second_key_writes);
-                for second_author_writes in
-                    subsets(possible_writes_of_second_author(all_writes, *bounds))
-                {
-                    let first_author_writes = all_writes.difference(second_author_writes);
-                    histories.push(Self {
-                        keys: [first_key_writes, second_key_writes],
-                        deletes,
-                        writes_by_author: [first_author_writes, second_author_writes],
-                    });
+        for deletes in subsets_of_size(all_writes, bounds.deletes) {
+            for writes_by_key in splits_between_keys(all_writes) {
+                for writes_by_author in splits_between_authors(all_writes, *bounds) {
+                    histories.push(Self { keys: writes_by_key, deletes, writes_by_author });
                 }
             }
         }
@@ -143,6 +137,10 @@ impl History {
     pub fn writes(&self) -> impl Iterator<Item = Stamp> + use<> {
         let [first_key_writes, second_key_writes] = self.keys;
         first_key_writes.union(second_key_writes).iter()
+    }
+
+    pub(super) fn writes_to_key(&self, key: KeyIndex) -> WriteSet {
+        self.keys[key]
     }
 
     /// Returns the index of the key that a write changes.
@@ -183,6 +181,39 @@ impl History {
     }
 }
 
+/// Returns a set of `count` writes.
+fn numbered_writes(count: u8) -> WriteSet {
+    // The model identifies a write by its rank in timestamp order, starting at 1.
+    let mut writes = WriteSet::default();
+    for rank in 1..=count {
+        writes.insert(Stamp(rank));
+    }
+    writes
+}
+
+/// Returns every way to divide the writes between the two keys.
+fn splits_between_keys(all_writes: WriteSet) -> impl Iterator<Item = [WriteSet; KEYS]> {
+    // The model has two keys. The second key can get any subset, and the first key gets the rest.
+    subsets(all_writes).map(move |second_key_writes| {
+        let first_key_writes = all_writes.difference(second_key_writes);
+        [first_key_writes, second_key_writes]
+    })
+}
+
+/// Returns every way to divide the writes between the authors that the bounds allow.
+fn splits_between_authors(
+    all_writes: WriteSet,
+    bounds: Bounds,
+) -> impl Iterator<Item = [WriteSet; 2]> {
+    // The model has at most two authors (replicas that accept writes from clients). We choose the
+    // writes of the second author, and the first author makes the rest.
+    let candidates = possible_writes_of_second_author(all_writes, bounds);
+    subsets(candidates).map(move |second_author_writes| {
+        let first_author_writes = all_writes.difference(second_author_writes);
+        [first_author_writes, second_author_writes]
+    })
+}
+
 /// Returns the writes that the second of two authors could have made.
 fn possible_writes_of_second_author(all_writes: WriteSet, bounds: Bounds) -> WriteSet {
     if bounds.authors == 1 {
@@ -191,6 +222,10 @@ fn possible_writes_of_second_author(all_writes: WriteSet, bounds: Bounds) -> Wri
     // The two authors are interchangeable, so the oldest write always belongs to the first author.
     let oldest_write = Stamp(1);
     all_writes.difference(WriteSet::single(oldest_write))
+}
+
+fn subsets_of_size(writes: WriteSet, size: u8) -> impl Iterator<Item = WriteSet> {
+    subsets(writes).filter(move |subset| subset.iter().count() == usize::from(size))
 }
 
 /// Returns every subset of the given writes, including the empty set.

@@ -6,7 +6,7 @@
 use super::ExchangeModel;
 use super::events::Event;
 use super::properties::INVARIANTS;
-use super::rule::{KEYS, Map, Reply};
+use super::rule::{KEYS, KeyIndex, Map, Reply};
 use super::state::{History, State};
 use crate::collection::types::{Stamp, WriteSet};
 use crate::group::{event_between, violation_line};
@@ -15,11 +15,19 @@ use crate::trace_format::{DELETE_LETTER, INITIAL_STEP, PUT_LETTER, format_set, s
 /// Name of the requester in printed traces.
 const REQUESTER: &str = "asker";
 
+const KEY_A: KeyIndex = 0;
+const KEY_B: KeyIndex = 1;
 const KEY_NAMES: [&str; KEYS] = ["a", "b"];
 
 /// Formats a counterexample for printing: one line for each event, then the violated invariant.
 #[must_use]
-pub fn describe(model: &ExchangeModel, states: &[State], violated: &str) -> Vec<String> {
+pub fn describe_counterexample(
+    model: &ExchangeModel,
+    states: &[State],
+    violated_invariant: &str,
+) -> Vec<String> {
+    // A counterexample is a sequence of states that ends with a violated invariant. After the
+    // initial state, we write one line for each step: the event, and what it has changed.
     let mut lines = vec![step_line(INITIAL_STEP, &describe_initial_state(states))];
     for (step, after) in states.iter().enumerate().skip(1) {
         let before = &states[step - 1];
@@ -27,44 +35,58 @@ pub fn describe(model: &ExchangeModel, states: &[State], violated: &str) -> Vec<
         let changes = describe_changes(before, after);
         lines.push(step_line(step, &format!("{event:<50} {changes}")));
     }
-    lines.push(violation_line(INVARIANTS, violated));
+
+    // The last line names the violated invariant, with its explanation from `INVARIANTS`.
+    lines.push(violation_line(INVARIANTS, violated_invariant));
     lines
 }
 
 /// Describes the start of a counterexample, and lists the key of each write that appears in it.
 fn describe_initial_state(states: &[State]) -> String {
-    // List only the writes that reach a replica during the counterexample.
-    let mut used_writes = WriteSet::default();
-    for state in states {
-        used_writes = used_writes.union(state.requester().map.received_writes());
-        used_writes = used_writes.union(state.server.map.received_writes());
-    }
-
-    // The model has two keys, named a and b. List the writes that will arrive for each key.
+    // This is the first line of a printed counterexample. The later lines mention writes only by
+    // name, so we list here which writes go to each of the model's two keys, a and b.
     let history = &states[0].history;
-    let writes_by_key = history.keys;
-    let [writes_to_a, writes_to_b] =
-        writes_by_key.map(|writes| format_writes(history, writes.intersection(used_writes)));
-    format!("both replicas are empty; later writes to a: {writes_to_a}, to b: {writes_to_b}")
+
+    // Leave out the writes that never reach a replica in this counterexample.
+    let received_writes = writes_received_by_any_replica(states);
+    let writes_to_a = history.writes_to_key(KEY_A).intersection(received_writes);
+    let writes_to_b = history.writes_to_key(KEY_B).intersection(received_writes);
+    format!(
+        "both replicas are empty; later writes to a: {}, to b: {}",
+        format_writes(history, writes_to_a),
+        format_writes(history, writes_to_b)
+    )
+}
+
+fn writes_received_by_any_replica(states: &[State]) -> WriteSet {
+    let mut writes = WriteSet::default();
+    for state in states {
+        for replica_map in [&state.requester().map, &state.server.map] {
+            writes = writes.union(replica_map.received_writes());
+        }
+    }
+    writes
 }
 
 /// Describes an event. `state` is the state before the event.
 fn describe_event(state: &State, event: Event) -> String {
-    let name = |write| write_name(&state.history, write);
+    let name = |write| format_write(&state.history, write);
     match event {
         Event::RequesterReceivesWrite { write, marks_older_writes_received: false } => {
             format!("the {REQUESTER} gets {}", name(write))
         }
+        // The older writes to the same key count as received, because this write supersedes them.
         Event::RequesterReceivesWrite { write, marks_older_writes_received: true } => {
             format!("the {REQUESTER} gets {}, and what it has superseded", name(write))
         }
         Event::ServerReceivesWrite { write } => format!("the server gets {}", name(write)),
+        // This event covers two cases. Either the server drops a tombstone that it stores, or it
+        // doesn't store the tombstone and only learns that another replica has dropped it.
         Event::ServerDropsTombstone { write: tombstone } => {
             let server_stores_tombstone = state.server.map.entries.contains(&Some(tombstone));
             if server_stores_tombstone {
                 format!("the server drops {}", name(tombstone))
             } else {
-                // Another replica has dropped the tombstone, and the server hears of the drop.
                 format!("the server learns that {} was dropped", name(tombstone))
             }
         }
@@ -89,13 +111,16 @@ fn describe_event(state: &State, event: Event) -> String {
 /// Describes the data in the server's answer: the next entry, or the result of a key comparison.
 fn describe_reply(history: &History, reply: Reply) -> String {
     match reply {
+        // A replica has requested the server's next entry. We print the entry's write, or "nothing"
+        // if the server had no entry to send, and add "the last" if no more entries follow.
         Reply::NextEntry { entry, is_last } => {
-            let name = match entry {
-                Some((_key, write)) => write_name(history, write),
+            let content = match entry {
+                Some((_key, write)) => format_write(history, write),
                 None => "nothing".to_owned(),
             };
-            if is_last { format!("{name}, the last") } else { name }
+            if is_last { format!("{content}, the last") } else { content }
         }
+        // A replica has asked whether one of its keys is missing on the server.
         Reply::ComparedKey { key, is_missing } => {
             let name = KEY_NAMES[key];
             if is_missing { format!("{name} is missing") } else { format!("{name} is not missing") }
@@ -122,17 +147,17 @@ fn describe_changes(before: &State, after: &State) -> String {
 /// Describes the entries of a replica, followed by all writes that it has received.
 fn describe_map(history: &History, map: &Map) -> String {
     let stored_writes = map.entries.iter().flatten();
-    let names: Vec<_> = stored_writes.map(|write| write_name(history, *write)).collect();
+    let names: Vec<_> = stored_writes.map(|write| format_write(history, *write)).collect();
     let entries = if names.is_empty() { "nothing".to_owned() } else { names.join(" ") };
     format!("holds {entries} {}", format_writes(history, map.received_writes()))
 }
 
 fn format_writes(history: &History, writes: WriteSet) -> String {
-    format_set(writes.iter().map(|write| write_name(history, write)))
+    format_set(writes.iter().map(|write| format_write(history, write)))
 }
 
 /// Builds the printed name of a write: a letter for its kind, followed by its rank in timestamp order.
-fn write_name(history: &History, write: Stamp) -> String {
+fn format_write(history: &History, write: Stamp) -> String {
     let letter = if history.deletes.contains(write) { DELETE_LETTER } else { PUT_LETTER };
     let Stamp(rank) = write;
     format!("{letter}{rank}")

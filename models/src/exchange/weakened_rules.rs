@@ -6,7 +6,7 @@
 //! module [`rule`]. With a bug, the method also changes the arguments or the result.
 
 use super::mutants::Mutant;
-use super::rule::{self, Answer, Exchange, Map, Reply, Request, Requester, ServerStatus};
+use super::rule::{self, Answer, Exchange, KeyIndex, Map, Reply, Request, Requester, ServerStatus};
 use crate::collection::types::{Stamp, WriteSet};
 
 /// The rules of the state transfer, into which a test can inject one deliberate bug.
@@ -31,30 +31,34 @@ impl Rules {
     pub fn receive_push(
         self,
         requester: &mut Requester,
-        key: usize,
+        key: KeyIndex,
         write: Stamp,
-        overwritten: WriteSet,
+        overwritten_writes: WriteSet,
     ) {
-        // Deliberate bug: merge every pushed write, as if no state transfer were running.
+        // A peer has pushed a write, along with the older writes that it overwrote. The correct
+        // rule ignores some pushes during an exchange, in which the requester copies the server's
+        // state. With this deliberate bug, we hide the exchange from the rule, so it ignores none.
         if self.has_injected_bug(Mutant::PushesMerged) {
-            let running_transfer = requester.exchange.take();
-            rule::receive_push(requester, key, write, overwritten);
-            requester.exchange = running_transfer;
+            let hidden_exchange = requester.exchange.take();
+            rule::receive_push(requester, key, write, overwritten_writes);
+            requester.exchange = hidden_exchange;
             return;
         }
-        rule::receive_push(requester, key, write, overwritten);
+        rule::receive_push(requester, key, write, overwritten_writes);
     }
 
     /// Computes the server's reply to a request. Calls [`rule::reply`] and applies any injected bug.
     #[must_use]
     pub fn reply(self, server_map: &Map, request: Request) -> Reply {
-        // Deliberate bug: send the chunks of a state transfer by age instead of by key. This skips keys.
+        // The server must send its entries (one per chunk) in key order, because each request
+        // continues after `last_key`. With this deliberate bug, it sends the oldest entry instead.
+        // For example, if key b is older than key a, it sends b, continues after b, and skips a.
         if self.has_injected_bug(Mutant::ChunksUnordered)
-            && let Request::NextEntry { known, last_key } = request
+            && let Request::NextEntry { known: known_writes, last_key } = request
         {
-            // Each chunk holds one entry. Writes that the requester already knows are left out.
-            let remaining: Vec<_> = rule::entries_to_send(server_map, known, last_key).collect();
-            let oldest = remaining.iter().copied().min_by_key(|(_key, stamp)| *stamp);
+            let remaining: Vec<_> =
+                rule::entries_to_send(server_map, known_writes, last_key).collect();
+            let oldest = remaining.iter().copied().min_by_key(|(_key, timestamp)| *timestamp);
             return Reply::NextEntry { entry: oldest, is_last: remaining.len() <= 1 };
         }
         rule::reply(server_map, request)
@@ -62,23 +66,30 @@ impl Rules {
 
     /// Handles the server's answer. Calls [`rule::receive_answer`] and applies any injected bug.
     pub fn receive_answer(self, requester: &mut Requester, answer: &Answer) {
-        // Deliberate bug: a mutant can hide that the server has changed during a state transfer.
+        // While it copies the server's state, the requester compares the server's status in each
+        // answer with the initial status. Two deliberate bugs (mutants) falsify one of these
+        // statuses, so that the requester overlooks a change on the server.
         let mut answer = *answer;
         if let Some(exchange) = &mut requester.exchange
-            && let Some(server_at_start) = &mut exchange.initial_server_status
+            && let Some(initial_status) = &mut exchange.initial_server_status
         {
+            let current_status = &mut answer.server_status;
             match self.mutant {
-                // Treat the writes that reached the server later as copied. The transfer may have missed them.
+                // Pretend that the server had all of its current writes from the start. The
+                // requester then counts them as received, even if it never got them.
                 Some(Mutant::LaterWritesCountAsReceived) => {
-                    server_at_start.set_received_writes(answer.server_status.received_writes());
+                    initial_status.set_received_writes(current_status.received_writes());
                 }
-                // Hide that the server has restarted without its data.
+                // Pretend that the server has not lost its data, which changes its incarnation.
                 Some(Mutant::OtherIncarnationsAccepted) => {
-                    answer.server_status.incarnation = server_at_start.incarnation;
+                    current_status.incarnation = initial_status.incarnation;
                 }
                 _ => {}
             }
         }
+
+        // Now run the correct rule. It calls further rules, so we pass on `self`, the set of rules
+        // with the injected bug.
         rule::receive_answer(self, requester, &answer);
     }
 
@@ -101,40 +112,46 @@ impl Rules {
         self,
         requester: &mut Requester,
         exchange: &mut Exchange,
-        key: usize,
+        key: KeyIndex,
         is_missing_on_server: bool,
     ) {
-        // Deliberate bug: a mutant can remove too many entries, or remove them too early.
+        // First run the correct rule. If the server has deleted the key, the rule marks the
+        // requester's write for removal at the end of the exchange (the copying of the server's
+        // state).
         rule::mark_if_deleted(requester, exchange, key, is_missing_on_server);
-        let is_marked_as_deleted = exchange.deleted_on_server[key].is_some();
+        let is_marked = exchange.write_marked_for_removal(key).is_some();
 
+        // Then apply the deliberate bug (mutant), if a test has injected one of these two.
         match self.mutant {
-            // Mark every entry that the server lacks, even a new one that the server has never received.
+            // Take every missing key for deleted, even if the server has just never received
+            // ("covered") the requester's write.
             Some(Mutant::UncoveredDropped) if is_missing_on_server => {
-                exchange.deleted_on_server[key] = requester.map.entries[key];
+                if let Some(write) = requester.map.stored_write(key) {
+                    exchange.mark_for_removal(key, write);
+                }
             }
-            // Remove a marked entry now, instead of at the end of the state transfer.
-            Some(Mutant::DroppedBeforeEnd) if is_marked_as_deleted => {
-                requester.map.entries[key] = None;
-            }
+            // Remove the marked write right away, instead of at the end of the exchange.
+            Some(Mutant::DroppedBeforeEnd) if is_marked => requester.map.remove_entry(key),
             _ => {}
         }
     }
 
     /// Returns true if the server has received writes since the state transfer began.
     ///
-    /// Calls [`rule::has_new_writes`] and applies any injected bug.
+    /// Calls [`rule::must_fetch_new_writes`] and applies any injected bug.
     #[must_use]
-    pub fn has_new_writes(
+    pub fn must_fetch_new_writes(
         self,
         server_at_start: &ServerStatus,
         current_server_status: &ServerStatus,
     ) -> bool {
-        // Deliberate bug: overlook all new writes.
+        // The correct rule makes a replica fetch the writes that reach the server while the replica
+        // copies the server's state. To verify that the model checker notices mistakes, a test can
+        // inject a deliberate bug (a mutant) that never fetches them.
         if self.has_injected_bug(Mutant::NewWritesNotRequested) {
             return false;
         }
-        rule::has_new_writes(server_at_start, current_server_status)
+        rule::must_fetch_new_writes(server_at_start, current_server_status)
     }
 
     /// Returns true if the state transfer must start over.
@@ -147,14 +164,19 @@ impl Rules {
         server_at_start: &ServerStatus,
         current_server_status: &ServerStatus,
     ) -> bool {
-        // Deliberate bug: a mutant can restart the state transfer too seldom or too often.
+        // The requester is copying the server's state. It must restart if two conditions hold: the
+        // server has dropped a tombstone since the start, and the requester may have missed a
+        // delete. To test the model checker, we can inject a deliberate bug (a mutant) into this
+        // rule.
         match self.mutant {
-            // Continue even if the server has dropped a tombstone that the requester needs.
+            // This bug ignores both conditions, so the requester can keep a deleted value.
             Some(Mutant::NeverRestarted) => false,
-            // Restart even for a tombstone that was dropped before the transfer. The transfer then never ends.
+            // This bug checks only the second condition. A tombstone that was dropped before the
+            // start then causes one restart after another.
             Some(Mutant::RestartedForEarlierDrops) => {
                 requester.map.may_have_missed_delete(current_server_status)
             }
+            // The correct rule checks both conditions.
             _ => rule::must_restart(requester, server_at_start, current_server_status),
         }
     }

@@ -70,15 +70,20 @@ impl Bounds {
         if !(1..=3).contains(&self.replicas) || !(1..=2).contains(&self.keys) {
             return Err("use 1 to 3 replicas, and 1 or 2 keys".to_owned());
         }
-        // The next two options are switches: 0 is off, and 1 is on.
-        if self.snapshot_restarts > 1 {
+
+        // The command line gives every option as a number, so an on/off switch is 0 or 1.
+        let is_valid_switch = |value: u8| value == 0 || value == 1;
+        if !is_valid_switch(self.snapshot_restarts) {
             return Err(format!("{SNAPSHOT_RESTARTS_OPTION} must be 0 or 1"));
         }
-        if self.equal_stamps > 1 {
+        // A correct node never uses a timestamp twice. The switch `equal_stamps` simulates a faulty
+        // node, which gives the same timestamp to the last two writes.
+        if !is_valid_switch(self.equal_stamps) {
             return Err(format!(
                 "{EQUAL_STAMPS_OPTION} must be 0, or 1 for a faulty node that reuses a timestamp"
             ));
         }
+
         if self.writes() > WRITES_MAX {
             return Err(format!("at most {WRITES_MAX} writes"));
         }

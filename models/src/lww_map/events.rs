@@ -43,6 +43,7 @@ pub enum EventKind {
 
 /// Appends all events that can happen next to `events`. Some of the events may have no effect.
 pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Event>) {
+    // List everything that could happen next at each replica. The model checker tries each event.
     for replica in 0..state.replicas.len() {
         let mut add = |kind: EventKind| events.push(Event { replica, kind });
 
@@ -58,8 +59,11 @@ pub fn add_possible_events(state: &State, bounds: &Bounds, events: &mut Vec<Even
             add(EventKind::AdvanceClock { now });
         }
 
-        // A replica can restart at any time, also from the snapshot of another replica.
+        // The replica can lose its data and restart at any time.
         add(EventKind::RestartEmpty);
+
+        // The model keeps a single snapshot for the whole cluster. Any replica can replace it with
+        // a new one, and any replica can restart from it.
         if bounds.allows_snapshots() {
             add(EventKind::TakeSnapshot);
         }
@@ -86,32 +90,37 @@ fn next_clock_time(state: &State, replica: usize) -> Option<UnixMillis> {
 pub fn state_after_event(state: &State, map_impl: MapImplementation, event: Event) -> State {
     let mut next = state.clone();
     let replica = &state.replicas[event.replica];
+
+    // We apply the event to a copy of the replica's map. Every operation on the map goes through
+    // `map_impl`, a thin wrapper into which a test can inject a deliberate bug. We also track which
+    // writes the replica has received, so that the invariants know what the map should contain.
     let mut map = replica.map().clone();
     let mut received = replica.received_writes();
-
-    // Track the received writes next to the real map, so that the invariants can compute the expected content.
     match event.kind {
-        EventKind::ReceiveWrite { write } => {
-            map_impl.merge(&mut map, &state.history.all_writes()[write].entry);
-            received.insert(write);
+        EventKind::ReceiveWrite { write: write_index } => {
+            let write = &state.history.all_writes()[write_index];
+            map_impl.merge(&mut map, &write.entry);
+            received.insert(write_index);
         }
-        EventKind::MergeMap { other } => {
-            let other = &state.replicas[other];
-            map_impl.merge_map(&mut map, other.map());
-            received = received.union(other.received_writes());
+        EventKind::MergeMap { other: other_index } => {
+            let other_replica = &state.replicas[other_index];
+            map_impl.merge_map(&mut map, other_replica.map());
+            received = received.union(other_replica.received_writes());
         }
         EventKind::AdvanceClock { now } => map_impl.advance(&mut map, now),
+        // Taking a snapshot leaves the replica unchanged.
         EventKind::TakeSnapshot => {
             next.snapshot = Some(Snapshot { entries: map_impl.save(&map), received });
             return next;
         }
+        // Both kinds of restart replace the replica's data, but its clock keeps its time.
         EventKind::RestartFromSnapshot => {
             let snapshot = state.snapshot.as_ref().expect("a snapshot was taken");
-            map = state.restore(map_impl, snapshot, map.expiry_clock());
+            map = state.restore(map_impl, snapshot, replica.now());
             received = snapshot.received;
         }
         EventKind::RestartEmpty => {
-            map = map_impl.new_map(map.expiry_clock());
+            map = map_impl.new_map(replica.now());
             received = Writes::default();
         }
     }

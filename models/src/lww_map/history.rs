@@ -58,19 +58,24 @@ struct PlannedWrite {
 impl History {
     /// Returns every sequence of writes that the bounds allow.
     #[must_use]
-    pub fn all(bounds: &Bounds) -> Vec<Self> {
+    pub fn all(bounds: &Bounds) -> Vec<History> {
+        // A history is a sequence of client writes, from the oldest to the newest. We generate all
+        // sequences, and keep those with as many puts and deletes as the bounds specify.
         let mut sequences = all_write_sequences(*bounds);
-        sequences.retain(|sequence| has_required_kinds(sequence, *bounds));
+        sequences.retain(|sequence| has_specified_puts_and_deletes(sequence, *bounds));
 
         // The keys are interchangeable, so keep only the sequences that start with the first key.
         sequences.retain(|sequence| sequence.first().is_none_or(|write| write.key == 0));
 
-        // With this option, the last two writes get the same timestamp.
+        // The invariants expect each write to win over the earlier writes to its key. That isn't
+        // certain if the bounds ask for a tie, in which the final two writes share a timestamp. We
+        // then keep only the sequences in which the tie-break favors the final write.
         if bounds.has_equal_stamps() {
-            // The invariants expect that a later write in the sequence always wins.
-            sequences.retain(|sequence| last_write_wins_tie_with_previous(sequence));
+            sequences.retain(|sequence| tie_break_favors_final_write(sequence));
         }
-        sequences.iter().map(|sequence| Self::from_sequence(sequence, *bounds)).collect()
+
+        // Give the writes their timestamps and values.
+        sequences.iter().map(|sequence| History::from_sequence(sequence, *bounds)).collect()
     }
 
     /// Gives each planned write a timestamp and a value.
@@ -89,6 +94,18 @@ impl History {
     pub fn writes_in(&self, writes: Writes) -> impl DoubleEndedIterator<Item = &Write> {
         let indexed_writes = self.all_writes().iter().enumerate();
         indexed_writes.filter(move |(index, _)| writes.contains(*index)).map(|(_, write)| write)
+    }
+
+    /// Returns the writes to `key` among `candidates`.
+    pub(super) fn writes_to_key(&self, key: usize, candidates: Writes) -> Writes {
+        // A set of writes holds the index of each write in the history.
+        let mut matching_writes = Writes::default();
+        for (index, write) in self.all_writes().iter().enumerate() {
+            if write.key == key && candidates.contains(index) {
+                matching_writes.insert(index);
+            }
+        }
+        matching_writes
     }
 
     /// Returns the newest write to `key` among `candidates`, if any.
@@ -162,7 +179,7 @@ fn all_write_sequences(bounds: Bounds) -> Vec<Vec<PlannedWrite>> {
 }
 
 /// Returns true if a sequence has exactly as many writes of each kind as the bounds demand.
-fn has_required_kinds(sequence: &[PlannedWrite], bounds: Bounds) -> bool {
+fn has_specified_puts_and_deletes(sequence: &[PlannedWrite], bounds: Bounds) -> bool {
     let count = |kind| sequence.iter().filter(|write| write.kind == kind).count();
     count(WriteKind::Put) == usize::from(bounds.puts)
         && count(WriteKind::ExpiringPut) == usize::from(bounds.expiring_puts)
@@ -170,20 +187,21 @@ fn has_required_kinds(sequence: &[PlannedWrite], bounds: Bounds) -> bool {
 }
 
 /// Returns true if the last write would overwrite the one before it, even if their timestamps were equal.
-fn last_write_wins_tie_with_previous(sequence: &[PlannedWrite]) -> bool {
+fn tie_break_favors_final_write(sequence: &[PlannedWrite]) -> bool {
     let [.., previous, last] = sequence else { return false };
     // With equal stamps, the greater kind wins. The sequence must still end with the winner.
     previous.key == last.key && previous.kind < last.kind
 }
 
-/// Builds the map entry for a write. `stamp_index` selects a row of [`STAMPS`] and also serves as the value.
+/// Builds the map entry for a write. `stamp_index` selects a row of [`STAMPS`].
 fn build_entry(stamp_index: usize, key_index: usize, kind: WriteKind) -> Entry {
-    let StampParts { logical_time, member, incarnation, sequence_number } = STAMPS[stamp_index];
-    let stamp = Stamp {
-        time: HybridTime { wall: WRITE_TIME, logical: logical_time },
-        author: Author { member: MemberId(member), incarnation: Incarnation(incarnation) },
-    };
+    // The model's writes take their timestamps and sequence numbers from a fixed table.
+    let stamp = STAMPS[stamp_index].to_stamp();
+    let sequence_number = STAMPS[stamp_index].sequence_number;
     let key = &KEYS[key_index];
+
+    // The content of a value doesn't matter. We use the index, so that puts with different
+    // timestamps also have different values.
     let value = Encoded::new(&Value::from(stamp_index as i64)).expect("a number is a valid value");
     let deadline = (kind == WriteKind::ExpiringPut).then_some(DEADLINE);
     match kind {
@@ -202,6 +220,18 @@ struct StampParts {
     incarnation: u64,
     /// Position of the write among all writes of the same member and incarnation, from 1.
     sequence_number: u64,
+}
+
+impl StampParts {
+    fn to_stamp(self) -> Stamp {
+        // A stamp orders writes by their time, and breaks ties by their author. The author is a
+        // cluster member plus its incarnation, a number that grows whenever the member loses its
+        // data.
+        let time = HybridTime { wall: WRITE_TIME, logical: self.logical_time };
+        let author =
+            Author { member: MemberId(self.member), incarnation: Incarnation(self.incarnation) };
+        Stamp { time, author }
+    }
 }
 
 /// Timestamps and authors of the model's writes, oldest first. Three share a time, to test tie-breaking.

@@ -99,6 +99,6 @@ impl ModelGroup for LwwMapModel {
     }
 
     fn describe(&self, states: &[State], violated: &str) -> Vec<String> {
-        trace::describe(self, states, violated)
+        trace::describe_counterexample(self, states, violated)
     }
 }

@@ -47,47 +47,59 @@ impl MapImplementation {
 
     /// Performs a deliberately wrong merge of a single write.
     fn buggy_merge(self, mutant: Mutant, map: &mut LwwMap, incoming: &Entry) {
-        // Deliberate bug: each mutant breaks the merge in one way.
         let key = incoming.key();
         let stored_time = map.entry(&key).map(|stored| stored.stamp().time);
         let is_tie = stored_time == Some(incoming.stamp().time);
 
-        // Unless the arm returns, the normal merge follows.
+        // To test the model checker, we merge with a deliberate bug (a mutant).
         match mutant {
-            // Remove the stored entry, so that the incoming write always wins.
-            Mutant::LastArrivalWins if stored_time.is_some() => self.remove_key(map, &key),
-            // Remove the stored entry, so that the incoming write wins a tie.
-            Mutant::TiesByArrival if is_tie => self.remove_key(map, &key),
-            // Merge the value without its deadline.
+            // Remove the stored entry first, so that the incoming write wins even if it is older.
+            Mutant::LastArrivalWins if stored_time.is_some() => {
+                self.remove_key(map, &key);
+                map.merge(incoming);
+            }
+            // Remove the stored entry first, so that the incoming write wins every tie.
+            Mutant::TiesByArrival if is_tie => {
+                self.remove_key(map, &key);
+                map.merge(incoming);
+            }
+            // Lose the deadline, so that the value never expires.
             Mutant::DeadlineNotSent => {
-                if let Some(value) = incoming.value() {
-                    let counter = incoming.write_id().counter;
-                    let no_deadline = None;
-                    map.merge(&Entry::put(&key, incoming.stamp(), counter, &value, no_deadline));
-                    return;
-                }
+                map.merge(&without_deadline(incoming));
             }
             // Ignore a write that differs from the stored entry only in its deadline.
-            Mutant::DeadlineNotCompared if stores_same_stamp_and_value(map, incoming) => return,
-            _ => {}
+            Mutant::DeadlineNotCompared if stores_same_stamp_and_value(map, incoming) => {}
+            // Merge correctly, but then forget a deleted or expired entry instead of keeping a
+            // tombstone. An older value of the key can then return.
+            Mutant::DeletesNotStored | Mutant::ExpiredValuesForgotten => {
+                map.merge(incoming);
+                self.forget_entry_if_bug_injected(map);
+            }
+            // In all other cases, the bug does not affect this merge.
+            _ => {
+                map.merge(incoming);
+            }
         }
-        map.merge(incoming);
-        self.forget_entry_if_bug_injected(map);
     }
 
     /// Merges the map of another replica into a map.
     pub fn merge_map(self, map: &mut LwwMap, other: &LwwMap) {
-        // Deliberate bug: keep the stored entry if the incoming entry has the same time.
-        if self.has_injected_bug(Mutant::TiesKeepOwnWrite) {
-            for incoming in other.iter() {
-                let stored_time = map.entry(&incoming.key()).map(|stored| stored.stamp().time);
-                if stored_time != Some(incoming.stamp().time) {
-                    map.merge(incoming);
-                }
-            }
+        // This method wraps the real merge, so that a test can inject a deliberate bug (a mutant)
+        // through `self`. Without that bug, we simply call the real merge.
+        if !self.has_injected_bug(Mutant::TiesKeepOwnWrite) {
+            map.merge_map(other);
             return;
         }
-        map.merge_map(other);
+
+        // With the bug, `map` keeps its own write whenever the incoming write has the same time.
+        // The result then depends on which map is merged into which.
+        for incoming in other.iter() {
+            let own_time = map.entry(&incoming.key()).map(|own| own.stamp().time);
+            let is_tie = own_time == Some(incoming.stamp().time);
+            if !is_tie {
+                map.merge(incoming);
+            }
+        }
     }
 
     /// Advances a map's current time to `now`. Values whose deadline has passed expire.
@@ -101,16 +113,19 @@ impl MapImplementation {
     /// Encodes the entries of a map for a snapshot.
     #[must_use]
     pub fn save(self, map: &LwwMap) -> Bytes {
-        // Deliberate bug: omit the deletes from the snapshot.
-        let mut saved = map.clone();
+        // This method wraps the real encoding of a snapshot, so that a test can inject a deliberate
+        // bug (a mutant) through `self`. We encode a copy of the map, which the bug can alter.
+        let mut saved_map = map.clone();
+
+        // With this bug, the snapshot lacks the deletes.
         if self.has_injected_bug(Mutant::DeletesNotSaved) {
             for entry in map.iter().filter(|entry| entry.is_delete()) {
-                self.remove_key(&mut saved, &entry.key());
+                self.remove_key(&mut saved_map, &entry.key());
             }
         }
 
         let mut writer = Writer::new();
-        saved.encode_entries(&mut writer);
+        saved_map.encode_entries(&mut writer);
         writer.finish()
     }
 
@@ -173,6 +188,14 @@ impl MapImplementation {
 pub fn has_value(entry: &Entry) -> bool {
     // Nothing has expired at the start of time, so every value that is still in memory counts as shown.
     entry.is_visible(START_OF_TIME)
+}
+
+/// Returns a copy of an entry whose value, if it has one, never expires.
+fn without_deadline(entry: &Entry) -> Entry {
+    let Some(value) = entry.value() else { return entry.clone() };
+    let sequence_number = entry.write_id().counter;
+    let deadline = None;
+    Entry::put(&entry.key(), entry.stamp(), sequence_number, &value, deadline)
 }
 
 fn have_same_entries(left: &LwwMap, right: &LwwMap) -> bool {

@@ -63,6 +63,8 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
 }
 
 fn invariants() -> Vec<Property<LwwMapModel>> {
+    // These invariants must hold in every state. Each result passes through `check_invariant`,
+    // which makes a search report only its first violation: the one with the shortest trace.
     vec![
         Property::always(NO_STALE_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, no_stale_value_is_visible);
@@ -102,13 +104,15 @@ fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
     });
     if bounds.expiring_puts > 0 {
         must_reach(EXPIRED_ON_ONE_REPLICA, |_, state| is_expired_on_only_one_replica(state));
-        // A replica frees the memory of an expired value later, once the value has expired on all clocks.
+        // A replica doesn't free an expired value right away, since a peer with a slower clock may
+        // still need it. Each replica frees it by its own clock, so one can be ahead of another.
         must_reach(FREED_ON_ONE_REPLICA, |_, state| is_freed_on_only_one_replica(state));
     }
     if bounds.allows_snapshots() {
         must_reach(OUTDATED_SNAPSHOT, |_, state| is_snapshot_outdated(state));
     }
-    // Equal stamps have the same author as well as the same time. Only a faulty node creates them.
+    // A write's stamp consists of its time and the node that made it. Two writes can share a time,
+    // but they share the whole stamp only if the bounds simulate a faulty node.
     if bounds.has_equal_stamps() {
         must_reach(EQUAL_STAMPS_MERGED, |_, state| has_merged_equal_stamps(state));
     }
@@ -166,32 +170,50 @@ fn same_writes_give_same_map(map_impl: MapImplementation, state: &State) -> bool
 
 /// Returns true if merging any two or three maps is commutative, associative and idempotent.
 fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
-    // The same replicas occur in every order, in different states. Checking the sorted order is enough.
-    if !state.replicas.is_sorted_by_key(|replica| replica.received_writes()) {
+    // Replicas are interchangeable: if the model checker visits a state with the replicas [A, B],
+    // it also visits one with [B, A]. Both states contain the same maps. To save time, we check
+    // only the state whose replicas are sorted, and let the other one pass unchecked.
+    let are_replicas_sorted = state.replicas.is_sorted_by_key(|replica| replica.received_writes());
+    if !are_replicas_sorted {
         return true;
     }
+
+    let maps_with_writes = replica_and_snapshot_maps(map_impl, state);
+    let maps: Vec<_> = maps_with_writes.into_iter().map(|(map, _writes)| map).collect();
+    is_merge_idempotent_commutative_and_associative(map_impl, &maps)
+}
+
+fn is_merge_idempotent_commutative_and_associative(
+    map_impl: MapImplementation,
+    maps: &[LwwMap],
+) -> bool {
     let merge = |left: &LwwMap, right: &LwwMap| merged_map(map_impl, left, right);
     let is_equal = |left: &LwwMap, right: &LwwMap| map_impl.is_equal(left, right);
 
-    // Check each single map, each pair and each triple once.
-    let maps = replica_and_snapshot_maps(map_impl, state);
-    for (first_index, (first, _)) in maps.iter().enumerate() {
-        let is_idempotent = is_equal(&merge(first, first), first);
+    // We combine each map only with the maps before it, so that we check each pair and each triple
+    // just once.
+    for (a, maps_before_a) in each_with_maps_before(maps) {
+        let is_idempotent = is_equal(&merge(a, a), a);
         if !is_idempotent {
             return false;
         }
-        for (second_index, (second, _)) in maps[..first_index].iter().enumerate() {
-            let first_and_second = merge(first, second);
-            let is_commutative = is_equal(&first_and_second, &merge(second, first));
-            let is_associative = maps[..second_index].iter().all(|(third, _)| {
-                is_equal(&merge(&first_and_second, third), &merge(first, &merge(second, third)))
-            });
+        for (b, maps_before_b) in each_with_maps_before(maps_before_a) {
+            let a_and_b = merge(a, b);
+            let is_commutative = is_equal(&a_and_b, &merge(b, a));
+            let is_associative = maps_before_b
+                .iter()
+                .all(|c| is_equal(&merge(&a_and_b, c), &merge(a, &merge(b, c))));
             if !is_commutative || !is_associative {
                 return false;
             }
         }
     }
     true
+}
+
+/// Returns each map together with the maps that precede it in the slice.
+fn each_with_maps_before(maps: &[LwwMap]) -> impl Iterator<Item = (&LwwMap, &[LwwMap])> {
+    maps.iter().enumerate().map(|(index, map)| (map, &maps[..index]))
 }
 
 fn merged_map(map_impl: MapImplementation, left: &LwwMap, right: &LwwMap) -> LwwMap {
@@ -205,12 +227,16 @@ fn merged_map(map_impl: MapImplementation, left: &LwwMap, right: &LwwMap) -> Lww
 
 /// Returns the maps of all replicas and of the saved snapshot, if any, each with its received writes.
 fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<(LwwMap, Writes)> {
+    // Collect the map of each replica, together with the writes that went into it.
     let mut maps = Vec::new();
     for replica in &state.replicas {
         maps.push((replica.map().clone(), replica.received_writes()));
     }
+
+    // A snapshot holds a map too, but only in encoded form. We restore it with the implementation
+    // under test (`map_impl`), just as the first replica would if it restarted now. Any replica
+    // would do, because the invariants on these maps must hold whatever a replica's clock shows.
     if let Some(snapshot) = &state.snapshot {
-        // A map needs the current time to expire values. A snapshot has no clock, so use any replica's clock.
         let now = state.replicas[0].now();
         let restored_map = state.restore(map_impl, snapshot, now);
         maps.push((restored_map, snapshot.received));

@@ -92,7 +92,7 @@ impl Replica {
     /// Creates a replica from a map and the set of writes that were merged into the map.
     #[must_use]
     pub fn new(map: LwwMap, received_writes: Writes) -> Self {
-        let fingerprint = Fingerprint::new(&map);
+        let fingerprint = Fingerprint::from_map(&map);
         Self { map, received_writes, fingerprint }
     }
 
@@ -115,14 +115,21 @@ impl Replica {
 }
 
 impl Fingerprint {
-    fn new(map: &LwwMap) -> Self {
-        // Collect everything that can distinguish two maps.
-        Self {
+    fn from_map(map: &LwwMap) -> Fingerprint {
+        // The model checker compares maps by their fingerprints, to recognize states that it has
+        // already visited. A fingerprint must therefore hold everything in which two maps can
+        // differ.
+        //
+        // A map frees an expired value only after a while, so we also note for each key whether its
+        // value is still in memory.
+        let is_value_in_memory = |key| map.entry(key).is_some_and(has_value);
+        let [key_a, key_b] = &*KEYS;
+        Fingerprint {
             encoded_entries: map.dump(),
             root_hash: map.trie().root(),
             permanent_values_hash: map.permanent_values_hash(),
             tombstone_count: map.tombstones_len(),
-            has_value_in_memory: KEYS.each_ref().map(|key| map.entry(key).is_some_and(has_value)),
+            has_value_in_memory: [is_value_in_memory(key_a), is_value_in_memory(key_b)],
             now: map.expiry_clock(),
         }
     }
@@ -133,13 +140,19 @@ impl ReplicaCache {
     pub fn intern(&self, replicas: &mut [Arc<Replica>]) {
         let mut cache = self.0.lock().expect("no thread panics while it holds the lock");
         for replica in replicas {
-            // Skip replicas that are already shared. Only a newly created replica has a single owner.
-            if Arc::strong_count(replica) > 1 {
+            // Our goal is that equal replicas share one allocation. A replica that the last event
+            // has left unchanged already shares its `Arc` with the previous state, so we skip it.
+            let is_already_shared = Arc::strong_count(replica) > 1;
+            if is_already_shared {
                 continue;
             }
-            match cache.get(replica) {
-                Some(cached) => *replica = Arc::clone(cached),
-                None => _ = cache.insert(Arc::clone(replica)),
+
+            // Replace the new replica with an equal one from the cache, or else add it to the
+            // cache.
+            if let Some(equal_replica) = cache.get(replica) {
+                *replica = Arc::clone(equal_replica);
+            } else {
+                cache.insert(Arc::clone(replica));
             }
         }
     }

@@ -17,9 +17,19 @@ use crate::trace_format::{
     DELETE_LETTER, EXPIRING_PUT_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line,
 };
 
+// Indexes of the two keys in `KEYS`.
+const KEY_A: usize = 0;
+const KEY_B: usize = 1;
+
 /// Formats a counterexample for printing: one line for each event, then the violated invariant.
 #[must_use]
-pub fn describe(model: &LwwMapModel, states: &[State], violated: &str) -> Vec<String> {
+pub fn describe_counterexample(
+    model: &LwwMapModel,
+    states: &[State],
+    violated_invariant: &str,
+) -> Vec<String> {
+    // A counterexample is a sequence of states that ends with a violated invariant. After the
+    // initial state, we write one line for each step: the event, and what it has changed.
     let mut lines = vec![step_line(INITIAL_STEP, &describe_initial_state(states))];
     for (step, after) in states.iter().enumerate().skip(1) {
         let before = &states[step - 1];
@@ -27,35 +37,38 @@ pub fn describe(model: &LwwMapModel, states: &[State], violated: &str) -> Vec<St
         let changes = describe_changes(before, after);
         lines.push(step_line(step, &format!("{event:<40} {changes}")));
     }
-    lines.push(violation_line(INVARIANTS, violated));
+
+    // The last line names the violated invariant, with its explanation from `INVARIANTS`.
+    lines.push(violation_line(INVARIANTS, violated_invariant));
     lines
 }
 
 /// Describes the start of a counterexample, and lists the key of each write that appears in it.
 fn describe_initial_state(states: &[State]) -> String {
-    // List only the writes that reach a replica during the counterexample.
-    let mut used_writes = Writes::default();
-    for replica in states.iter().flat_map(|state| &state.replicas) {
-        used_writes = used_writes.union(replica.received_writes());
-    }
-
-    // Group the writes by key. The model has two keys, named a and b.
+    // This is the first line of a printed counterexample. The later lines mention writes only by
+    // name, so we list here which writes go to each of the model's two keys, a and b.
     let history = &states[0].history;
-    let mut writes_by_key = [Writes::default(); 2];
-    for (index, write) in history.all_writes().iter().enumerate() {
-        if used_writes.contains(index) {
-            writes_by_key[write.key].insert(index);
-        }
-    }
-    let [writes_to_a, writes_to_b] = writes_by_key.map(|writes| format_writes(history, writes));
+
+    // Leave out the writes that never reach a replica in this counterexample.
+    let received_writes = writes_received_by_any_replica(states);
+    let writes_to_a = format_writes(history, history.writes_to_key(KEY_A, received_writes));
+    let writes_to_b = format_writes(history, history.writes_to_key(KEY_B, received_writes));
     format!("all replicas are empty; later writes to a: {writes_to_a}, to b: {writes_to_b}")
+}
+
+fn writes_received_by_any_replica(states: &[State]) -> Writes {
+    let mut writes = Writes::default();
+    for replica in states.iter().flat_map(|state| &state.replicas) {
+        writes = writes.union(replica.received_writes());
+    }
+    writes
 }
 
 /// Describes an event at a replica.
 fn describe_event(history: &History, Event { replica, kind }: Event) -> String {
     match kind {
         EventKind::ReceiveWrite { write } => {
-            format!("n{replica} gets {}", write_name(history, write))
+            format!("n{replica} gets {}", format_write(history, write))
         }
         EventKind::MergeMap { other } => format!("n{replica} merges all that n{other} holds"),
         EventKind::AdvanceClock { now } => describe_clock_advance(replica, now),
@@ -91,7 +104,7 @@ fn describe_changes(before: &State, after: &State) -> String {
 fn describe_map(history: &History, map: &LwwMap) -> String {
     let mut entries = Vec::new();
     for entry in KEYS.iter().filter_map(|key| map.entry(key)) {
-        let name = write_name(history, index_of_write(history, entry));
+        let name = format_write(history, index_of_write(history, entry));
         let is_freed = !has_value(entry) && !entry.is_delete();
         entries.push(if is_freed { format!("{name}, freed") } else { name });
     }
@@ -110,11 +123,11 @@ fn index_of_write(history: &History, entry: &Entry) -> usize {
 
 fn format_writes(history: &History, writes: Writes) -> String {
     let indexes = (0..history.all_writes().len()).filter(|index| writes.contains(*index));
-    format_set(indexes.map(|index| write_name(history, index)))
+    format_set(indexes.map(|index| format_write(history, index)))
 }
 
 /// Builds the printed name of a write: a letter for its kind, followed by its rank in timestamp order.
-fn write_name(history: &History, index: usize) -> String {
+fn format_write(history: &History, index: usize) -> String {
     let letter = match history.all_writes()[index].kind {
         WriteKind::Delete => DELETE_LETTER,
         WriteKind::Put => PUT_LETTER,
