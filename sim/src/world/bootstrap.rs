@@ -13,19 +13,17 @@
 //! then pledge to different lists and wait forever. As the manual asks, a simulated operator
 //! removes the extra node and empties the disks of nodes whose pledges conflict.
 
-use plimsoll::raft::{Bootstrap, ClusterId, Hello, Identity, Now};
+use plimsoll::raft::{Bootstrap, ClusterId, Hello, Identity, Now, RaftId};
 use plimsoll::storage::{MemDisk, Storage};
 
 use super::bootstrap_node::{BootstrapNode, BootstrapState};
 use super::disk_faults::{crash_and_maybe_lose_power, is_power_failure};
 use super::network::Packet;
 use super::{Host, HostIndex, ProcessEvent, SHORTEST_DELAY_US, World};
-use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::invariants::{FOUNDED_AFTER_HEALING, Violation, disk_does_not_open};
 use crate::names::NodeName;
 use crate::rng::mix;
-use crate::trace::EventKind;
 
 /// Time after which a bootstrapping node considers a silent peer gone, in milliseconds.
 const PEER_TIMEOUT_MS: u64 = 1_000;
@@ -34,7 +32,7 @@ const EXTRA_NODE_NOTICED_AFTER_US: u64 = 10_000_000;
 /// Maximum delay before the first start of a bootstrapping node, in microseconds.
 const START_DELAY_MAX_US: u64 = 2_000_000;
 /// Factor that makes disk faults more likely during the bootstrap, because a node writes only twice then.
-const BOOTSTRAP_DISK_FAULT_FACTOR: u32 = 40;
+const BOOTSTRAP_FAULT_RATE_FACTOR: u32 = 40;
 
 impl World {
     /// Returns the number of nodes that try to bootstrap the cluster in this run.
@@ -53,7 +51,7 @@ impl World {
             let host = &mut self.hosts[index];
             host.should_be_member = true;
             host.should_bootstrap = true;
-            let mut rng = self.run.rng_for(Subject::Start { node: index, n: host.start_count });
+            let mut rng = self.rng_for_node_start(index);
             self.schedule_start(index, rng.below(START_DELAY_MAX_US));
         }
     }
@@ -70,48 +68,47 @@ impl World {
         storage: Storage<MemDisk>,
         identity: Identity,
     ) -> Result<(), Violation> {
-        // A restarted node may have saved a pledge: its final promise to start a certain cluster.
+        // Before a new cluster starts, each of its nodes saves a pledge: a final promise to start
+        // this cluster and no other. If the node saved one before a restart, it must still have it.
         self.checker.bootstraps.check_and_record_pledge(&identity)?;
         let has_pledge = identity.pledge.is_some();
         if has_pledge {
             self.run.coverage.count_situation(Situation::PledgedStart);
         }
 
+        // The node has no cluster yet, so its process runs the bootstrap protocol instead of Raft.
         let host = &mut self.hosts[index];
-        host.start_count += 1;
-        host.cancel_scheduled_events();
+        host.begin_new_process();
         host.storage = Some(storage);
         self.schedule_tick(index);
-        let bootstrap = self.new_bootstrap(index, identity);
-        self.hosts[index].bootstrap_node = Some(BootstrapNode::new(bootstrap));
+        let protocol = self.new_bootstrap_protocol(index, identity);
+        self.hosts[index].bootstrap_node = Some(BootstrapNode::new(protocol));
 
-        // Trace the start. The generation of a process tells the starts on one host apart.
-        let generation = self.hosts[index].current_process().generation;
-        let last_log_index = 0;
-        let event = EventKind::node_start(u64::from(generation), last_log_index);
-        let fingerprint = u64::from(has_pledge);
-        self.run.record_and_hash(Some(index), event, fingerprint);
+        self.trace_bootstrap_node_start(index, has_pledge);
         self.process_bootstrap_outputs(index)
     }
 
     /// Creates the state of the bootstrap protocol for a node that has just started.
-    fn new_bootstrap(&self, index: HostIndex, identity: Identity) -> Bootstrap {
-        // Choose the id and the epoch that this node would propose for the new cluster.
-        let host = &self.hosts[index];
-        let mut rng = self.run.rng_for(Subject::Start { node: index, n: host.start_count });
-        let cluster = ClusterId(rng.next());
+    fn new_bootstrap_protocol(&self, index: HostIndex, identity: Identity) -> Bootstrap {
+        // Each node proposes two random numbers for the new cluster: its id, and its epoch. The
+        // epoch is part of every key's version, so that no two clusters issue the same versions.
+        let mut rng = self.rng_for_node_start(index);
+        let cluster_id = ClusterId(rng.next());
         let epoch = rng.next();
+        let proposal = (cluster_id, epoch);
 
-        let member_count = self.initial_member_count();
-        let proposal = (cluster, epoch);
-        let mut bootstrap =
-            Bootstrap::new(host.member(), identity, member_count, proposal, PEER_TIMEOUT_MS);
+        // The node will wait until it has found enough peers for a cluster of the planned size.
+        let own_member = self.hosts[index].member();
+        let cluster_size = self.initial_member_count();
+        let mut protocol =
+            Bootstrap::new(own_member, identity, cluster_size, proposal, PEER_TIMEOUT_MS);
 
-        // Each node knows the addresses of all bootstrapping nodes.
+        // Give it the addresses of all bootstrapping nodes. Some runs start one node more than the
+        // cluster needs, to test that the nodes cope with this mistake.
         for peer in self.hosts.iter().take(self.bootstrap_node_count()) {
-            bootstrap.handle_peer(peer.member());
+            protocol.handle_peer(peer.member());
         }
-        bootstrap
+        protocol
     }
 
     /// Passes a message or a timer tick to a bootstrapping node, and processes the node's outputs.
@@ -123,28 +120,41 @@ impl World {
         let host = &mut self.hosts[index];
         let now = host.now(self.run.now_us);
         let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
-        handle_input(&mut node.bootstrap, now);
+        handle_input(&mut node.protocol, now);
         self.process_bootstrap_outputs(index)
     }
 
     /// Sends the messages of a bootstrapping node, and schedules a disk write if it has state to save.
     fn process_bootstrap_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // A bootstrapping node does no IO itself, so we collect what it wants to save and send.
         let host = &mut self.hosts[index];
         let now = host.now(self.run.now_us);
         let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
         let state_to_save = node.poll_state_to_save(host.id, now);
-        let messages: Vec<_> = std::iter::from_fn(|| node.bootstrap.poll_transmit()).collect();
+        let hellos: Vec<_> = std::iter::from_fn(|| node.protocol.poll_transmit()).collect();
 
+        // Saving takes simulated time, so it completes in a later event.
         if let Some(state) = state_to_save {
             node.pending_save = Some(state);
             self.schedule_bootstrap_save(index);
         }
 
         // With hello messages, nodes find each other and agree on the cluster to start.
-        for (receiver, hello) in messages {
-            self.checker.bootstraps.check_hello(&hello)?;
-            self.send(index, Packet::Hello { to: receiver.id, hello: Box::new(hello) });
+        for (receiver, hello) in hellos {
+            self.check_and_send_hello(index, receiver.id, hello)?;
         }
+        Ok(())
+    }
+
+    fn check_and_send_hello(
+        &mut self,
+        sender: HostIndex,
+        receiver: RaftId,
+        hello: Hello,
+    ) -> Result<(), Violation> {
+        // If the hello promises to start a cluster, the sender must have saved that promise first.
+        self.checker.bootstraps.check_hello(&hello)?;
+        self.send(sender, Packet::Hello { to: receiver, hello: Box::new(hello) });
         Ok(())
     }
 
@@ -158,16 +168,22 @@ impl World {
     /// Writes the pending state of a bootstrapping node to its disk. A random fault may crash the
     /// node instead.
     pub(super) fn save_bootstrap_state(&mut self, index: HostIndex) -> Result<(), Violation> {
-        let fault = self.run.draw_next_disk_fault(index, BOOTSTRAP_DISK_FAULT_FACTOR);
+        // Decide at random whether the disk fails during this save. A bootstrapping node saves only
+        // twice, so we raise the fault rate, or hardly any run would test a failure here.
+        let fault = self.run.draw_next_disk_fault(index, BOOTSTRAP_FAULT_RATE_FACTOR);
+
         let host = &mut self.hosts[index];
         let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
         let Some(state) = node.pending_save.take() else { return Ok(()) };
-
-        host.arm_disk_fault(fault);
+        host.inject_disk_fault(fault);
         if state.save(host.storage_mut()).is_ok() {
             return self.handle_saved_bootstrap_state(index, state);
         }
-        if !is_power_failure(fault) {
+
+        // The save has failed, so the node goes down. Either it has lost power, or it stops itself
+        // because its storage returned an error. The coverage report counts the second case.
+        let has_storage_error = !is_power_failure(fault);
+        if has_storage_error {
             self.run.coverage.count_situation(Situation::StorageStopped);
         }
         self.crash_after_disk_failure(index, fault)
@@ -178,23 +194,22 @@ impl World {
         index: HostIndex,
         state: BootstrapState,
     ) -> Result<(), Violation> {
-        let cluster_id = |identity: &Identity| identity.cluster.map_or(0, |cluster| cluster.0);
         match state {
-            // The node has saved its promise to start a cluster, and now waits for its peers.
+            // The node has saved its pledge, which is its promise to start one particular cluster.
+            // It may now send the pledge to its peers, and waits until they have made it too.
             BootstrapState::PledgedToBootstrap(identity) => {
                 self.checker.bootstraps.check_and_record_pledge(&identity)?;
-                let fingerprint = identity.pledge.map_or(0, |pledge| pledge.cluster.0);
-                self.run.record_text(Some(index), "has saved its pledge", fingerprint);
+                self.trace_saved_pledge(index, &identity);
                 self.call_bootstrap_node(index, Bootstrap::handle_saved)
             }
+            // All nodes of the new cluster have made the same pledge, so the cluster can start.
             BootstrapState::InNewCluster(identity, ..) => {
-                let fingerprint = cluster_id(&identity);
-                self.run.record_text(Some(index), "starts the new cluster", fingerprint);
+                self.trace_saved_cluster(index, "starts the new cluster", &identity);
                 self.restart_as_member(index)
             }
+            // The node has found a running cluster, and joins it instead of starting a new one.
             BootstrapState::InExistingCluster(identity) => {
-                let fingerprint = cluster_id(&identity);
-                self.run.record_text(Some(index), "joins the existing cluster", fingerprint);
+                self.trace_saved_cluster(index, "joins the existing cluster", &identity);
                 self.run.coverage.count_situation(Situation::JoinsInstead);
                 self.restart_as_member(index)
             }
@@ -209,17 +224,20 @@ impl World {
         self.start(index)
     }
 
-    /// Crashes a node that belongs to no cluster yet. The node stays down if `restart_delay_us` is None.
+    /// Crashes a node that has no cluster yet. Without a restart delay, the node stays down.
     pub(super) fn crash_bootstrap_node(
         &mut self,
         index: HostIndex,
         crash_seed: u64,
         restart_delay_us: Option<u64>,
     ) -> Result<(), Violation> {
+        // End the process.
         let host = &mut self.hosts[index];
         host.bootstrap_node = None;
         host.cancel_scheduled_events();
         host.pause = None;
+
+        // The seed decides whether the power fails too, in which case unsynced data may be lost.
         let mut disk = host.close_storage();
         let is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
         host.disk = Some(disk.clone());
@@ -228,37 +246,31 @@ impl World {
         if let Some(delay_us) = restart_delay_us {
             self.schedule_start(index, delay_us);
         }
+
+        // Count the crash for the coverage report, which calls the bootstrap "founding".
         self.run.coverage.count_situation(Situation::CrashInFounding);
         self.stability.mark_unstable_until(self.run.now_us);
-
-        // A pledge is the node's saved promise to start a certain cluster.
-        let text = if !is_power_lost {
-            "is killed before it joins a cluster"
-        } else if identity.pledge.is_some() {
-            "loses power before it joins a cluster; its disk kept a pledge"
-        } else {
-            "loses power before it joins a cluster; its disk has no pledge"
-        };
-        let fingerprint = crash_seed;
-        self.run.record_text(Some(index), text, fingerprint);
+        self.trace_bootstrap_node_crash(index, &identity, is_power_lost, crash_seed);
         Ok(())
     }
 
-    /// Reads the identity from the disk of a node that has crashed while bootstrapping.
-    ///
-    /// After a power failure, also checks that the node has kept its promise to start a certain cluster.
+    /// Checks and returns the identity on the disk of a node that has crashed while bootstrapping.
     fn check_identity_after_crash(
         &mut self,
         index: HostIndex,
         disk: MemDisk,
         is_power_lost: bool,
     ) -> Result<Identity, Violation> {
+        // Read the node's identity from the disk, as its next start will.
         let opened = Storage::open(disk, self.run.plan.storage_options());
         let (_, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
         let identity = self.recover_identity(index, &recovered)?;
 
-        // Until a node belongs to a cluster, it must keep its pledge (its choice of the cluster to
-        // start). Check only after a power failure, which leaves nothing but durable data.
+        // A bootstrapping node promises to start one particular cluster, and saves this "pledge" in
+        // its identity. If a crash lost the pledge, the node could start a second cluster.
+        //
+        // We only check after a power failure. If just the process was killed, the identity that we
+        // have read may be unsynced, and the checker must not record it as durable.
         let is_still_bootstrapping = identity.cluster.is_none();
         if is_power_lost && is_still_bootstrapping {
             self.checker.bootstraps.check_and_record_pledge(&identity)?;
@@ -266,21 +278,29 @@ impl World {
         Ok(identity)
     }
 
-    /// Handles a message of the bootstrap protocol. A member responds with the id of its cluster.
     pub(super) fn handle_hello(&mut self, index: HostIndex, hello: Hello) -> Result<(), Violation> {
-        let host = &self.hosts[index];
-        if host.bootstrap_node.is_some() {
-            return self.call_bootstrap_node(index, |node, now| node.handle_hello(hello, now));
+        // Nodes without a cluster exchange hello messages to find each other and start one. If the
+        // receiver is such a node, its bootstrap protocol handles the hello.
+        let receiver = &self.hosts[index];
+        if receiver.is_bootstrapping() {
+            return self
+                .call_bootstrap_node(index, |protocol, now| protocol.handle_hello(hello, now));
         }
 
-        // Send the id of the existing cluster, so that the sender joins instead of starting one.
-        let sender_has_cluster = hello.cluster.is_some();
-        if !sender_has_cluster && host.is_up() {
-            let response = hello_from_member(host, self.cluster, self.run.now_us);
-            self.run.coverage.count_situation(Situation::MemberTellsFounder);
-            self.send(index, Packet::Hello { to: hello.member.id, hello: Box::new(response) });
+        // Otherwise, the receiver already has a cluster, which the sender should join instead of
+        // starting a second one.
+        let sender_needs_cluster = hello.cluster.is_none();
+        if sender_needs_cluster && receiver.is_up() {
+            self.announce_existing_cluster(index, hello.member.id);
         }
         Ok(())
+    }
+
+    /// Makes a member send the id of its cluster to a node that is still bootstrapping.
+    fn announce_existing_cluster(&mut self, member: HostIndex, bootstrapping_node: RaftId) {
+        let hello = hello_from_member(&self.hosts[member], self.cluster, self.run.now_us);
+        self.run.coverage.count_situation(Situation::MemberTellsFounder);
+        self.send(member, Packet::Hello { to: bootstrapping_node, hello: Box::new(hello) });
     }
 
     /// Records that a bootstrapping node now belongs to a cluster, either new or existing.
@@ -289,74 +309,86 @@ impl World {
         index: HostIndex,
         cluster: ClusterId,
     ) -> Result<(), Violation> {
-        // A late node finds a cluster that has started without it. The operator must add the node.
+        // If the cluster has started without this node, the node isn't a member yet. The simulated
+        // operator adds missing members while it watches the cluster, so we make sure that it does.
         let host = &mut self.hosts[index];
         if self.checker.bootstraps.joins_existing_cluster(host.id, cluster) {
             host.should_bootstrap = false;
-            self.operator.start_maintenance();
+            self.operator.start_watching_cluster();
             return Ok(());
         }
 
+        // Otherwise, the node is one of the cluster's first members. The checker verifies that all
+        // of them had agreed to start this cluster.
         host.has_bootstrapped = true;
         self.cluster = cluster;
         self.checker.bootstraps.record_cluster_start(host.id, cluster)
     }
 
-    /// Repairs a bootstrap that is stuck, as an operator would.
-    pub(super) fn resolve_bootstrap_conflicts(&mut self) -> Result<(), Violation> {
+    pub(super) fn repair_stuck_bootstrap(&mut self) -> Result<(), Violation> {
         if !self.is_bootstrapping() {
             return Ok(());
         }
 
-        // Nodes that have promised to start different clusters would wait forever.
+        // A new cluster starts only once all of its nodes have promised to start it, and a promise
+        // is final. For example, if A has promised {A, B} but B has promised {B, C}, then A waits
+        // forever. So does a node whose peer no longer exists. We wipe such nodes, to start over.
         for index in self.hosts.indexes() {
             let host = &self.hosts[index];
             let node_exists = |id| self.hosts.with_id(id).is_some();
             let is_stuck = host.should_bootstrap
                 && self.checker.bootstraps.is_bootstrap_stuck(host.id, node_exists);
             if is_stuck {
-                self.wipe_conflicting_node(index)?;
+                self.wipe_and_restart_stuck_node(index)?;
             }
         }
 
-        // Some runs start one node more than the cluster needs, which can block the bootstrap too.
-        self.remove_extra_node()
+        // Such conflicts arise in runs that start one node more than the cluster needs.
+        self.maybe_remove_extra_node()
     }
 
-    /// Stops the last bootstrapping node if one node more than planned has started.
-    fn remove_extra_node(&mut self) -> Result<(), Violation> {
-        // Some runs start one node too many on purpose. The simulated operator stops the last one.
-        let node_count = self.bootstrap_node_count();
-        let last_host = &self.hosts.as_slice()[node_count - 1];
-        let has_started_too_many = node_count > self.initial_member_count();
-        let still_takes_part = last_host.should_bootstrap;
+    fn maybe_remove_extra_node(&mut self) -> Result<(), Violation> {
+        // Some runs start one node more than the new cluster needs, to simulate an operator's
+        // mistake. The extra node is the last one. In all other runs, there is nothing to remove.
+        let started_node_count = self.bootstrap_node_count();
+        let planned_cluster_size = self.initial_member_count();
+        if started_node_count <= planned_cluster_size {
+            return Ok(());
+        }
+        let extra_host = &self.hosts.as_slice()[started_node_count - 1];
+
+        // The operator needs a while to notice the mistake, but does so before the final checks.
         let has_operator_noticed =
-            self.run.is_healed || self.run.now_us > EXTRA_NODE_NOTICED_AFTER_US;
-        if !(has_started_too_many && still_takes_part && has_operator_noticed) {
+            self.run.now_us > EXTRA_NODE_NOTICED_AFTER_US || self.run.have_faults_ended();
+        if !has_operator_noticed {
             return Ok(());
         }
 
-        // Keep the node if another node has already promised to start the cluster with it.
-        if self.checker.bootstraps.is_in_any_agreement(last_host.id) {
+        // Leave the node alone if it has left the bootstrap, for example because we've already
+        // removed it, or if some node has agreed to start a cluster with it and now depends on it.
+        let has_left_bootstrap = !extra_host.should_bootstrap;
+        if has_left_bootstrap || self.checker.bootstraps.is_in_any_agreement(extra_host.id) {
             return Ok(());
         }
-        self.stop_and_wipe(last_host.index)
+        self.stop_and_wipe(extra_host.index)
     }
 
-    /// Restarts a bootstrapping node with an empty disk, so that it forgets which cluster it promised to
-    /// start.
-    fn wipe_conflicting_node(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // Note for the coverage report that the founding nodes disagree on the cluster to start.
+    fn wipe_and_restart_stuck_node(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // The node is stuck, because it has promised to start a cluster that its peers will never
+        // start. Count this split for the coverage report.
         self.run.coverage.count_situation(Situation::FoundersSplit);
 
-        // With an empty disk, the node forgets which cluster it had promised to start.
+        // With an empty disk, the node forgets its promise. Wiping also takes it off the list of
+        // desired members, so we put it back.
         self.stop_and_wipe(index)?;
         let host = &mut self.hosts[index];
         host.should_be_member = true;
 
+        // There are two ways to become a member. If other nodes have started a cluster meanwhile,
+        // the simulated operator adds the node, once it watches the cluster for missing members.
+        // Otherwise, the node takes part in the bootstrap again.
         if self.checker.bootstraps.has_cluster() {
-            // Other nodes have started a cluster meanwhile, so the operator must add this node.
-            self.operator.start_maintenance();
+            self.operator.start_watching_cluster();
         } else {
             host.should_bootstrap = true;
         }

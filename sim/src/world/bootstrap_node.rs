@@ -12,7 +12,7 @@ use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 #[derive(Debug)]
 pub(super) struct BootstrapNode {
     /// The node's state in the protocol with which nodes agree to start a cluster.
-    pub bootstrap: Bootstrap,
+    pub protocol: Bootstrap,
     /// State that the node is about to write to disk, or None if no write is scheduled.
     pub pending_save: Option<BootstrapState>,
 }
@@ -29,42 +29,50 @@ pub(super) enum BootstrapState {
 }
 
 impl BootstrapNode {
-    pub const fn new(bootstrap: Bootstrap) -> Self {
-        Self { bootstrap, pending_save: None }
+    pub const fn new(protocol: Bootstrap) -> Self {
+        Self { protocol, pending_save: None }
     }
 
     /// Returns the next state that the node must save, or None if there is nothing new to save.
     pub fn poll_state_to_save(&mut self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
-        // A node that has just pledged to start a cluster must save the pledge in its identity.
-        if let Some(identity) = self.bootstrap.poll_save() {
-            return Some(BootstrapState::PledgedToBootstrap(identity));
+        // To start a new cluster, a node first promises ("pledges") to start it with certain peers.
+        // The pledge is part of the node's identity, which the protocol hands us once for saving.
+        if let Some(identity_with_pledge) = self.protocol.poll_save() {
+            return Some(BootstrapState::PledgedToBootstrap(identity_with_pledge));
         }
 
-        // The states below appear on every poll, so skip them while a save is in progress.
-        if self.pending_save.is_some() {
+        // The bootstrap can end in two ways. The protocol keeps reporting its result each time we
+        // ask, so we don't ask during a save, or we could save the same result twice.
+        let is_saving = self.pending_save.is_some();
+        if is_saving {
             return None;
         }
 
-        if let BootstrapStatus::Join { cluster, .. } = self.bootstrap.status(now) {
+        // Either the node has found an existing cluster to join.
+        if let BootstrapStatus::Join { cluster, .. } = self.protocol.status(now) {
             let identity = Identity { cluster: Some(cluster), ..Identity::new(own_id) };
             return Some(BootstrapState::InExistingCluster(identity));
         }
 
-        // Return None until all members have pledged to start the same cluster.
-        let (identity, snapshot_meta, snapshot_bytes) = self.bootstrap.initial_state()?;
+        // Or all its peers have made the same pledge, and the new cluster has an initial state.
+        let (identity, snapshot_meta, snapshot_bytes) = self.protocol.initial_state()?;
         Some(BootstrapState::InNewCluster(identity, snapshot_meta, snapshot_bytes))
     }
 
     /// Describes the progress of the bootstrap on this node, for failure reports.
     pub fn status_text(&self, now: Now) -> String {
-        // A founder is a bootstrapping node. A pledge is a promise to start a certain cluster.
-        match self.bootstrap.status(now) {
-            BootstrapStatus::Waiting { seen } => {
-                format!("waits for a cluster, sees {seen} founders")
+        // The nodes that start a new cluster together are its founders. Each founder makes a
+        // pledge, which is a final promise to start one particular cluster.
+        match self.protocol.status(now) {
+            // The node is still looking for enough founders.
+            BootstrapStatus::Waiting { seen: founder_count } => {
+                format!("waits for a cluster, sees {founder_count} founders")
             }
-            BootstrapStatus::Pledged { agreed } => {
-                format!("has made a pledge, {agreed} founders have made the same")
+            // The node waits until all founders have pledged to start the same cluster.
+            BootstrapStatus::Pledged { agreed: founder_count } => {
+                format!("has made a pledge, {founder_count} founders have made the same")
             }
+            // The founders have pledged to start different clusters, so the node is stuck.
             BootstrapStatus::Split => "has made a pledge, others have made another one".to_owned(),
             BootstrapStatus::Join { cluster, .. } => format!("is about to join cluster {cluster}"),
         }

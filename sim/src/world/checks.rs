@@ -2,42 +2,45 @@
 //! report.
 
 use super::disk::STORAGE_FAILED;
-use super::random_faults::draw_joint_configuration_crash;
-use super::{Host, HostIndex, NORMAL_ENTRY_TYPE, ProcessEvent, World};
+use super::random_faults::draw_crash_during_membership_change;
+use super::{Host, HostIndex, ProcessEvent, World, is_membership_change};
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::invariants::{NO_UNEXPECTED_STOP, SAME_STATE_ON_ALL_NODES, Violation};
 use crate::names::NodeName;
 use crate::report::command::{command_at, last_change};
-use crate::trace::EventKind;
 
 impl World {
     /// Checks the invariants of a node after it has handled an event.
-    pub(super) fn check_node(&mut self, index: HostIndex) -> Result<(), Violation> {
+    pub(super) fn check_node(&mut self, host_index: HostIndex) -> Result<(), Violation> {
         // A node may stop by itself only after a storage failure.
-        let host = &mut self.hosts[index];
+        let host = &mut self.hosts[host_index];
         let Some(node) = host.node.as_ref() else { return Ok(()) };
         if let Some(reason) = node.stopped()
             && reason != STORAGE_FAILED
         {
-            return Err(NO_UNEXPECTED_STOP.broken(format!("{} stopped: {reason}", NodeName(index))));
+            let name = NodeName(host_index);
+            return Err(NO_UNEXPECTED_STOP.broken(format!("{name} stopped: {reason}")));
         }
 
-        // A node may start an election only if it has not heard from a leader for long enough.
-        host.election_checker.check(node, self.run.plan.election_ticks)?;
+        // A node may campaign only for a reason, such as an election timeout.
+        host.campaign_monitor.check(node, self.run.plan.election_ticks)?;
 
-        // Compare the node with the other nodes, and with its own state at the last check.
+        // Check the node against the other nodes, and against its own state at the last check. As
+        // the checker tracks the leader of each term, it also reports if this node is a new leader.
         let applied_before = host.last_check.applied;
         let applied_now = node.applied();
-        let comparison = self.checker.check_node(node, &mut host.last_check);
-        let has_become_leader =
-            comparison.map_err(|violation| self.add_state_details(violation, applied_now))?;
+        let is_new_leader = match self.checker.check_node(node, &mut host.last_check) {
+            Ok(is_new_leader) => is_new_leader,
+            Err(violation) => return Err(self.add_state_details(violation, applied_now)),
+        };
 
+        // Newly applied log entries may have changed the membership.
         if applied_now != applied_before {
-            self.handle_membership_changes(index, applied_before)?;
+            self.handle_membership_changes(host_index, applied_before)?;
         }
-        if has_become_leader {
-            self.handle_new_leader(index);
+        if is_new_leader {
+            self.handle_new_leader(host_index);
         }
         Ok(())
     }
@@ -70,50 +73,54 @@ impl World {
     /// If the node has entered joint consensus, this may also schedule a crash of the node.
     fn handle_membership_changes(
         &mut self,
-        index: HostIndex,
+        host_index: HostIndex,
         applied_before: u64,
     ) -> Result<(), Violation> {
-        let node = self.hosts[index].node().expect("only a running node applies entries");
-        let mut change_indexes = Vec::new();
+        // Look for membership changes among the log entries that the node has just applied.
+        let node = self.hosts[host_index].node().expect("only a running node applies entries");
+        let mut change_log_indexes = Vec::new();
         let mut has_installed_snapshot = false;
         for log_index in applied_before + 1..=node.applied() {
-            match node.log().entry(log_index) {
-                Some(entry) => {
-                    let is_membership_change = entry.entry_type as i32 != NORMAL_ENTRY_TYPE;
-                    if is_membership_change {
-                        change_indexes.push(log_index);
-                    }
-                }
-                // A snapshot has replaced the entry, and possibly the membership too.
-                None => has_installed_snapshot = true,
+            let Some(entry) = node.log().entry(log_index) else {
+                // A snapshot has replaced the entry, and may have changed the membership too.
+                has_installed_snapshot = true;
+                continue;
+            };
+            if is_membership_change(entry.entry_type as i32) {
+                change_log_indexes.push(log_index);
             }
         }
-        if change_indexes.is_empty() && !has_installed_snapshot {
+        if change_log_indexes.is_empty() && !has_installed_snapshot {
             return Ok(());
         }
 
-        // The checker compares the voters of all nodes, and detects the start of a joint consensus.
-        let has_entered_joint_consensus = self.checker.membership.check(node, &change_indexes)?;
+        // Check that the node agrees with the other nodes about the voters. As the checker tracks
+        // the cluster's configuration, it also reports if joint consensus has just begun.
+        let has_joint_consensus_begun = self.checker.membership.check(node, &change_log_indexes)?;
         self.stability.mark_unstable_until(self.run.now_us);
-        if has_entered_joint_consensus {
-            self.maybe_crash_in_joint_consensus(index);
+
+        // Joint consensus is brief, so random crashes would rarely hit it. We aim some at it.
+        if has_joint_consensus_begun {
+            self.maybe_crash_in_joint_consensus(host_index);
         }
         Ok(())
     }
 
     /// Sometimes schedules a crash of a node that has just entered Raft's joint consensus.
-    fn maybe_crash_in_joint_consensus(&mut self, index: HostIndex) {
+    fn maybe_crash_in_joint_consensus(&mut self, host_index: HostIndex) {
         self.run.coverage.count_situation(Situation::Joint);
         self.joint_configuration_count += 1;
         let configuration_id = Subject::Joint { n: self.joint_configuration_count };
-        if let Some(crash) = self.run.draw_fault(configuration_id, draw_joint_configuration_crash) {
-            self.schedule_for_process(index, crash.delay_us(), ProcessEvent::Crash(crash));
+        if let Some(crash) =
+            self.run.draw_fault(configuration_id, draw_crash_during_membership_change)
+        {
+            self.schedule_for_process(host_index, crash.delay_us(), ProcessEvent::Crash(crash));
         }
     }
 
     /// Returns true if the node is a voter in the newest Raft configuration that any node has applied.
-    pub(super) fn is_voter(&self, index: HostIndex) -> bool {
-        self.checker.membership.voters().any(|voter| voter == self.hosts[index].id)
+    pub(super) fn is_voter(&self, host_index: HostIndex) -> bool {
+        self.checker.membership.voters().any(|voter| voter == self.hosts[host_index].id)
     }
 
     /// Records that a node has won an election.
@@ -122,34 +129,38 @@ impl World {
         host.leader_since_us = self.run.now_us;
         let term = host.last_term_as_leader();
 
-        // Reads must succeed only in a stable cluster, and the election has disturbed it until now.
+        // A cluster is unstable during an election, so reads that were waiting are allowed to fail.
         self.stability.mark_unstable_until(self.run.now_us);
 
-        // Keys may expire late if the new leader's timestamps lag behind the true time.
+        // Keys with a time to live expire by the timestamps that the leader writes to the log. To
+        // check that they expire on time, we need to know how far these may lag behind real time.
         self.record_max_timestamp_lag(leader, term);
 
         // Add the election to the coverage report and to the trace.
-        self.count_election_situations(leader);
-        self.run.record_and_hash(Some(leader), EventKind::Lead { term }, term);
+        self.count_rare_elections(leader);
+        self.trace_new_leader(leader, term);
     }
 
-    /// Counts rare kinds of elections for the coverage report, such as one that a node with a wrong clock
-    /// wins.
-    fn count_election_situations(&mut self, new_leader: HostIndex) {
-        let short_term_us = self.run.plan.election_us() / 2;
-        let was_replaced_soon = |host: &Host| {
+    /// Counts an election for the coverage report, which shows that the runs reach the rare cases.
+    fn count_rare_elections(&mut self, new_leader: HostIndex) {
+        // If another node won an election only a moment ago, its leadership was unusually short.
+        let election_timeout_us = self.run.plan.election_us();
+        let was_elected_just_before = |host: &Host| {
             let is_former_leader = host.index != new_leader && host.last_term_as_leader() > 0;
-            is_former_leader && self.run.now_us - host.leader_since_us < short_term_us
+            let time_since_election_us = self.run.now_us - host.leader_since_us;
+            is_former_leader && time_since_election_us < election_timeout_us / 2
         };
-        if self.hosts.iter().any(was_replaced_soon) {
+        if self.hosts.iter().any(was_elected_just_before) {
             self.run.coverage.count_situation(Situation::ShortLeader);
         }
 
-        let leaders_so_far = self.checker.raft.leaders_len();
-        if leaders_so_far > 1 {
+        // Every election after the first one of the run is a change of leader.
+        let won_election_count = self.checker.raft.leaders_len();
+        if won_election_count > 1 {
             self.run.coverage.count_situation(Situation::SecondLeader);
         }
 
+        // The winner's clock may be off by more than the configured bound.
         let clock_error_ms = self.hosts[new_leader].clock.error_ms(self.run.now_us);
         if clock_error_ms.unsigned_abs() > self.run.plan.clock_bound_ms {
             self.run.coverage.count_situation(Situation::LeaderClockOff);

@@ -6,7 +6,7 @@
 
 use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError, UnsyncedChange};
 
-use super::disk_faults::{crash_and_maybe_lose_power, crash_disk_and_report, cut_power};
+use super::disk_faults::{crash_and_maybe_lose_power, cut_power, cut_power_and_report};
 use super::{Event, HostIndex, ProcessEvent, World};
 use crate::coverage::Situation;
 use crate::faults::{Fault, FaultKind};
@@ -35,33 +35,50 @@ struct DiskAfterCrash {
     is_power_lost: bool,
 }
 
+/// Crash that follows soon after the restart from another crash.
+struct SecondCrash {
+    seed: u64,
+    /// Time between the restart and the second crash, in microseconds.
+    uptime_us: u64,
+}
+
+impl SecondCrash {
+    /// Decides at random whether a second crash occurs. The same seed gives the same answer.
+    fn draw(first_crash_seed: u64) -> Option<Self> {
+        // The salt keeps these random numbers independent of those that the first crash has used.
+        let mut rng = Rng::for_purpose(first_crash_seed, SECOND_CRASH_SALT);
+        let crash = Self { seed: rng.next(), uptime_us: rng.below(SECOND_CRASH_DELAY_MAX_US) };
+        rng.chance(SECOND_CRASH_PER_MILLION).then_some(crash)
+    }
+}
+
 impl World {
     /// Crashes a node, and starts it again after `down_us` microseconds.
     pub(super) fn crash_and_restart(
         &mut self,
-        index: HostIndex,
+        host_index: HostIndex,
         crash_seed: u64,
         down_us: u64,
     ) -> Result<(), Violation> {
-        self.crash(index, crash_seed, Some(down_us))
+        self.crash(host_index, crash_seed, Some(down_us))
     }
 
     /// Crashes a node with a power failure, and schedules no restart.
-    pub(super) fn stop_node(&mut self, index: HostIndex) -> Result<(), Violation> {
+    pub(super) fn stop_node(&mut self, host_index: HostIndex) -> Result<(), Violation> {
         let crash_seed = 0;
         let restart_delay_us = None;
-        self.crash(index, crash_seed, restart_delay_us)
+        self.crash(host_index, crash_seed, restart_delay_us)
     }
 
     fn crash(
         &mut self,
-        index: HostIndex,
+        host_index: HostIndex,
         crash_seed: u64,
         restart_delay_us: Option<u64>,
     ) -> Result<(), Violation> {
-        let host = &mut self.hosts[index];
-        if host.bootstrap_node.is_some() {
-            return self.crash_bootstrap_node(index, crash_seed, restart_delay_us);
+        let host = &mut self.hosts[host_index];
+        if host.is_bootstrapping() {
+            return self.crash_bootstrap_node(host_index, crash_seed, restart_delay_us);
         }
         let Some(node) = host.node.take() else { return Ok(()) };
         if self.checker.membership.is_joint() {
@@ -79,143 +96,163 @@ impl World {
 
         // The next start must find all data that the node had synced.
         let disk_before = host.close_storage();
-        let disk_after = self.crash_host_disk(index, disk_before.clone(), crash_seed);
-        self.record_crash(index, node.log().last_index(), &disk_after);
-        if self.hosts[index].disk_faults.has_misdirected_write {
-            self.hosts[index].disk_faults.has_misdirected_write = false;
-            self.check_misdirected_write(index, &disk_after)?;
-        } else if let Err(violation) = self.check_disk(index, &disk_after) {
+        let disk_after = self.crash_host_disk(host_index, disk_before.clone(), crash_seed);
+        self.trace_crash(host_index, node.log().last_index(), &disk_after);
+        if self.hosts[host_index].disk_faults.has_misdirected_write {
+            self.hosts[host_index].disk_faults.has_misdirected_write = false;
+            self.check_misdirected_write(host_index, &disk_after)?;
+        } else if let Err(violation) = self.check_disk(host_index, &disk_after) {
             let losses = disk_after.is_power_lost.then(|| describe_losses(disk_before, crash_seed));
             return Err(violation.with_details(&losses.unwrap_or_default()));
         }
 
         if let Some(delay_us) = restart_delay_us {
-            self.schedule_start(index, delay_us);
+            self.schedule_start(host_index, delay_us);
             if !disk_after.is_power_lost {
-                self.maybe_crash_after_restart(index, delay_us, crash_seed);
+                self.maybe_crash_after_restart(host_index, delay_us, crash_seed);
             }
         }
         self.stability.mark_unstable_until(self.run.now_us);
         self.run.add_to_hash(crash_seed);
-        self.call_workload(|workload, context| workload.end_node(index, context));
+        self.call_workload(|workload, context| workload.end_node(host_index, context));
         Ok(())
     }
 
-    /// Simulates the effect of a crash on a node's disk, and returns the data that the next start will find.
+    /// Simulates a crash on a node's disk, and returns the data that the next start will find.
     fn crash_host_disk(
         &mut self,
-        index: HostIndex,
+        host_index: HostIndex,
         mut disk: MemDisk,
         crash_seed: u64,
     ) -> DiskAfterCrash {
-        let host = &mut self.hosts[index];
-        // The seed decides whether the power fails too, or only the process ends.
+        // The seed decides whether the power fails too. If only the process ends, its unsynced
+        // writes stay in the page cache.
         let mut is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
 
-        // The check of a write to a wrong offset needs a disk without unsynced data.
+        // If a fault has sent a write to a wrong file offset, the caller must find out whether the
+        // disk is damaged for good. That is undecided while the write may be in the page cache, so
+        // we always cut the power in this case.
+        let host = &mut self.hosts[host_index];
         if host.disk_faults.has_misdirected_write && !is_power_lost {
             cut_power(&mut disk, crash_seed);
             is_power_lost = true;
         }
 
-        // Open a copy, because opening may change the disk.
+        // See what the next start will find. We open a copy, because opening may change the disk.
         let opened = Storage::open(disk.clone(), self.run.plan.storage_options());
         host.disk = Some(disk);
+
+        // The queued disk operations end with the process.
         let disk_queue = std::mem::take(&mut host.disk_queue);
         DiskAfterCrash {
-            recovered: opened.map(|(_, recovered)| recovered),
+            recovered: opened.map(|(_storage, recovered)| recovered),
             unsynced_batch: disk_queue.unsynced_batch.map(|unsynced| unsynced.batch),
             is_power_lost,
         }
     }
 
-    /// Records a crash in the event trace, with how much of the node's Raft log has survived.
-    fn record_crash(&mut self, index: HostIndex, last_index_in_memory: u64, disk: &DiskAfterCrash) {
+    fn trace_crash(
+        &mut self,
+        host_index: HostIndex,
+        last_index_in_memory: u64,
+        disk: &DiskAfterCrash,
+    ) {
         let Ok(recovered) = &disk.recovered else {
-            return self.run.record_unhashed_text(index, "crashes, and its disk cannot be opened");
+            return self.trace_remark(host_index, "crashes, and its disk cannot be opened");
         };
 
-        // The node had written its synced entries, and perhaps one unsynced batch.
-        let mut written_state = self.hosts[index].durable;
+        // The node had written everything that was durable, plus perhaps one unsynced batch.
+        let mut written_state = self.hosts[host_index].durable;
         if let Some(batch) = &disk.unsynced_batch {
             written_state.record_batch(batch);
         }
 
-        // Record where the log ended: as written, as kept by the crash, and in the node's memory.
+        // The trace shows how much of the Raft log the crash has cost. For example, the node had
+        // entries up to 12 in memory and had written them up to 10, but the disk kept only 8.
         let crash = Crash {
             is_power_lost: disk.is_power_lost,
+            in_memory: last_index_in_memory,
             written: written_state.last_index,
             kept: DurableState::from_recovered(recovered).last_index,
-            in_memory: last_index_in_memory,
         };
-        self.run.record(Some(index), EventKind::Crash(crash));
+        self.run.record(Some(host_index), EventKind::Crash(crash));
     }
 
     /// Sometimes schedules a second crash right after a restart.
-    ///
-    /// A process that ends without a power failure leaves unsynced data in the page cache. The
-    /// second crash tests that the next process syncs this data before it relies on the data.
     fn maybe_crash_after_restart(
         &mut self,
-        index: HostIndex,
+        host_index: HostIndex,
         restart_delay_us: u64,
         first_crash_seed: u64,
     ) {
-        let mut rng = Rng::for_purpose(first_crash_seed, SECOND_CRASH_SALT);
-        let crash_seed = rng.next();
-        let delay_us = restart_delay_us + rng.below(SECOND_CRASH_DELAY_MAX_US);
-        if rng.chance(SECOND_CRASH_PER_MILLION) {
-            let fault = Fault { node: index, ..Fault::new(FaultKind::Crash) };
-            let fault = fault.with_crash_seed(crash_seed).lasting(SECOND_CRASH_DOWN_MS);
-            let process = self.hosts[index].next_process();
-            self.schedule_after(delay_us, Event::Process(process, ProcessEvent::Crash(fault)));
-        }
+        // The first crash has only killed the process, which leaves unsynced data in the page
+        // cache. A second crash tests that the restarted process syncs this data before using it.
+        let Some(second_crash) = SecondCrash::draw(first_crash_seed) else { return };
+        let fault = Fault { node: host_index, ..Fault::new(FaultKind::Crash) };
+        let fault = fault.with_crash_seed(second_crash.seed).lasting(SECOND_CRASH_DOWN_MS);
+
+        // Each event belongs to one process, here to the one that the restart will create.
+        let restarted_process = self.hosts[host_index].next_process();
+        let event = Event::Process(restarted_process, ProcessEvent::Crash(fault));
+        self.schedule_after(restart_delay_us + second_crash.uptime_us, event);
     }
 
     /// Checks that a write to a wrong file offset is either detected or harmless.
     fn check_misdirected_write(
         &mut self,
-        index: HostIndex,
+        host_index: HostIndex,
         disk: &DiskAfterCrash,
     ) -> Result<(), Violation> {
-        // A fault has sent one write to a wrong file offset, where it may have destroyed data.
-        let host = &mut self.hosts[index];
+        // Before this crash, we told the disk to put its next write at a wrong file offset, which
+        // may have destroyed data. The storage may react in two ways when it is opened again.
+        let host = &mut self.hosts[host_index];
         match &disk.recovered {
-            // The storage has detected the damage, so the node must refuse to start from now on.
+            // It may detect damage and refuse to open. It must then refuse at every later start.
             Err(_) => host.disk_faults.is_damaged = true,
-            // The crash has prevented or undone the write, so no synced data may be missing.
-            Ok(recovered) => host.accept_recovered_state(recovered)?,
+            // Or it may open, which claims that the write did no harm (for example because the
+            // power failure undid it). We verify the claim: all synced data must still be there.
+            Ok(recovered) => host.check_and_record_recovered_state(recovered)?,
         }
         Ok(())
     }
 
     /// Checks that a crashed node's disk still has all data that the node had synced.
-    fn check_disk(&mut self, index: HostIndex, disk: &DiskAfterCrash) -> Result<(), Violation> {
+    fn check_disk(
+        &mut self,
+        host_index: HostIndex,
+        disk: &DiskAfterCrash,
+    ) -> Result<(), Violation> {
         let recovered =
-            disk.recovered.as_ref().map_err(|error| disk_does_not_open(index, error))?;
+            disk.recovered.as_ref().map_err(|error| disk_does_not_open(host_index, error))?;
 
-        // All synced log entries must remain, except those that an unsynced batch may overwrite.
-        let unsynced_batch = disk.unsynced_batch.as_ref();
-        let last_intact_index = unsynced_batch.and_then(index_before_batch);
-        let host = &mut self.hosts[index];
+        // All synced data must have survived, except for log entries that the node was overwriting.
+        // For example, if entries 1-10 were synced and an unsynced batch from a new leader starts
+        // at 8, we can only require the log up to 7. None means that we require the whole log.
+        let last_intact_index = match &disk.unsynced_batch {
+            Some(batch) => last_index_left_intact_by(batch),
+            None => None,
+        };
+        let host = &mut self.hosts[host_index];
         let durable_before = host.durable;
-        durable_before.check_recovered(index, recovered, last_intact_index)?;
+        durable_before.check_recovered(host_index, recovered, last_intact_index)?;
 
         // Remember what is durable now, for the check after the next crash.
-        host.durable = if disk.is_power_lost {
+        let durable_now = if disk.is_power_lost {
+            // All data that has survived a power failure is durable.
             DurableState::from_recovered(recovered)
         } else {
-            // The batch is still in the page cache, so a later power failure may yet destroy both
-            // the batch and the entries that it overwrites.
+            // Only the process has ended, so the batch is still unsynced. A later power failure may
+            // yet destroy entries 8-10 of our example, so we no longer count them as durable.
             durable_before.without_entries_after(last_intact_index)
         };
+        host.durable = durable_now;
         host.received_entries = ReceivedEntries::default();
 
-        // Note for the coverage report what has become of the unsynced batch.
-        if let Some(batch) = unsynced_batch {
+        // Count for the coverage report what has become of the unsynced batch.
+        if let Some(batch) = &disk.unsynced_batch {
             let situation = if !disk.is_power_lost {
                 Situation::UnsyncedLeft // Left in the page cache.
-            } else if has_batch_survived(batch, durable_before, host.durable) {
+            } else if has_batch_survived(batch, durable_before, durable_now) {
                 Situation::UnsyncedSurvived
             } else {
                 Situation::UnsyncedLost
@@ -238,7 +275,7 @@ fn has_batch_survived(
 }
 
 /// Returns the last log index that a write batch leaves intact, or None if it does not change the log.
-fn index_before_batch(batch: &Batch) -> Option<u64> {
+fn last_index_left_intact_by(batch: &Batch) -> Option<u64> {
     match batch.entries.first() {
         Some(first) => Some(first.index - 1),
         None => batch.reset.map(|(snapshot_index, _term)| snapshot_index),
@@ -247,10 +284,12 @@ fn index_before_batch(batch: &Batch) -> Option<u64> {
 
 /// Describes which unsynced changes of a disk a power failure keeps and loses.
 fn describe_losses(mut disk_before_crash: MemDisk, crash_seed: u64) -> String {
-    // The same seed repeats the power failure exactly.
+    // A check has failed after a power failure, and the report should show what the disk lost. We
+    // find out by repeating the power failure on a copy of the disk from before the crash. With the
+    // same seed, exactly the same unsynced changes survive.
     let mut kept = Vec::new();
     let mut lost = Vec::new();
-    crash_disk_and_report(&mut disk_before_crash, crash_seed, |change, survives| {
+    cut_power_and_report(&mut disk_before_crash, crash_seed, |change, survives| {
         let text = match change {
             UnsyncedChange::Sector { name, sector, .. } => format!("sector {sector} of {name}"),
             UnsyncedChange::Length { name } => format!("the new length of {name}"),
@@ -258,6 +297,7 @@ fn describe_losses(mut disk_before_crash: MemDisk, crash_seed: u64) -> String {
         };
         if survives { kept.push(text) } else { lost.push(text) }
     });
+
     let lost = list_changes(&lost);
     let kept = list_changes(&kept);
     format!("of the changes that were not synced, the disk lost {lost}; it kept {kept}")

@@ -15,7 +15,6 @@ use super::{Host, HostIndex, ProcessEvent, World};
 use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::Violation;
-use crate::trace::EventKind;
 
 /// Reason that a node reports when it stops after a storage failure.
 pub(super) const STORAGE_FAILED: &str = "storage failed";
@@ -34,158 +33,185 @@ pub(crate) const SNAPSHOT_DURATION_FACTOR: u64 = 4;
 
 impl World {
     /// Adds a write that a node has requested to the queue of the node's disk.
-    pub(super) fn enqueue_disk_write(&mut self, index: HostIndex, write: DiskWrite) {
-        let host = &mut self.hosts[index];
+    pub(super) fn enqueue_disk_write(&mut self, host_index: HostIndex, write: DiskWrite) {
+        let host = &mut self.hosts[host_index];
         if host.would_overwrite_entries(&write.batch) {
             // Note for the coverage report that a new leader has truncated the node's log.
             self.run.coverage.count_situation(Situation::LogCut);
         }
 
-        // Record when the entries were proposed, to check later that no key expires too early. If
-        // the disk queue is full, the entries may have been waiting since it became full.
+        // A key's time to live begins when its log entry is proposed, so the checker needs that
+        // time. A node normally requests the write at once. But it holds its writes back while the
+        // disk queue is full, so the entries may be as old as the moment when the queue filled up.
         let earliest_proposal_us = host.disk_queue.full_since_us.unwrap_or(self.run.now_us);
         let node = host.node.as_ref().expect("only a running node writes");
         let entries = self.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
+
+        // The queue keeps the entries with the write, so that we can check them after the sync.
         host.disk_queue.push(write, entries, self.run.now_us);
     }
 
     /// Schedules a node's next disk write if data is waiting and the disk is idle.
-    pub(super) fn schedule_disk_write(&mut self, index: HostIndex) {
-        let host = &mut self.hosts[index];
+    pub(super) fn schedule_disk_write(&mut self, host_index: HostIndex) {
+        let host = &mut self.hosts[host_index];
         if host.disk_queue.is_busy || host.disk_queue.waiting.is_empty() {
             return;
         }
         host.disk_queue.is_busy = true;
         let delay_us = write_delay_us(host.disk_faults.delay_us);
-        self.schedule_for_process(index, delay_us, ProcessEvent::WriteBatch);
+        self.schedule_for_process(host_index, delay_us, ProcessEvent::WriteBatch);
     }
 
     /// Writes the queued log entries of a node as one batch, and schedules the sync of the batch.
-    pub(super) fn write_batch(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // A random fault may make the disk fail during this write or the next sync.
-        let host = &mut self.hosts[index];
-        let operation = self.run.next_disk_operation(index);
-        let fault = self.run.draw_disk_fault(index, operation, host.next_write_fault_factor());
-        host.disk_queue.has_attempted_write = true;
+    pub(super) fn write_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
+        // Decide at random how long the sync will take, and whether the write or the sync fails.
+        let (sync_duration_us, fault) = self.draw_sync_duration_and_fault(host_index);
 
+        // Merge the waiting writes into one batch. If the queue is empty, the disk becomes idle.
+        let host = &mut self.hosts[host_index];
         let Some(write) = take_merged_writes(&mut host.disk_queue.waiting) else {
             host.disk_queue.is_busy = false;
             return Ok(());
         };
-        host.arm_disk_fault(fault);
+
+        host.inject_disk_fault(fault);
         if let Err(error) = host.write_to_storage(&write) {
-            return self.handle_storage_error(index, &error, fault);
+            return self.handle_storage_error(host_index, &error, fault);
         }
+        self.trace_disk_write(host_index, &write);
 
-        let DiskWrite { number: write_number, batch, .. } = write;
-        let last_index = batch.entries.last().map_or(0, |entry| entry.index);
-        host.disk_queue.unsynced_batch = Some(UnsyncedBatch { write_number, batch, fault });
-        let sync_duration_us = host.disk_faults.delay_us + self.run.disk_duration_us(operation);
-        self.schedule_for_process(index, sync_duration_us, ProcessEvent::SyncBatch);
-
-        let event = EventKind::disk_write(write_number, last_index);
-        self.run.record_and_hash(Some(index), event, write_fingerprint(write_number, last_index));
+        // The batch isn't durable yet. Its sync is a separate event, so that a crash can intervene.
+        let unsynced_batch =
+            UnsyncedBatch { write_number: write.number, batch: write.batch, fault };
+        self.hosts[host_index].disk_queue.unsynced_batch = Some(unsynced_batch);
+        self.schedule_for_process(host_index, sync_duration_us, ProcessEvent::SyncBatch);
         Ok(())
     }
 
-    /// Syncs the log entries that a node has just written, and notifies the node that they are durable.
-    pub(super) fn sync_batch(&mut self, index: HostIndex) -> Result<(), Violation> {
-        let host = &mut self.hosts[index];
+    /// Returns the duration of the next batch's sync in microseconds, and its disk fault, if any.
+    fn draw_sync_duration_and_fault(&mut self, host_index: HostIndex) -> (u64, Option<Fault>) {
+        // Each disk operation has an id, which seeds its random choices so that they're repeatable.
+        let operation_id = self.run.next_disk_operation(host_index);
+
+        // Some writes get more faults than usual, such as the first one after a start. From now on,
+        // the node is past its first write.
+        let host = &mut self.hosts[host_index];
+        let fault_rate_factor = host.next_write_fault_factor();
+        host.disk_queue.has_attempted_write = true;
+        let fault = self.run.draw_disk_fault(host_index, operation_id, fault_rate_factor);
+
+        let slow_disk_delay_us = host.disk_faults.delay_us;
+        let sync_duration_us = self.run.disk_duration_us(operation_id) + slow_disk_delay_us;
+        (sync_duration_us, fault)
+    }
+
+    /// Syncs the log entries that a node has just written, and notifies the node.
+    pub(super) fn sync_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
+        // The sync may fail, for example because we injected a fault when we wrote the batch.
+        let host = &mut self.hosts[host_index];
         if let Err(error) = host.sync_and_preallocate_log_file() {
-            let fault = host.disk_queue.unsynced_batch.as_ref().and_then(|unsynced| unsynced.fault);
-            return self.handle_storage_error(index, &error, fault);
+            let fault = host.disk_queue.unsynced_batch.as_ref().and_then(|batch| batch.fault);
+            return self.handle_storage_error(host_index, &error, fault);
         }
+
+        // The batch is now durable, so from now on we require it to survive every crash.
         host.disk_queue.is_busy = false;
         let Some(synced) = host.disk_queue.unsynced_batch.take() else { return Ok(()) };
         host.durable.record_batch(&synced.batch);
 
-        // Compare the entries that have just become durable with the logs of the other nodes.
-        let write_number = synced.write_number;
-        let pending = &mut host.disk_queue.entries_to_check;
-        while let Some((_, entries)) = pending.pop_front_if(|(number, _)| *number <= write_number) {
+        // A node numbers its writes in sequence, and the batch covers all writes up to its number.
+        // Check that their log entries match those of other nodes with the same index and term.
+        let last_synced_write = synced.write_number;
+        while let Some(entries) = host.disk_queue.pop_entries_of_write_up_to(last_synced_write) {
             self.checker.raft.check_entries(&entries)?;
         }
 
-        let event = EventKind::Sync { number: write_number };
-        self.run.record_and_hash(Some(index), event, write_number);
-        self.call_node(index, |node, now| node.handle_persisted(write_number, now))
+        self.trace_disk_sync(host_index, last_synced_write);
+        self.call_node(host_index, |node, now| node.handle_persisted(last_synced_write, now))
     }
 
     /// Schedules the disk write that saves a node's snapshot.
-    pub(super) fn schedule_snapshot(&mut self, index: HostIndex, job: SnapshotJob) {
-        let host = &mut self.hosts[index];
+    pub(super) fn schedule_snapshot(&mut self, host_index: HostIndex, job: SnapshotJob) {
+        let host = &mut self.hosts[host_index];
         host.disk_queue.snapshot_job = Some(job);
-        let operation = self.run.next_disk_operation(index);
+        let operation = self.run.next_disk_operation(host_index);
         let normal_duration_us = SNAPSHOT_DURATION_FACTOR * self.run.disk_duration_us(operation);
         let duration_us = normal_duration_us + host.disk_faults.delay_us;
-        self.schedule_for_process(index, duration_us, ProcessEvent::SaveSnapshot);
+        self.schedule_for_process(host_index, duration_us, ProcessEvent::SaveSnapshot);
     }
 
     /// Saves a snapshot of a node's state machine, and removes the log entries that it replaces.
-    pub(super) fn save_snapshot(&mut self, index: HostIndex) -> Result<(), Violation> {
+    pub(super) fn save_snapshot(&mut self, host_index: HostIndex) -> Result<(), Violation> {
         // A random fault may make the save fail. Snapshots are rare, so they get more faults.
-        let fault = self.run.draw_next_disk_fault(index, RARE_OPERATION_FAULT_FACTOR);
-        let host = &mut self.hosts[index];
+        let fault = self.run.draw_next_disk_fault(host_index, RARE_OPERATION_FAULT_FACTOR);
+        let host = &mut self.hosts[host_index];
         let Some(job) = host.disk_queue.snapshot_job.take() else { return Ok(()) };
-        host.arm_disk_fault(fault);
+        host.inject_disk_fault(fault);
 
+        // Save the snapshot. From then on, we require it to survive every crash.
         let meta = job.meta();
         let bytes = job.encode();
         if let Err(error) = host.storage_mut().save_snapshot(meta, &bytes) {
-            return self.handle_storage_error(index, &error, fault);
+            return self.handle_storage_error(host_index, &error, fault);
         }
         host.durable.record_snapshot(meta);
         self.run.coverage.count_situation(Situation::SnapshotTaken);
-        let event = EventKind::Snapshot { index: meta.index };
-        self.run.record_and_hash(Some(index), event, meta.index);
+        self.trace_saved_snapshot(host_index, meta.index);
 
-        // The node keeps the bytes only if it may have to send them to another member.
+        // Notify the node. It wants the snapshot's bytes back only if a follower is waiting for
+        // them, or if they are small enough to cache.
         let length = bytes.len() as u64;
-        let saved = SavedSnapshot { meta, length, bytes: job.needs_bytes(length).then_some(bytes) };
+        let bytes_for_node = if job.needs_bytes(length) { Some(bytes) } else { None };
+        let saved = SavedSnapshot { meta, length, bytes: bytes_for_node };
+        let host = &mut self.hosts[host_index];
         let now = host.now(self.run.now_us);
         let node = host.node.as_mut().expect("only a running node saves a snapshot");
-        let last_obsolete_index = node.handle_snapshot_saved(saved, now);
+        let last_obsolete_log_index = node.handle_snapshot_saved(saved, now);
 
-        // Remove the log entries that the snapshot replaces.
-        let compaction = match last_obsolete_index {
-            Some(log_index) => host.storage_mut().compact(log_index),
-            None => Ok(()),
-        };
-        if let Err(error) = compaction {
-            return self.handle_storage_error(index, &error, fault);
+        // Remove the log entries that the node no longer needs. The fault may also strike here.
+        if let Some(log_index) = last_obsolete_log_index
+            && let Err(error) = host.storage_mut().compact(log_index)
+        {
+            return self.handle_storage_error(host_index, &error, fault);
         }
-        self.process_outputs(index)
+        self.process_outputs(host_index)
     }
 
     /// Crashes a node after a disk error or a power failure, and schedules its restart.
     fn handle_storage_error(
         &mut self,
-        index: HostIndex,
+        host_index: HostIndex,
         error: &StorageError,
-        fault: Option<Fault>,
+        injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // After a disk error, the node stops itself. In a power failure, it has no time to react.
-        if !is_power_failure(fault) {
-            let node = self.hosts[index].node.as_mut().expect("only a running node writes");
+        // The error comes from a fault that we injected into this operation, or from a full disk.
+        // If the fault is a power failure, a real node would be dead before it saw any error.
+        let node_sees_error = !is_power_failure(injected_fault);
+
+        // A node that sees the error stops itself, and we process its last outputs.
+        if node_sees_error {
+            let node = self.hosts[host_index].node.as_mut().expect("only a running node writes");
             node.handle_storage_error(STORAGE_FAILED);
             self.run.coverage.count_situation(Situation::StorageStopped);
-            self.process_outputs(index)?;
+            self.process_outputs(host_index)?;
         }
+
+        // In either case the process ends. A full disk is still full when the node restarts.
         if matches!(error, StorageError::Full(_)) {
-            self.hosts[index].disk_faults.is_full = true;
+            self.hosts[host_index].disk_faults.is_full = true;
         }
-        self.crash_after_disk_failure(index, fault)
+        self.crash_after_disk_failure(host_index, injected_fault)
     }
 
     /// Crashes and restarts a node whose disk has failed or is full.
     pub(super) fn crash_after_disk_failure(
         &mut self,
-        index: HostIndex,
+        host_index: HostIndex,
         fault: Option<Fault>,
     ) -> Result<(), Violation> {
         let crash_seed = fault.map_or(0, Fault::crash_seed);
         let down_ms = fault.map_or(DOWN_MIN_MS, |fault| fault.for_ms.max(DOWN_MIN_MS));
-        self.crash_and_restart(index, crash_seed, down_ms * 1_000)
+        self.crash_and_restart(host_index, crash_seed, down_ms * 1_000)
     }
 }
 
@@ -235,20 +261,16 @@ pub(crate) const fn write_delay_us(slow_disk_delay_us: u64) -> u64 {
     WRITE_DELAY_US + slow_disk_delay_us / 4
 }
 
-/// Hashes a disk write, for the check that two simulations with the same seed are identical.
-const fn write_fingerprint(write_number: u64, last_log_index: u64) -> u64 {
-    // Shift the index, so that two equal numbers do not cancel each other out.
-    const INDEX_SHIFT_BITS: u32 = 20;
-    write_number ^ (last_log_index << INDEX_SHIFT_BITS)
-}
-
 /// Removes writes from the front of the queue and merges them, so that they share one sync.
 fn take_merged_writes(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
+    // Merge as many writes as possible, so that one sync makes all of them durable.
     let mut merged = waiting.pop_front()?;
     while let Some(next) = waiting.pop_front() {
-        // Snapshots cannot be merged. `join` then hands the write back, for the next batch.
-        if let Some(unmerged) = merged.join(next) {
-            waiting.push_front(unmerged);
+        // `join` absorbs the next write and leaves nothing over, unless one of the two writes has a
+        // snapshot. Such writes must stay separate, so the leftover waits for the next batch.
+        let leftover = merged.join(next);
+        if let Some(leftover) = leftover {
+            waiting.push_front(leftover);
             break;
         }
     }

@@ -27,16 +27,24 @@ pub(crate) const DOWN_MIN_MS: u64 = 300;
 const DOWN_MAX_MS: u64 = 3_000;
 
 /// Decides at random whether a disk operation fails. Returns the fault, or None if it succeeds.
-pub(super) fn draw_disk_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng) -> Option<Fault> {
-    // The highest factors are meant to provoke crashes, so limit the factor for failed syncs.
-    let sync_error_rate =
-        rates.per_million(FaultKind::SyncError) * rate_factor.min(SYNC_ERROR_FACTOR_MAX);
-    if rng.chance(sync_error_rate) {
+pub(super) fn draw_sync_error_or_power_failure(
+    rates: &Rates,
+    rate_factor: u32,
+    rng: &mut Rng,
+) -> Option<Fault> {
+    // A disk operation can fail in two ways. Both take the node down for a random time, and carry a
+    // seed that decides which unsynced data survives.
+    //
+    // First, its sync may return an error. Callers raise the rates by `rate_factor`, and use the
+    // highest factors to test power failures at critical moments. We cap the factor here, so that
+    // sync errors don't take the place of those power failures.
+    let sync_error_factor = rate_factor.min(SYNC_ERROR_FACTOR_MAX);
+    if rng.chance(rates.per_million(FaultKind::SyncError) * sync_error_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
         return Some(Fault::new(FaultKind::SyncError).lasting(down_ms).with_crash_seed(rng.next()));
     }
 
-    // A write consists of several file operations, and the power may fail at any of them.
+    // Second, the power may fail at any of the file operations that make up a write.
     if rng.chance(rates.per_million(FaultKind::CrashInWrite) * rate_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
         let operations_until_crash = rng.below(POWER_FAILURE_WINDOW_OPERATIONS);
@@ -59,7 +67,7 @@ pub(crate) fn arm_disk_fault(disk: &mut MemDisk, fault: Fault) {
 }
 
 /// Cancels a power failure that [`arm_disk_fault`] has prepared.
-pub(super) fn disarm_power_failure(disk: &mut MemDisk) {
+pub(super) fn cancel_power_failure(disk: &mut MemDisk) {
     let unlimited_operations = u64::MAX;
     disk.stop_after(unlimited_operations);
 }
@@ -111,11 +119,11 @@ pub(crate) fn disk_after_failed_open(
 /// The crash seed decides which unsynced data survives: none, all, or a random part of the sectors
 /// and file names.
 pub(crate) fn cut_power(disk: &mut MemDisk, crash_seed: u64) {
-    crash_disk_and_report(disk, crash_seed, |_, _| {});
+    cut_power_and_report(disk, crash_seed, |_, _| {});
 }
 
 /// Simulates a power failure, and calls `report(change, survives)` for each unsynced change.
-pub(super) fn crash_disk_and_report(
+pub(super) fn cut_power_and_report(
     disk: &mut MemDisk,
     crash_seed: u64,
     mut report: impl FnMut(UnsyncedChange<'_>, bool),
@@ -131,12 +139,14 @@ pub(super) fn crash_disk_and_report(
 
 /// Flips bits in a random sector of the log. Returns a description of the sector, or None if the
 /// log contains no data.
-pub(super) fn corrupt_log_sector(disk: &mut MemDisk, seed: u64) -> Option<String> {
+pub(super) fn corrupt_log_sector(disk: &mut MemDisk, fault: Fault) -> Option<String> {
     let sectors = written_log_sectors(disk);
     if sectors.is_empty() {
         return None;
     }
-    let mut rng = Rng::new(seed);
+
+    // A fault has one seed for all its random choices. Here it picks the sector and the bits.
+    let mut rng = Rng::new(fault.crash_seed());
     let position = usize::try_from(rng.below(sectors.len() as u64)).expect("an index fits usize");
     let (file, sector) = &sectors[position];
     let flipped_bits = u8::try_from(rng.between(1, 255)).expect("the mask fits a byte");

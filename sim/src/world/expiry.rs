@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::raft::AppliedCommand;
+use plimsoll::raft::{AppliedCommand, Node};
 
 use super::{Host, HostIndex, World};
 use crate::coverage::Situation;
-use crate::invariants::ExpiryConditions;
+use crate::invariants::{ExpiryConditions, Violation};
 
 /// Upper limit for a round trip, including delayed messages, in milliseconds.
 const ROUND_TRIP_MAX_MS: u64 = 1_000;
@@ -36,22 +36,29 @@ impl ClockErrors {
     }
 }
 
+/// Facts about the keys that a command has expired, for the coverage report.
+pub(super) struct ExpiredKeys {
+    /// True if one of the keys was written under an earlier leader than the command.
+    pub has_key_of_earlier_leader: bool,
+}
+
 impl World {
-    /// Makes the wall clock of a host jump by `jump_ms` milliseconds.
-    ///
-    /// The jump is shortened if half of the voters would otherwise have a wrong clock.
+    /// Makes the wall clock of a host jump by `jump_ms` milliseconds, or less if necessary.
     pub(super) fn jump_clock(&mut self, index: HostIndex, jump_ms: i64) {
-        let may_become_wrong = self.tolerates_wrong_clock_on(index);
-        // Use only half of the tolerance, because the clock may also drift.
+        // A clock counts as wrong if its error exceeds a tolerance. The cluster only has to cope
+        // with wrong clocks on a minority of the voters. If it can take this one, jump all the way.
+        if self.tolerates_wrong_clock_on(index) {
+            self.hosts[index].clock.step(jump_ms);
+            return;
+        }
+
+        // Otherwise, shorten the jump so that the error stays within the tolerance. We use only
+        // half of the tolerance, because the clock may also drift.
         let error_max_ms = self.clock_tolerance_ms() / 2;
         let clock = &mut self.hosts[index].clock;
-        if may_become_wrong {
-            clock.step(jump_ms);
-        } else {
-            let old_error_ms = clock.error_ms(self.run.now_us);
-            let new_error_ms = (old_error_ms + jump_ms).clamp(-error_max_ms, error_max_ms);
-            clock.step(new_error_ms - old_error_ms);
-        }
+        let old_error_ms = clock.error_ms(self.run.now_us);
+        let new_error_ms = (old_error_ms + jump_ms).clamp(-error_max_ms, error_max_ms);
+        clock.step(new_error_ms - old_error_ms);
     }
 
     /// Returns true if a majority of the voters would still have correct clocks if this node's clock were
@@ -76,34 +83,52 @@ impl World {
         (self.run.plan.clock_bound_ms / 4).cast_signed()
     }
 
-    /// Records how far the timestamps of a new leader may lag behind the true time.
     pub(super) fn record_max_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
+        // Keys expire by the timestamps that the leader writes to the log. To check expiry later,
+        // we record how far the timestamps of this new leader may lag behind the true time.
         let node = self.hosts[leader].node().expect("the leader is running");
         let lag_us_by_term = &mut self.clock_errors.timestamp_lag_us_by_term;
 
-        // A new leader takes its time from a majority of agreeing clocks, and then has no lag.
-        let do_clocks_agree = !node.status().clock_unresolved;
-        if do_clocks_agree {
+        // At its election, a leader compares the clocks of the voters. If a majority of the clocks
+        // agree, its timestamps start from their time, and there is no lag.
+        if has_found_agreeing_clocks(node) {
             lag_us_by_term.insert(term, 0);
             return;
         }
         self.clock_errors.elections_without_agreed_time += 1;
         self.run.coverage.count_situation(Situation::ClockUnresolved);
 
-        // Without such a majority, the leader continues from the last timestamp in the log. So it
-        // inherits the previous leader's lag, and the expiry checker must tolerate even more.
+        // Otherwise, it continues from the last timestamp in the log, as if no time had passed. For
+        // example, if that timestamp lagged by 2 s and was written 3 s ago, the lag is now 5 s. The
+        // expiry checker knows when the last command was applied, and adds a safety margin.
         let previous_term = lag_us_by_term.range(..term).next_back();
-        let previous_lag_us = previous_term.map_or(0, |(_, lag_us)| *lag_us);
+        let previous_lag_us = previous_term.map_or(0, |(_term, lag_us)| *lag_us);
         let lag_us = self.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
         lag_us_by_term.insert(term, lag_us);
     }
 
-    /// Collects the times and clock errors that decide how early or late a command may expire keys.
-    pub(super) fn expiry_conditions(&mut self, applied: &AppliedCommand) -> ExpiryConditions {
-        // Once too many clocks have been wrong, the error of the leader's clock has no limit.
+    /// Checks that a command expires keys neither too early nor too late.
+    pub(super) fn check_key_expiry(
+        &mut self,
+        applied: &AppliedCommand,
+    ) -> Result<ExpiredKeys, Violation> {
+        // If too many clocks are wrong, a leader may adopt a wrong time. Its timestamps stay in the
+        // log, so we remember this for the rest of the run.
         if !self.has_majority_of_correct_clocks() {
             self.clock_errors.has_lost_correct_majority = true;
         }
+
+        // The checker allows for the clock errors so far. It also reports one rare case.
+        let conditions = self.expiry_conditions(applied);
+        let has_key_of_earlier_leader = self.checker.expiry.check_applied(applied, conditions)?;
+        Ok(ExpiredKeys { has_key_of_earlier_leader })
+    }
+
+    /// Collects the times and clock errors that decide how early or late a command may expire keys.
+    fn expiry_conditions(&self, applied: &AppliedCommand) -> ExpiryConditions {
+        // Keys expire by the timestamps that leaders write to the log, so the expiry checker must
+        // know how wrong those can be. A new leader adopts the time on which most clocks agree. The
+        // error of that time has a limit only if a majority of the clocks has always been correct.
         let errors = &self.clock_errors;
         let leader_clock_error_max_us = if errors.has_lost_correct_majority {
             None
@@ -111,16 +136,21 @@ impl World {
             Some(self.leader_clock_error_max_us())
         };
 
-        // From these values, the checker calculates how early or late the command may expire keys.
+        // If the clocks don't agree at an election, the leader continues from the last timestamp in
+        // the log, and so lags behind the true time. We've counted such elections, and recorded the
+        // lag of each term. If we have no record of the command's term, we allow any lag.
+        let elections_without_agreed_time = errors.elections_without_agreed_time;
+        let recorded_lag_us = errors.timestamp_lag_us_by_term.get(&applied.term).copied();
+        let timestamp_lag_us = recorded_lag_us.unwrap_or(UNLIMITED_LAG_US);
+
         let proposed_us = self.checker.raft.proposed_us(applied.index, applied.term);
-        let timestamp_lag_us = errors.timestamp_lag_us_by_term.get(&applied.term).copied();
         ExpiryConditions {
             now_us: self.run.now_us,
             proposed_us: proposed_us.unwrap_or(self.run.now_us),
             term: applied.term,
             leader_clock_error_max_us,
-            elections_without_agreed_time: errors.elections_without_agreed_time,
-            timestamp_lag_us: timestamp_lag_us.unwrap_or(UNLIMITED_LAG_US),
+            elections_without_agreed_time,
+            timestamp_lag_us,
         }
     }
 
@@ -138,4 +168,9 @@ impl World {
         let agreeing_clocks_spread_ms = self.run.plan.clock_bound_ms;
         (correct_clock_error_ms + agreeing_clocks_spread_ms + ROUND_TRIP_MAX_MS) * 1_000
     }
+}
+
+/// Returns true if a majority of the voters' clocks agreed on the time at a leader's election.
+fn has_found_agreeing_clocks(leader: &Node) -> bool {
+    !leader.status().clock_unresolved
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use plimsoll::raft::{Node, RaftId, Status};
 
-use super::{Event, HashedEvent, Host, HostIndex, SHORTEST_DELAY_US, World};
+use super::{Event, Host, HostIndex, SHORTEST_DELAY_US, World};
 use crate::invariants::{
     CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, REMOVED_NODE_IS_NO_VOTER,
     RESOLVED_AFTER_HEALING, Violation, check_recomputed,
@@ -34,21 +34,17 @@ const RETRY_WAITS_MAX_US: u64 = 5_000_000;
 const EXPIRY_DELAY_FACTOR: u64 = 4;
 /// Time that the members get to catch up with the leader before the final checks, in microseconds.
 const CATCH_UP_US: u64 = 5_000_000;
-/// Passed instead of a node index for a trace event that concerns the whole cluster.
-const WHOLE_CLUSTER: Option<HostIndex> = None;
 
 impl World {
     /// Ends all injected faults, and gives the cluster a deadline for electing a leader.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        // Inject no more faults from now on.
+        // Each run ends with a phase without faults, in which the cluster must recover. Inject no
+        // more faults, and cancel a loss of disks that is still waiting for its moment to strike.
         self.run.is_healed = true;
         self.pending_majority_loss = None;
-        self.run.record_text(
-            WHOLE_CLUSTER,
-            "all faults are repaired",
-            HashedEvent::Repair.fingerprint(),
-        );
+        self.trace_end_of_all_faults();
 
+        // Repair the network, which releases the packets that it was holding back, and the hosts.
         let released_packets = self.network.heal();
         for packet in released_packets {
             self.schedule_after(SHORTEST_DELAY_US, Event::Deliver(packet));
@@ -56,6 +52,8 @@ impl World {
         for index in self.hosts.indexes() {
             self.heal_host(index)?;
         }
+
+        // The simulated clients finish their operations, but start no new ones.
         self.call_workload(|workload, context| workload.heal(context));
 
         // The cluster must elect a leader within a few election timeouts.
@@ -124,6 +122,8 @@ impl World {
     /// Ends the run, and checks that the cluster has fully recovered from all faults.
     pub(super) fn end_run(&mut self) -> Result<(), Violation> {
         self.run.is_over = true;
+
+        // All faults ended a while ago, so by now the cluster must have fully recovered.
         let leader = self.require_leader()?;
         let leader_node = self.hosts[leader].node().expect("the leader is running");
         self.check_all_keys_expired(leader, leader_node)?;
@@ -131,9 +131,8 @@ impl World {
         self.check_removed_nodes_do_not_vote()?;
         self.check_all_members_are_up()?;
 
-        // The fingerprint goes into the hash that shows whether two runs are identical.
-        let fingerprint = leader_node.applied();
-        self.run.record_text(WHOLE_CLUSTER, "end of the run", fingerprint);
+        let last_applied_index = leader_node.applied();
+        self.trace_end_of_run(last_applied_index);
         Ok(())
     }
 
@@ -177,7 +176,7 @@ impl World {
     }
 
     fn check_removed_nodes_do_not_vote(&self) -> Result<(), Violation> {
-        let removed_hosts = self.hosts.iter().filter(|host| host.removed_at_us.is_some());
+        let removed_hosts = self.hosts.iter().filter(|host| host.removal_decided_us.is_some());
         for host in removed_hosts {
             let Some(status) = host.node().map(Node::status) else { continue };
             let knows_of_its_removal = status.is_removed;

@@ -10,7 +10,7 @@ use std::ops::{Deref, Index, IndexMut, Range};
 use bytes::Bytes;
 use plimsoll::limits::RAFT_UNSYNCED_WRITES_MAX;
 use plimsoll::raft::{
-    DiskWrite, Identity, Member, Node, Now, RaftId, RequestId, Role, SnapshotJob,
+    DiskWrite, Envelope, Identity, Member, Node, Now, RaftId, RequestId, Role, SnapshotJob,
 };
 use plimsoll::storage::{Batch, MemDisk, Recovered, SnapshotMeta, Storage, StorageOptions};
 
@@ -67,7 +67,7 @@ pub struct Host {
     /// State of the node when its invariants were last checked.
     pub(super) last_check: LastCheck,
     /// Checks that the node does not start an election without a reason.
-    pub(super) election_checker: CampaignMonitor,
+    pub(super) campaign_monitor: CampaignMonitor,
     /// Time at which the node last became the leader, in microseconds.
     pub(super) leader_since_us: u64,
 
@@ -78,7 +78,7 @@ pub struct Host {
     /// True if the node has become one of the first members of a new cluster.
     pub(super) has_bootstrapped: bool,
     /// Time at which the operator decided to remove the node from the cluster, in microseconds.
-    pub(super) removed_at_us: Option<u64>,
+    pub(super) removal_decided_us: Option<u64>,
 }
 
 /// Suspension of a process by the operating system.
@@ -98,7 +98,7 @@ pub(super) struct OpenRequest {
     /// Deadline on the node's monotonic clock, in milliseconds.
     pub deadline_ms: u64,
     /// True if the request is a read that arrived while the cluster was stable.
-    pub is_read_in_stable_cluster: bool,
+    pub is_read_that_must_succeed: bool,
     /// Simulated time at which the request arrived, in microseconds.
     pub received_us: u64,
     /// Total number of lost, duplicated or delayed messages in the cluster when the request arrived.
@@ -155,6 +155,15 @@ impl DiskQueue {
         let is_full = unsynced_write_count >= RAFT_UNSYNCED_WRITES_MAX;
         self.full_since_us = is_full.then_some(now_us);
     }
+
+    /// Removes the log entries of the oldest write, unless its number is above `last_number`.
+    pub fn pop_entries_of_write_up_to(
+        &mut self,
+        last_number: u64,
+    ) -> Option<Vec<EntryFingerprint>> {
+        let oldest = self.entries_to_check.pop_front_if(|(number, _)| *number <= last_number);
+        oldest.map(|(_number, entries)| entries)
+    }
 }
 
 /// Batch of log entries that is written but not synced.
@@ -174,26 +183,34 @@ impl Host {
             index,
             id: raft_id(index, FIRST_DISK_NUMBER),
             clock: HostClock::accurate(),
+
+            // No process has run on this host yet.
             node: None,
             bootstrap_node: None,
-            generation: 0,
             start_count: 0,
+            generation: 0, // Grows with each start and crash, which invalidates scheduled events.
             pause: None,
             open_requests: BTreeMap::new(),
             request_count: 0,
-            storage: None,
+
+            // The disk is empty. It moves into the storage while a process runs.
             disk: Some(MemDisk::new()),
+            storage: None,
             disk_faults: DiskFaults::default(),
             disk_queue: DiskQueue::default(),
+
+            // The invariant checks have observed nothing so far.
             durable: DurableState::default(),
             received_entries: ReceivedEntries::default(),
             last_check: LastCheck::default(),
-            election_checker: CampaignMonitor::default(),
+            campaign_monitor: CampaignMonitor::default(),
             leader_since_us: 0,
+
+            // The host is a spare until the simulator gives it a role in the cluster.
             should_be_member: false,
             should_bootstrap: false,
             has_bootstrapped: false,
-            removed_at_us: None,
+            removal_decided_us: None,
         }
     }
 
@@ -221,8 +238,13 @@ impl Host {
         self.node.is_some()
     }
 
+    /// Returns true if the process is running, but still looking for a cluster to start or join.
+    pub(super) const fn is_bootstrapping(&self) -> bool {
+        self.bootstrap_node.is_some()
+    }
+
     pub(super) const fn is_up_or_bootstrapping(&self) -> bool {
-        self.node.is_some() || self.bootstrap_node.is_some()
+        self.is_up() || self.is_bootstrapping()
     }
 
     /// Returns true if the node should bootstrap a cluster and belongs to no cluster yet.
@@ -267,6 +289,23 @@ impl Host {
         ProcessId { host: self.index, generation: self.generation + 1 }
     }
 
+    /// Counts a start, and cancels the events that were scheduled before it.
+    pub(super) const fn begin_new_process(&mut self) {
+        self.start_count += 1;
+        self.cancel_scheduled_events();
+    }
+
+    /// Makes a newly created Raft node the running node of this host.
+    pub(super) fn install_node(&mut self, node: Node, storage: Storage<MemDisk>) {
+        self.node = Some(node);
+        self.storage = Some(storage);
+
+        // Forget the state of the previous process.
+        self.disk_queue = DiskQueue::default();
+        self.last_check = LastCheck::default();
+        self.campaign_monitor = CampaignMonitor::default();
+    }
+
     /// Cancels all events that are scheduled for the current process, including a restart.
     pub(super) const fn cancel_scheduled_events(&mut self) {
         // The simulator drops events that were scheduled with an older value of this counter.
@@ -295,7 +334,7 @@ impl Host {
     }
 
     /// Makes one of the next disk operations of the running process fail, if a fault is given.
-    pub(super) fn arm_disk_fault(&mut self, fault: Option<Fault>) {
+    pub(super) fn inject_disk_fault(&mut self, fault: Option<Fault>) {
         if let Some(fault) = fault {
             arm_disk_fault(self.storage_mut().disk_mut(), fault);
         }
@@ -304,7 +343,7 @@ impl Host {
     /// Checks that the state recovered from disk has all data that the node had synced.
     ///
     /// Later checks compare against this recovered state.
-    pub(super) fn accept_recovered_state(
+    pub(super) fn check_and_record_recovered_state(
         &mut self,
         recovered: &Recovered,
     ) -> Result<(), Violation> {
@@ -313,6 +352,14 @@ impl Host {
         self.durable.check_recovered(self.index, recovered, overwritten_after)?;
         self.durable = DurableState::from_recovered(recovered);
         Ok(())
+    }
+
+    /// Checks that an outgoing message confirms no term, vote or log entry that is not synced.
+    pub(super) fn check_confirms_only_synced_state(
+        &self,
+        envelope: &Envelope,
+    ) -> Result<(), Violation> {
+        self.durable.check_message(envelope, &self.received_entries)
     }
 
     /// Makes the disk accept writes again after it was full.

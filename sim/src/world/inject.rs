@@ -14,7 +14,6 @@ use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind};
 use crate::invariants::{Violation, undetected_damage};
 use crate::rng::Rng;
-use crate::trace::EventKind;
 
 /// Factor that makes faults more likely while nodes bootstrap a cluster, because that phase is short.
 const BOOTSTRAP_FAULT_FACTOR: u32 = 3;
@@ -24,25 +23,27 @@ const CRASH_AFTER_MISDIRECTION_US: u64 = 1_500_000;
 const RESTART_JITTER_US: u64 = 500_000;
 
 impl World {
-    /// Decides at random whether a fault begins now, injects it, and schedules the next such decision.
+    /// Sometimes injects a random fault, and schedules the next call.
     pub(super) fn maybe_inject_fault(&mut self) -> Result<(), Violation> {
-        if self.run.is_healed {
+        // The last phase of a run has no faults, so that the cluster can recover.
+        if self.run.have_faults_ended() {
             return Ok(());
         }
 
-        // A run is divided into short time slots, and at most one fault begins in each slot.
+        // Until then, the run is divided into short time slots. We're called at the start of each
+        // slot, and decide at random whether a fault begins in it.
         self.schedule_after(SLOT_US, Event::MaybeInjectFault);
-        self.run.slots += 1;
-        let slot_id = Subject::Slot { n: self.run.slots };
+        let slot_id = self.run.begin_next_time_slot();
         let Some(fault) = self.choose_slot_fault(slot_id) else { return Ok(()) };
 
         match self.inject(fault)? {
             Injection::Done => {
                 self.stability.mark_unstable_until(self.run.now_us + fault.duration_us());
                 self.run.coverage.count_fault(fault.kind);
-                self.run.record_and_hash(None, EventKind::Fault(fault), fault.fingerprint());
+                self.trace_injected_fault(fault);
             }
-            // Record only faults that had an effect, because a replay needs no others.
+            // The fault is impossible right now, such as a crash of a node that is down. Each
+            // chosen fault is recorded for replays of the run, so we take this one off the record.
             Injection::Skipped => self.run.choices.skip(slot_id),
         }
         Ok(())
@@ -62,18 +63,19 @@ impl World {
         let index = fault.node;
         let Some(host) = self.hosts.get(usize::from(index)) else { return Ok(Injection::Skipped) };
         let is_running = host.is_up_or_bootstrapping();
+        let is_network_fault = fault.kind.has_links();
         let can_damage_disk = || host.is_up() && self.tolerates_disk_loss_of(index);
 
         match fault.kind {
-            // These faults decide by themselves whether they are possible.
+            // The handlers of these faults may still skip them, so we return the handler's result.
             FaultKind::Corruption if can_damage_disk() => return self.corrupt_log(fault),
             FaultKind::LostMajority => return self.inject_majority_loss(fault),
             FaultKind::Transfer => return Ok(self.request_leadership_transfer(index)),
             FaultKind::Add => return Ok(self.add_member()),
             FaultKind::Remove => return Ok(self.remove_member(index)),
 
-            // The remaining faults always take effect if their guard holds.
-            kind if kind.has_links() => {
+            // The remaining handlers always inject their fault.
+            _ if is_network_fault => {
                 self.network.begin_fault(fault);
                 self.schedule_after(fault.duration_us(), Event::EndFault(fault));
             }
@@ -82,7 +84,7 @@ impl World {
             }
             FaultKind::Crash if is_running => {
                 self.crash_and_restart(index, fault.crash_seed(), fault.duration_us())?;
-                self.schedule_second_crash(fault);
+                self.maybe_schedule_second_crash(fault);
             }
             FaultKind::CrashAll => self.crash_all(fault)?,
             FaultKind::LostDisk if self.tolerates_disk_loss_of(index) => self.lose_disk(fault)?,
@@ -96,6 +98,8 @@ impl World {
             FaultKind::ClockDrift => {
                 self.hosts[index].clock.set_drift(self.run.now_us, fault.clock_drift_ppm());
             }
+
+            // A condition above doesn't hold, or this kind of fault isn't injected here.
             _ => return Ok(Injection::Skipped),
         }
         Ok(Injection::Done)
@@ -131,7 +135,7 @@ impl World {
     }
 
     /// Schedules a second crash soon after a node's restart, if `first_crash` specifies one.
-    fn schedule_second_crash(&mut self, first_crash: Fault) {
+    fn maybe_schedule_second_crash(&mut self, first_crash: Fault) {
         let Some(uptime_us) = first_crash.second_crash_delay_us() else { return };
         let down_us = first_crash.duration_us();
         let restarted_process = self.hosts[first_crash.node].next_process();
@@ -152,22 +156,26 @@ impl World {
 
     /// Returns true if the node is a voter, and the other voters can continue without its data.
     fn tolerates_disk_loss_of(&self, index: HostIndex) -> bool {
-        // The simulator destroys only the disks of voters, and not during joint consensus.
+        // We only destroy the disks of voters, and not in the middle of a membership change (Raft's
+        // joint consensus), when both the old and the new voters need a majority.
         let membership = &self.checker.membership;
         if !self.is_voter(index) || membership.is_joint() {
             return false;
         }
 
+        // The other voters must be able to continue alone. They must form a quorum without the lost
+        // node, and each needs an intact disk and must know who the current voters are.
         let lost_id = self.hosts[index].id;
-        let mut other_voters = membership.voters().filter(|id| *id != lost_id);
-        other_voters.all(|id| self.is_intact_and_current(id))
-            && membership.is_quorum(|id| id != lost_id)
+        let is_other_node = |id: RaftId| id != lost_id;
+        let others_form_quorum = membership.is_quorum(is_other_node);
+        let mut other_voters = membership.voters().filter(|id| is_other_node(*id));
+        others_form_quorum && other_voters.all(|id| self.has_intact_disk_and_newest_membership(id))
     }
 
     /// Returns true if a voter has an intact disk and has applied the newest configuration.
     ///
     /// A voter with an older configuration might need other nodes for its majority.
-    fn is_intact_and_current(&self, voter: RaftId) -> bool {
+    fn has_intact_disk_and_newest_membership(&self, voter: RaftId) -> bool {
         let Some(host) = self.hosts.with_id(voter) else { return false };
         let Some(node) = host.node() else { return false };
         let configuration_index = self.checker.membership.newest_index();
@@ -178,49 +186,57 @@ impl World {
     fn lose_disk(&mut self, fault: Fault) -> Result<(), Violation> {
         self.stop_node(fault.node)?;
         self.start_on_new_disk(fault.node, fault.duration_us());
-        self.operator.start_maintenance();
+        self.operator.start_watching_cluster();
         Ok(())
     }
 
     /// Makes the next write of a node land at a wrong offset of its file.
     fn misdirect_next_write(&mut self, fault: Fault) {
+        // Simulate a disk that puts its next write in the wrong place. The fault specifies the
+        // sector of the file in which the write lands instead.
         let index = fault.node;
-        let offset = fault.wrong_sector() * SECTOR_BYTES as u64;
+        let wrong_offset = fault.wrong_sector() * SECTOR_BYTES as u64;
         let host = &mut self.hosts[index];
-        host.storage_mut().disk_mut().misdirect_next_write(offset);
+        host.storage_mut().disk_mut().misdirect_next_write(wrong_offset);
         host.disk_faults.has_misdirected_write = true;
 
         // A node reads its files only when it starts, so crash it to make it detect the damage.
         self.schedule_for_process(index, CRASH_AFTER_MISDIRECTION_US, ProcessEvent::Crash(fault));
-        // The simulated operator must then replace the damaged disk.
-        self.operator.start_maintenance();
+
+        // The node will then refuse to start. Have the simulated operator watch the cluster from
+        // now on, so that it replaces the damaged disk when that happens.
+        self.operator.start_watching_cluster();
     }
 
     /// Stops a node, corrupts a synced sector of its log, and checks that the storage detects it.
     fn corrupt_log(&mut self, fault: Fault) -> Result<Injection, Violation> {
+        // An empty log has nothing to corrupt.
         let index = fault.node;
         if written_log_sectors(self.hosts[index].storage_mut().disk_mut()).is_empty() {
             return Ok(Injection::Skipped);
         }
 
-        // The stop may undo unsynced writes, and leave no sector to corrupt.
+        // Stop the node, and flip bits in a random sector of its log. Stopping may discard unsynced
+        // writes, so the log may be empty after all, and then no sector is corrupted.
         self.stop_node(index)?;
         let host = &mut self.hosts[index];
         let disk = host.disk.as_mut().expect("a stopped host has its disk");
-        let sector_seed = fault.crash_seed(); // A fault has one seed for all its random choices.
-        let corrupt_sector = corrupt_log_sector(disk, sector_seed);
-        if let Some(sector) = &corrupt_sector {
+        let corrupted_sector = corrupt_log_sector(disk, fault);
+
+        // The storage must detect the corruption, and refuse to open.
+        if let Some(sector) = &corrupted_sector {
             let is_detected = Storage::open(disk.clone(), self.run.plan.storage_options()).is_err();
             if !is_detected {
                 return Err(undetected_damage(index, sector));
             }
         }
-        host.disk_faults.is_damaged = corrupt_sector.is_some();
+        host.disk_faults.is_damaged = corrupted_sector.is_some();
 
-        // The node will refuse to start on a damaged disk, which the operator then replaces.
+        // Try to restart the node later. It will refuse to start on a damaged disk, so have the
+        // simulated operator watch the cluster and replace the disk.
         host.cancel_scheduled_events();
         self.schedule_start(index, fault.duration_us());
-        self.operator.start_maintenance();
+        self.operator.start_watching_cluster();
         Ok(Injection::Done)
     }
 }

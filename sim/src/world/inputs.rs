@@ -12,11 +12,11 @@ use plimsoll::raft::{Body, Bootstrap, Envelope, Node, Now, RequestId};
 
 use super::host::{OpenRequest, Pause};
 use super::network::Packet;
-use super::{Event, HashedEvent, HostIndex, ProcessEvent, SentRequest, World, host_of};
+use super::{Event, HostIndex, ProcessEvent, SentRequest, World, host_of};
 use crate::coverage::Situation;
 use crate::invariants::{OPERATION_ENDS, Violation};
 use crate::names::NodeName;
-use crate::trace::{EventKind, RaftMessage, Seconds};
+use crate::trace::Seconds;
 
 impl World {
     /// Passes an input to a running node, and processes the node's outputs.
@@ -46,16 +46,20 @@ impl World {
             return Ok(());
         }
         self.schedule_tick(index);
+        self.trace_tick(index);
 
-        // The tick goes into the trace, and into the hash that compares two runs.
-        self.run.record_and_hash(Some(index), EventKind::Tick, HashedEvent::Tick.fingerprint());
-
+        // A node that has no cluster yet runs the bootstrap protocol instead of Raft.
         let host = &mut self.hosts[index];
-        if host.bootstrap_node.is_some() {
+        if host.is_bootstrapping() {
             return self.call_bootstrap_node(index, Bootstrap::handle_tick);
         }
-        host.election_checker.tick();
+
+        // The monitor counts ticks too, to check that the node doesn't campaign before its election
+        // timeout has passed.
+        host.campaign_monitor.tick();
         self.call_node(index, Node::handle_tick)?;
+
+        // On each tick, the node must time out the requests that are past their deadline.
         self.check_no_request_is_overdue(index)
     }
 
@@ -87,26 +91,29 @@ impl World {
     pub(super) fn resume(&mut self, index: HostIndex) -> Result<(), Violation> {
         let host = &mut self.hosts[index];
         let Some(pause) = host.pause.take() else { return Ok(()) };
-        let process = host.current_process();
+        let resumed_process = host.current_process();
 
+        // Count for the coverage report if a leader wakes up after it has been replaced.
         let own_term = host.last_term_as_leader();
         let has_newer_leader =
             self.hosts.iter().any(|other| other.last_term_as_leader() > own_term);
         if pause.was_leader && has_newer_leader {
             self.run.coverage.count_situation(Situation::PausedLeaderReturns);
         }
-        let text = "continues after a pause";
-        self.run.record_text(Some(index), text, HashedEvent::Resume.fingerprint());
+        self.trace_resume(index);
 
-        // The pause is an excuse for reads that have failed until now.
+        // Reads are allowed to time out while the cluster is unstable, as it was during the pause.
         self.stability.mark_unstable_until(self.run.now_us);
 
+        // Catch up on the messages, requests and disk operations that waited during the pause.
         for event in pause.postponed_events {
             self.handle_event(event)?;
         }
 
-        // Restart the timer, unless one of the events has ended the process.
-        if self.hosts[index].current_process() == process {
+        // Each tick schedules the next one, and the pause has broken that chain. So we tick once to
+        // get it going again, unless one of the postponed events has crashed the process.
+        let is_still_running = self.hosts[index].current_process() == resumed_process;
+        if is_still_running {
             self.tick(index)?;
         }
         Ok(())
@@ -116,22 +123,23 @@ impl World {
     pub(super) fn deliver(&mut self, packet: Packet) -> Result<(), Violation> {
         let sender = host_of(packet.from());
         let receiver = host_of(packet.to());
+
+        // If the receiver is down, the sender gets a "connection refused", which takes a moment to
+        // travel back over the network.
         if !self.is_receiver_listening(&packet) {
             let connection_refused = ProcessEvent::Unreachable { peer: packet.to() };
-            self.schedule_for_process(sender, self.run.plan.link_us_min, connection_refused);
+            self.schedule_for_process(sender, self.run.min_link_delay_us(), connection_refused);
             return Ok(());
         }
+
+        // A paused receiver gets the packet when it resumes.
         if self.hosts[receiver].is_paused() {
             self.hosts[receiver].postpone(Event::Deliver(packet));
             return Ok(());
         }
 
-        let summary = RaftMessage::from_packet(&packet);
-        self.run.record_and_hash(
-            Some(receiver),
-            EventKind::Receive(summary),
-            summary.fingerprint(),
-        );
+        // Hellos belong to the bootstrap of a new cluster. All other packets pass between members.
+        self.trace_received_packet(receiver, &packet);
         match packet {
             Packet::Hello { hello, .. } => self.handle_hello(receiver, *hello),
             Packet::Member(envelope) => self.handle_member_message(receiver, *envelope),
@@ -152,19 +160,24 @@ impl World {
         receiver: HostIndex,
         envelope: Envelope,
     ) -> Result<(), Violation> {
-        self.count_rare_message(&envelope);
+        // The coverage report counts some rare kinds of messages.
+        self.count_message_if_rare(&envelope);
 
-        // Later checks of acknowledgements and elections depend on what the node has received.
+        // If the message appends log entries, remember how far they reach. We'll need that to check
+        // the node's acknowledgement.
         let host = &mut self.hosts[receiver];
         host.received_entries.record_append(&envelope);
+
+        // If the message comes from a leader, remember that too. A node that has just heard from a
+        // leader must not campaign, unless the leader asks it to take over.
         let node = host.node.as_ref().expect("only a running node receives messages");
-        host.election_checker.record_message(&envelope, node);
+        host.campaign_monitor.record_message(&envelope, node);
 
         self.call_node(receiver, |node, now| node.handle_message(envelope, now))
     }
 
     /// Counts a message for the coverage report if its kind is rare, such as a forwarded request.
-    fn count_rare_message(&mut self, envelope: &Envelope) {
+    fn count_message_if_rare(&mut self, envelope: &Envelope) {
         match &envelope.body {
             Body::Forward { .. } => self.run.coverage.count_situation(Situation::Forwarded),
             Body::Decline { .. } => self.run.coverage.count_situation(Situation::Declined),
@@ -181,39 +194,48 @@ impl World {
     pub(super) fn receive_request(
         &mut self,
         index: HostIndex,
-        request: Box<SentRequest>,
+        sent: Box<SentRequest>,
     ) -> Result<(), Violation> {
+        // A node that is down refuses the request, and a paused node gets it when it resumes.
         let host = &mut self.hosts[index];
         if !host.is_up() {
-            self.refuse_request(index, request.id);
+            self.refuse_request(index, sent.id);
             return Ok(());
         }
         if host.is_paused() {
-            host.postpone(Event::ReceiveRequest { node: index, request });
+            host.postpone(Event::ReceiveRequest { node: index, request: sent });
             return Ok(());
         }
+        self.trace_received_request(index, sent.id);
 
-        let SentRequest { id, request, timeout_ms } = *request;
-        let deadline_ms = host.now(self.run.now_us).monotonic_ms + timeout_ms;
-        let RequestId(request_number) = id;
-        let fingerprint = request_number;
-        self.record_with_contents(index, EventKind::Ask { request: request_number }, fingerprint);
+        // Track the request until the node responds, so that we can check the response.
+        let open_request = self.new_open_request(index, &sent);
+        let deadline_ms = open_request.deadline_ms;
 
-        // Remember the request for later checks. A read in a stable cluster must not time out.
-        let open_request = OpenRequest {
-            id,
-            deadline_ms,
-            is_read_in_stable_cluster: self.is_read_in_stable_cluster(index, &request, timeout_ms),
-            received_us: self.run.now_us,
-            message_faults_at_arrival: self.stability.message_faults,
-        };
-
-        // As in production, the node uses its own request ids, which start at 1 in each process.
+        // As in production, the node doesn't see the sender's request id. It gets a local id, which
+        // starts at 1 in each process, and by which we find the open request again.
         let host = &mut self.hosts[index];
         host.request_count += 1;
         let local_id = RequestId(host.request_count);
         host.open_requests.insert(local_id, open_request);
-        self.call_node(index, |node, now| node.handle_request(local_id, request, deadline_ms, now))
+        self.call_node(index, |node, now| {
+            node.handle_request(local_id, sent.request, deadline_ms, now);
+        })
+    }
+
+    /// Notes the circumstances in which a request has arrived at a node.
+    fn new_open_request(&self, index: HostIndex, sent: &SentRequest) -> OpenRequest {
+        // The node measures the timeout on its own clock, which may drift.
+        let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;
+        OpenRequest {
+            id: sent.id,
+            deadline_ms: node_now_ms + sent.timeout_ms,
+            // A read in a stable cluster must succeed, unless faults occur after its arrival. To
+            // detect those, we note the time, and how many messages faults have hit so far.
+            is_read_that_must_succeed: self.is_read_that_must_succeed(index, sent),
+            received_us: self.run.now_us,
+            message_faults_at_arrival: self.stability.message_faults,
+        }
     }
 
     /// Reports to the sender of a request that the node is down.

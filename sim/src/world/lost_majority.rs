@@ -16,7 +16,7 @@ use plimsoll::kv::LogEntry;
 use plimsoll::raft::{AppliedCommand, ClusterId, Identity, Recovery, force_new_cluster};
 use plimsoll::storage::{MemDisk, SnapshotMeta, Storage, StorageError};
 
-use super::{Host, HostIndex, Injection, NORMAL_ENTRY_TYPE, World};
+use super::{Host, HostIndex, Injection, World, is_membership_change};
 use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::{DurableState, LastCheck, Violation, start_violation, term_was_forgotten};
@@ -28,68 +28,79 @@ const RESTART_DELAY_MAX_US: u64 = 1_000_000;
 impl World {
     /// Destroys the disks of all nodes but one, either now or during the next election.
     pub(super) fn inject_majority_loss(&mut self, fault: Fault) -> Result<Injection, Violation> {
-        if !fault.waits_for_election() {
-            return self.lose_majority_and_recover(fault.node, fault.crash_seed());
+        // This fault destroys the disks of all nodes but one, and then recovers the cluster from
+        // the surviving disk. It has two variants, and the simple one strikes at once.
+        let strikes_during_election = fault.waits_for_election();
+        if !strikes_during_election {
+            return self.destroy_disks_and_recover(fault.node, fault.crash_seed());
         }
 
-        // Test that the recovery keeps a term which is not in the log yet: crash the leader now,
-        // and destroy the disks during the next election. Only one such fault can wait at a time.
+        // The other variant strikes during an election. It needs a leader to bring down, and only
+        // one such fault can be pending at a time.
         let Some(leader) = self.hosts.leader() else { return Ok(Injection::Skipped) };
         if self.pending_majority_loss.is_some() {
             return Ok(Injection::Skipped);
         }
+
+        // For now, we only crash the leader to provoke the election. Once that is under way,
+        // `inject_pending_majority_loss` destroys the disks.
         self.crash_and_restart(leader, fault.crash_seed(), fault.duration_us())?;
         self.pending_majority_loss = Some(fault);
         Ok(Injection::Done)
     }
 
-    /// Destroys the disks of all nodes but one, if such a fault is pending and an election is in progress.
-    ///
-    /// The surviving node has just entered a new term. The log of this node has no entry of the new term yet.
-    /// A recovery that looks only at the log would return to the previous term, and the node could vote twice
-    /// in the new one.
+    /// Injects the loss of a majority that is waiting for an election, if one is under way.
     pub(super) fn inject_pending_majority_loss(&mut self) -> Result<(), Violation> {
+        // A pending fault wants to destroy all disks but one in the middle of an election, and then
+        // recover the cluster from the survivor. That's a tricky moment: the survivor may have
+        // voted in term 6 while its log ends in term 5. If the recovery took the term from the log,
+        // the survivor could vote in term 6 again.
         let Some(fault) = self.pending_majority_loss else { return Ok(()) };
 
-        // Keep waiting until the node that will keep its disk is in the middle of an election.
-        let can_survive =
-            |host: &&Host| is_in_election(host) && self.has_all_committed_entries(host);
-        let Some(survivor) = self.hosts.iter().find(can_survive) else { return Ok(()) };
+        // Keep waiting until some node is in an election and has all data that the recovery needs.
+        let is_suitable_survivor =
+            |host: &&Host| is_in_election(host) && self.can_recover_cluster_from(host);
+        let Some(survivor) = self.hosts.iter().find(is_suitable_survivor) else { return Ok(()) };
 
+        // Strike now. Unless the fault is skipped, count this tricky case for the coverage report.
         self.pending_majority_loss = None;
-        let injection = self.lose_majority_and_recover(survivor.index, fault.crash_seed())?;
-        if injection == Injection::Done {
+        let injection = self.destroy_disks_and_recover(survivor.index, fault.crash_seed())?;
+        if injection != Injection::Skipped {
             self.run.coverage.count_situation(Situation::RecoveredInNewerTerm);
         }
         Ok(())
     }
 
     /// Destroys the disks of all nodes but one, and recovers the cluster from the remaining disk.
-    fn lose_majority_and_recover(
+    fn destroy_disks_and_recover(
         &mut self,
         preferred_survivor: HostIndex,
         seed: u64,
     ) -> Result<Injection, Violation> {
+        // Only one node, the survivor, keeps its disk. It must have all committed entries.
         let Some(survivor) = self.find_survivor(preferred_survivor) else {
             return Ok(Injection::Skipped);
         };
 
-        // The recovery applies the rest of the survivor's log, and the checks need the results.
+        // The recovery will apply the survivor's whole log, even commands that no node has applied
+        // yet. The checkers and clients must learn of their effects, so we compute those first.
         let recovered_commands = self.preview_unapplied_commands(survivor);
         self.stop_all_and_wipe_disks_except(survivor)?;
 
-        // The new cluster has a new id and epoch, so that old versions and sessions are invalid.
+        // Make the survivor the only member of a new cluster. The cluster gets a new id and a new
+        // epoch, a random number that invalidates the old key versions and client sessions.
         let mut rng = Rng::new(seed);
         self.cluster = ClusterId(rng.next());
         let epoch = rng.next();
         let first_snapshot = self.recover_cluster_on_disk(survivor, epoch)?;
         self.update_checks_after_recovery(first_snapshot.index, epoch, &recovered_commands)?;
 
-        // Start all nodes. The operator adds those with empty disks to the new cluster.
-        self.operator.start_maintenance();
-        for index in self.hosts.indexes() {
-            if self.hosts[index].should_be_member {
-                self.schedule_start(index, rng.between(1, RESTART_DELAY_MAX_US));
+        // Start all nodes. The wiped ones aren't members of the new cluster, so have the simulated
+        // operator watch the cluster and add them.
+        self.operator.start_watching_cluster();
+        for host_index in self.hosts.indexes() {
+            if self.hosts[host_index].should_be_member {
+                self.schedule_start(host_index, rng.between(1, RESTART_DELAY_MAX_US));
             }
         }
         self.run.coverage.count_situation(Situation::Recovered);
@@ -104,120 +115,146 @@ impl World {
         }
         let (before_preferred, from_preferred) = self.hosts.split_at(usize::from(preferred));
         let mut candidates = from_preferred.iter().chain(before_preferred);
-        candidates.find(|host| self.has_all_committed_entries(host)).map(Host::index)
+        candidates.find(|host| self.can_recover_cluster_from(host)).map(Host::index)
     }
 
-    /// Returns true if a member has synced all committed log entries, and has no disk writes pending.
-    fn has_all_committed_entries(&self, host: &Host) -> bool {
+    /// Returns true if this host's disk alone is enough to recover all committed entries.
+    fn can_recover_cluster_from(&self, host: &Host) -> bool {
+        // We only recover from a running node that is meant to stay in the cluster.
         let Some(node) = host.node() else { return false };
+        if !host.should_be_member {
+            return false;
+        }
+
+        // The node must have synced the cluster's last committed entry. By Raft's log matching
+        // property, it then has all earlier entries too.
         let (commit_index, commit_term) = self.checker.raft.last_committed();
         let is_in_log = commit_index > 0 && node.log().term_at(commit_index) == Some(commit_term);
         let is_synced = host.durable.last_index >= commit_index;
 
-        // Waiting disk operations could still replace entries.
+        // Its disk must also be idle, because an unfinished write could still replace entries.
         let is_disk_idle =
             host.disk_queue.waiting.is_empty() && host.disk_queue.unsynced_batch.is_none();
-        host.should_be_member && is_in_log && is_synced && is_disk_idle
+        is_in_log && is_synced && is_disk_idle
     }
 
     /// Returns the commands in a node's log that no node has applied yet, with their results.
-    ///
-    /// The recovery will apply these commands, and the checks need to know the results.
     fn preview_unapplied_commands(&self, host: HostIndex) -> Vec<AppliedCommand> {
-        // Apply the rest of the log to a copy of the state machine, to learn the results.
+        // To learn the results without affecting the node, apply the rest of its log to a copy of
+        // its state machine.
         let node = self.hosts[host].node().expect("the node is running");
         let mut machine_copy = node.machine().clone();
-        let mut new_commands = Vec::new();
-        for index in node.applied() + 1..=node.log().last_index() {
+        let mut commands = Vec::new();
+        for log_index in node.applied() + 1..=node.log().last_index() {
+            let Some(entry) = node.log().entry(log_index) else { continue };
+
             // Skip membership changes, and the empty entry with which a leader begins its term.
-            let Some(entry) = node.log().entry(index) else { continue };
-            if entry.entry_type as i32 != NORMAL_ENTRY_TYPE || entry.data.is_empty() {
+            if is_membership_change(entry.entry_type as i32) || entry.data.is_empty() {
                 continue;
             }
 
             let decoded = LogEntry::decode(Bytes::copy_from_slice(&entry.data));
-            let LogEntry { stamp, command } = decoded.expect("nodes write valid log entries");
-            let outcome = machine_copy.apply(index, stamp, &command);
-            let log_time = machine_copy.log_time();
-            let term = entry.term;
-            let origin = None; // No request waits for the result.
-            let applied = AppliedCommand { index, term, log_time, origin, command, outcome };
-
-            let is_first_to_apply = self.checker.machines.is_new(&applied);
-            if is_first_to_apply {
-                new_commands.push(applied);
-            }
+            let LogEntry { stamp: timestamp, command } =
+                decoded.expect("nodes write valid log entries");
+            let outcome = machine_copy.apply(log_index, timestamp, &command);
+            commands.push(AppliedCommand {
+                index: log_index,
+                term: entry.term,
+                log_time: machine_copy.log_time(),
+                origin: None, // No request waits for the result.
+                command,
+                outcome,
+            });
         }
-        new_commands
+
+        // Other nodes may be ahead of this one. The checker of the state machines has seen every
+        // command that any node has applied, so we keep only the commands that are new to it.
+        commands.retain(|command| self.checker.machines.is_new(command));
+        commands
     }
 
     /// Stops all nodes, and gives an empty disk to each node except `survivor`.
     fn stop_all_and_wipe_disks_except(&mut self, survivor: HostIndex) -> Result<(), Violation> {
-        for index in self.hosts.indexes() {
-            self.stop_node(index)?;
+        for host_index in self.hosts.indexes() {
+            self.stop_node(host_index)?;
 
             // A node that was already down may have a scheduled restart.
-            let host = &mut self.hosts[index];
+            let host = &mut self.hosts[host_index];
             host.cancel_scheduled_events();
 
             // Forget pending removals, which concern the old cluster.
-            host.removed_at_us = None;
-            if index != survivor {
+            host.removal_decided_us = None;
+            if host_index != survivor {
                 host.replace_disk();
             }
         }
         Ok(())
     }
 
-    /// Makes a stopped node the only member of a new cluster, like the command `plimsoll recover`.
-    /// Returns the metadata of the snapshot with which the new cluster begins.
+    /// Recovers the cluster from one stopped node, and returns the new cluster's first snapshot.
     fn recover_cluster_on_disk(
         &mut self,
         survivor: HostIndex,
         new_epoch: u64,
     ) -> Result<SnapshotMeta, Violation> {
-        let host = &mut self.hosts[survivor];
-        let disk = host.disk.take().expect("a stopped host has its disk");
-        let (mut storage, recovered) =
-            Storage::open(disk, self.run.plan.storage_options()).map_err(recovery_failed)?;
-
-        let identity_bytes = recovered.identity.clone().expect("a member has an identity");
-        let identity = Identity::decode(identity_bytes).map_err(recovery_failed)?;
-        let recovery =
-            force_new_cluster(&identity, host.member(), recovered, self.cluster, new_epoch)
-                .map_err(recovery_failed)?;
-        save_recovery(&mut storage, &recovery).map_err(recovery_failed)?;
-        host.disk = Some(storage.into_disk());
+        // Make the survivor the only member of a new cluster. This writes two things to its disk:
+        // a snapshot with all its data, and a batch with its Raft hard state (term and vote).
+        let Recovery { snapshot: (snapshot_meta, _), batch, .. } =
+            self.rewrite_disk_for_new_cluster(survivor, new_epoch)?;
 
         // A node must never return to an earlier term, because it could vote twice in a term.
-        let term_and_vote = recovery.batch.hard_state;
-        let term = term_and_vote.map_or(0, |saved| saved.term);
-        if term < host.durable.term {
-            return Err(term_was_forgotten(host.durable.term, term));
+        let host = &mut self.hosts[survivor];
+        let old_term = host.durable.term;
+        let new_term = batch.hard_state.map_or(0, |hard_state| hard_state.term);
+        if new_term < old_term {
+            return Err(term_was_forgotten(old_term, new_term));
         }
 
-        // Remember what is durable now, for the check after the next crash.
-        let (snapshot_meta, _) = recovery.snapshot;
-        host.durable = DurableState::default();
-        host.durable.record_batch(&recovery.batch);
-        host.durable.record_snapshot(snapshot_meta);
+        // Our observations of the node belong to the old cluster, so we start afresh. From now on,
+        // the batch and the snapshot are the durable state that must survive every crash.
+        let mut durable = DurableState::default();
+        durable.record_batch(&batch);
+        durable.record_snapshot(snapshot_meta);
+        host.durable = durable;
         host.last_check = LastCheck::default();
         Ok(snapshot_meta)
     }
 
-    /// Checks the commands applied while recovering a cluster from one surviving node.
-    ///
-    /// Then switches the invariant checkers and the simulated clients to the new cluster.
+    /// Does the work of the command `plimsoll recover`, and returns the state that it has written.
+    fn rewrite_disk_for_new_cluster(
+        &mut self,
+        survivor: HostIndex,
+        new_epoch: u64,
+    ) -> Result<Recovery, Violation> {
+        // Read the stopped node's state in the old cluster from its disk.
+        let host = &mut self.hosts[survivor];
+        let disk = host.disk.take().expect("a stopped host has its disk");
+        let (mut storage, old_state) =
+            Storage::open(disk, self.run.plan.storage_options()).map_err(to_violation)?;
+        let identity_bytes = old_state.identity.clone().expect("a member has an identity");
+        let identity = Identity::decode(identity_bytes).map_err(to_violation)?;
+
+        // Turn it into the state of a new cluster with this node as its only member, and save that.
+        let new_state =
+            force_new_cluster(&identity, host.member(), old_state, self.cluster, new_epoch)
+                .map_err(to_violation)?;
+        save_recovery(&mut storage, &new_state).map_err(to_violation)?;
+        host.disk = Some(storage.into_disk());
+        Ok(new_state)
+    }
+
+    /// Switches the invariant checkers and the simulated clients to a recovered cluster.
     fn update_checks_after_recovery(
         &mut self,
         first_log_index: u64,
         epoch: u64,
         recovered_commands: &[AppliedCommand],
     ) -> Result<(), Violation> {
-        // Check that the commands which the recovery has applied expire keys at the right time.
-        for applied in recovered_commands {
-            let conditions = self.expiry_conditions(applied);
-            self.checker.expiry.check_applied(applied, conditions)?;
+        // Most disks were lost, and a recovery has built a new cluster from one surviving node. On
+        // the way, it applied the remaining commands in that node's log. Like any other command,
+        // they must not expire keys too early or too late.
+        for command in recovered_commands {
+            self.check_key_expiry(command)?;
         }
 
         // The new cluster continues from the log time (the timestamp of the last command).
@@ -231,6 +268,7 @@ impl World {
         self.checker.machines.reset_after_recovery(first_log_index, log_time);
         self.checker.membership.reset_after_recovery();
 
+        // Report the commands, and where the new cluster's log starts, to the simulated clients.
         let start = LogPosition { index: first_log_index, log_time, epoch };
         self.call_workload(|workload, context| {
             workload.recover(recovered_commands, start, context)
@@ -256,6 +294,7 @@ fn save_recovery(storage: &mut Storage<MemDisk>, recovery: &Recovery) -> Result<
     storage.save_identity(&recovery.identity.encode())
 }
 
-fn recovery_failed(error: impl Display) -> Violation {
+/// Reports an error during the recovery as a violated invariant.
+fn to_violation(error: impl Display) -> Violation {
     start_violation(&format!("recovery: {error}"))
 }

@@ -16,6 +16,7 @@
 //!
 //! The submodules:
 //! - `run` and `events` contain the time, the random choices and the trace, also for CRDT clusters.
+//! - `trace_events` records the events of a Raft cluster in the trace.
 //! - `host`, `network` and `clock` simulate the environment of a node.
 //! - `inputs`, `outputs` and `disk` drive a running node. `start` and `crash` start and stop it.
 //! - `bootstrap` and `bootstrap_node` start a cluster, and `operator` changes its membership.
@@ -44,10 +45,13 @@ mod random_faults;
 mod run;
 mod stability;
 mod start;
+mod trace_events;
 mod workload;
 
+use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
-use plimsoll::raft::{ClusterId, Identity, RequestId, first_snapshot};
+use plimsoll::raft::{ClusterId, Identity, Member, RequestId, first_snapshot};
+use plimsoll::storage::SnapshotMeta;
 
 pub(crate) use bootstrap::hello_fingerprint;
 pub use clock::{HostClock, WALL_START_MS};
@@ -77,7 +81,7 @@ use crate::invariants::{Checker, Invariant, Violation};
 use crate::report::command::command_at;
 use crate::rng::mix;
 use crate::scenario::Plan;
-use crate::trace::{EventKind, Filter, Payload};
+use crate::trace::{Filter, Payload};
 use events::{Event, HostIndex, ProcessEvent, ProcessId, SentRequest};
 use expiry::ClockErrors;
 use host::Hosts;
@@ -88,8 +92,6 @@ use stability::Stability;
 pub(crate) const SLOT_US: u64 = 100_000;
 /// Time between the starts of two members at the beginning of a run, in microseconds.
 const START_INTERVAL_US: u64 = 7_919;
-/// Raft's type for log entries that do not change the membership.
-const NORMAL_ENTRY_TYPE: i32 = 0;
 /// Smallest step of simulated time, in microseconds.
 const SHORTEST_DELAY_US: u64 = 1;
 /// Time that a request needs from a client to its node, in microseconds.
@@ -108,7 +110,7 @@ pub struct World {
     last_request_id: u64,
     workload: Box<dyn Workload>,
     /// Requests and timers of the simulated clients that are not in the event queue yet.
-    workload_orders: Vec<ClientAction>,
+    client_actions: Vec<ClientAction>,
     operator: Operator,
     checker: Checker,
     /// Invariants that the user has added with [`World::add_invariant`].
@@ -135,17 +137,17 @@ impl World {
     ) -> Result<Self, Violation> {
         // Spare hosts stay idle until a new node joins the cluster.
         let host_count = u8::try_from(plan.nodes + plan.spares).expect("a world has few hosts");
-        let seed = plan.fault_free_seed();
+        let cluster = random_cluster_id(&plan);
         let mut world = Self {
             run: Run::new(plan, fault_source, print_filter),
             queue: Queue::default(),
             hosts: Hosts::new(host_count),
             network: Network::new(),
-            cluster: ClusterId(mix(seed)),
+            cluster,
             joint_configuration_count: 0,
             last_request_id: 0,
             workload,
-            workload_orders: Vec::new(),
+            client_actions: Vec::new(),
             operator: Operator::default(),
             checker: Checker::default(),
             custom_invariants: Vec::new(),
@@ -154,8 +156,10 @@ impl World {
             stability: Stability::default(),
         };
         world.schedule_first_events();
+
+        // Start the workload (the simulated clients), and schedule its first requests and timers.
         world.call_workload(|workload, context| workload.start(context));
-        world.schedule_workload_orders();
+        world.schedule_client_actions();
         Ok(world)
     }
 
@@ -175,19 +179,20 @@ impl World {
         self.schedule_after(self.run.plan.duration_ms * 1_000, Event::Heal);
     }
 
-    /// Writes the initial state of a new cluster to each member's disk, and schedules the members' starts.
+    /// Sets up the members of a cluster that skips the bootstrap, and schedules their starts.
     fn create_bootstrapped_cluster(&mut self) {
+        // Instead of letting the nodes agree on a new cluster, we write the result straight to
+        // their disks: the same first snapshot for all members, and an identity for each.
         let member_count = self.initial_member_count();
         let members: Vec<_> = self.hosts.iter().take(member_count).map(Host::member).collect();
-        // The epoch tells a cluster from its recovered successors. Any random number will do.
-        let epoch = mix(self.cluster.0);
-        let snapshot = first_snapshot(self.cluster, epoch, UnixMillis(WALL_START_MS), &members);
+        let snapshot = first_snapshot_of_cluster(self.cluster, &members);
 
         for index in self.hosts.indexes().take(member_count) {
             let host = &mut self.hosts[index];
             let identity = Identity { cluster: Some(self.cluster), ..Identity::new(host.id) };
             host.write_first_state(self.run.plan.storage_options(), &identity, &snapshot);
             host.should_be_member = true;
+
             // Stagger the starts, so that the nodes do not tick at the same moments.
             self.schedule_start(index, u64::from(index) * START_INTERVAL_US);
         }
@@ -214,7 +219,7 @@ impl World {
         let Some(event) = self.run.next_event(&mut self.queue) else { return Ok(false) };
         self.handle_event(event)?;
         self.inject_pending_majority_loss()?;
-        self.schedule_workload_orders();
+        self.schedule_client_actions();
         self.check_custom_invariants()?;
 
         let has_more_steps = !self.run.is_over;
@@ -251,6 +256,9 @@ impl World {
         if self.hosts[index].current_process() != process {
             return Ok(());
         }
+
+        // A paused process can't use its disk, so disk operations wait until it resumes. Other
+        // events go ahead: a paused process can still crash or resume, and `tick` ignores it.
         if self.hosts[index].is_paused() && event.is_disk_operation() {
             self.hosts[index].postpone(Event::Process(process, event));
             return Ok(());
@@ -267,7 +275,8 @@ impl World {
             ProcessEvent::SaveSnapshot => self.save_snapshot(index),
             ProcessEvent::SaveBootstrapState => self.save_bootstrap_state(index),
             ProcessEvent::Resume => self.resume(index),
-            ProcessEvent::Crash(_) if self.run.is_healed => Ok(()),
+            // The last phase of a run has no faults, so we drop a crash that was scheduled earlier.
+            ProcessEvent::Crash(_) if self.run.have_faults_ended() => Ok(()),
             ProcessEvent::Crash(fault) => {
                 self.run.coverage.count_fault(fault.kind);
                 self.crash_and_restart(index, fault.crash_seed(), fault.duration_us())
@@ -285,8 +294,9 @@ impl World {
         self.schedule_after(delay_us, Event::Process(process, event));
     }
 
-    /// Calls the simulated clients with a context, through which they can send requests.
     fn call_workload(&mut self, call: impl FnOnce(&mut dyn Workload, &mut Context<'_>)) {
+        // The workload (the simulated clients) has no access to the world. We lend it a context,
+        // through which it can see the time and the nodes, and make random choices.
         let mut context = Context {
             now_us: self.run.now_us,
             step: self.run.steps,
@@ -294,25 +304,26 @@ impl World {
             nodes: &*self.hosts,
             choices: &mut self.run.choices,
             coverage: &mut self.run.coverage,
-            // The clients add their new requests and timers to this list.
-            orders: &mut self.workload_orders,
-            // Requests are numbered in sequence, so their count is also the last id.
+            // To send a request or set a timer, a client places an order, which we carry out later.
+            orders: &mut self.client_actions,
+            // This counts the requests so far. Each new request takes the next number as its id.
             requests: &mut self.last_request_id,
         };
         call(self.workload.as_mut(), &mut context);
     }
 
-    /// Moves the new requests and timers of the simulated clients into the event queue.
-    fn schedule_workload_orders(&mut self) {
-        // An order of a simulated client either sets a timer or sends a request.
-        for order in self.workload_orders.drain(..) {
-            match order {
+    fn schedule_client_actions(&mut self) {
+        // The simulated clients can't reach the event queue. They leave a list of actions instead,
+        // and we turn each action into an event.
+        for action in self.client_actions.drain(..) {
+            match action {
+                // A client sets a timer. It gets the token back, to recognize which timer fired.
                 ClientAction::Wake { at_us, token } => {
                     self.queue.push(at_us, Event::WorkloadTimer { token });
                 }
-                // The client's patience is the timeout of its request.
-                ClientAction::Ask { node, id, request, patience_ms } => {
-                    let request = Box::new(SentRequest { id, request, timeout_ms: patience_ms });
+                // A client sends a request, which reaches the node after a short network delay.
+                ClientAction::Ask { node, id, request, patience_ms: timeout_ms } => {
+                    let request = Box::new(SentRequest { id, request, timeout_ms });
                     let arrival_us = self.run.now_us + CLIENT_DELAY_US;
                     self.queue.push(arrival_us, Event::ReceiveRequest { node, request });
                 }
@@ -321,21 +332,13 @@ impl World {
     }
 
     fn check_custom_invariants(&mut self) -> Result<(), Violation> {
-        // Take the list out of `self`, because each check borrows all of `self`.
+        // Each check borrows all of `self`, so we take the list out and put it back afterwards.
         let mut invariants = std::mem::take(&mut self.custom_invariants);
         let result = invariants.iter_mut().try_for_each(|invariant| {
-            let Err(details) = invariant.check(self) else { return Ok(()) };
-            let name_and_description = invariant.promise();
-            Err(name_and_description.broken_in(invariant.location(), details))
+            invariant.check(self).map_err(|details| violation_of(invariant.as_ref(), details))
         });
         self.custom_invariants = invariants;
         result
-    }
-
-    /// Records an event whose line in the trace includes the text of a request or a command.
-    fn record_with_contents(&mut self, index: HostIndex, event: EventKind, fingerprint: u64) {
-        let describe = |payload| describe_payload(self.workload.as_ref(), &self.hosts, payload);
-        self.run.record_with_contents(index, event, fingerprint, describe);
     }
 }
 
@@ -359,6 +362,28 @@ impl Simulated for World {
     fn describe(&self, payload: Payload) -> Option<String> {
         describe_payload(self.workload.as_ref(), &self.hosts, payload)
     }
+}
+
+/// Returns a cluster id that looks random, but is the same in all runs with this plan.
+fn random_cluster_id(plan: &Plan) -> ClusterId {
+    ClusterId(mix(plan.fault_free_seed()))
+}
+
+fn first_snapshot_of_cluster(cluster: ClusterId, members: &[Member]) -> (SnapshotMeta, Bytes) {
+    // The epoch is a random number in every key's version. We simply hash the cluster id.
+    let epoch = mix(cluster.0);
+    first_snapshot(cluster, epoch, UnixMillis(WALL_START_MS), members)
+}
+
+/// Returns true if a log entry with this raft-rs entry type changes the membership.
+const fn is_membership_change(entry_type: i32) -> bool {
+    const NORMAL_ENTRY_TYPE: i32 = 0;
+    entry_type != NORMAL_ENTRY_TYPE
+}
+
+/// Creates the report that a custom invariant is violated, with its name and source location.
+fn violation_of(invariant: &dyn Invariant, details: String) -> Violation {
+    invariant.promise().broken_in(invariant.location(), details)
 }
 
 /// Returns the text of a client request, or of a command that is in the log of any node.

@@ -139,10 +139,8 @@ impl<M> Network<M> {
         None
     }
 
-    /// Decides when a message arrives, and returns each delivery with its time in microseconds.
-    ///
-    /// There is one copy, unless a fault drops or duplicates the message.
-    pub fn arrivals(
+    /// Returns each copy of a message that will be delivered, with its arrival time.
+    pub fn plan_deliveries(
         &mut self,
         (from, to): (u8, u8),
         message: M,
@@ -153,28 +151,44 @@ impl<M> Network<M> {
     where
         M: Clone,
     {
+        // Without a fault, the message arrives once, and in the order in which it was sent.
         let link = self.link_mut(from, to);
         let Some(fault) = fault else {
             return vec![(link.arrival_in_order_us(now_us, latency_us), message)];
         };
 
-        if fault.kind == FaultKind::Drop {
-            return Vec::new();
-        }
-
-        // The message is delayed, and may arrive after messages that were sent later.
+        // A fault can make a message arrive late, even after messages that were sent later.
         let late_arrival_us = link.arrival_out_of_order_us(now_us, latency_us + fault.delay_us());
-        if fault.kind == FaultKind::Duplicate {
-            // Another copy arrives on time.
-            let normal_arrival_us = link.arrival_in_order_us(now_us, latency_us);
-            return vec![(normal_arrival_us, message.clone()), (late_arrival_us, message)];
+        match fault.kind {
+            FaultKind::Drop => Vec::new(),
+            // One copy arrives on time, and another one late.
+            FaultKind::Duplicate => {
+                let normal_arrival_us = link.arrival_in_order_us(now_us, latency_us);
+                vec![(normal_arrival_us, message.clone()), (late_arrival_us, message)]
+            }
+            // The remaining message fault is `Reorder`: the only copy arrives late.
+            _ => vec![(late_arrival_us, message)],
         }
-        vec![(late_arrival_us, message)]
+    }
+
+    #[deprecated(note = "renamed to `plan_deliveries`")] // TEMPORARY
+    pub fn arrivals(
+        &mut self,
+        link: (u8, u8),
+        message: M,
+        now_us: u64,
+        latency_us: u64,
+        fault: Option<Fault>,
+    ) -> Vec<(ArrivalUs, M)>
+    where
+        M: Clone,
+    {
+        self.plan_deliveries(link, message, now_us, latency_us, fault)
     }
 
     /// Starts a network fault, which makes links drop, hold back or delay their messages.
     pub fn begin_fault(&mut self, fault: Fault) {
-        for link in self.links_in_set(fault.links()) {
+        for link in self.links_affected_by(fault) {
             match fault.kind {
                 FaultKind::Clog => link.clog_count += 1,
                 FaultKind::SlowLink => link.delay_us += fault.delay_us(),
@@ -185,12 +199,13 @@ impl<M> Network<M> {
 
     /// Ends a network fault, and returns the held-back messages that can now be delivered.
     pub fn end_fault(&mut self, fault: Fault) -> Vec<M> {
+        // Several faults can affect a link at once, so we only take away this fault's share.
         let mut released = Vec::new();
-        for link in self.links_in_set(fault.links()) {
+        for link in self.links_affected_by(fault) {
             match fault.kind {
+                // A clogged link holds its messages back. The last clog to end releases them.
                 FaultKind::Clog => {
                     link.clog_count = link.clog_count.saturating_sub(1);
-                    // Another fault may still clog this link.
                     if link.clog_count == 0 {
                         released.extend(link.clogged_messages.drain(..));
                     }
@@ -198,7 +213,8 @@ impl<M> Network<M> {
                 FaultKind::SlowLink => {
                     link.delay_us = link.delay_us.saturating_sub(fault.delay_us())
                 }
-                _partition => link.cut_count = link.cut_count.saturating_sub(1),
+                // All other network faults are kinds of partitions, which cut the link.
+                _ => link.cut_count = link.cut_count.saturating_sub(1),
             }
         }
         released
@@ -220,8 +236,8 @@ impl<M> Network<M> {
         &mut self.links[link_number(from, to)]
     }
 
-    /// Returns the links whose bit is set in `link_bits`.
-    fn links_in_set(&mut self, link_bits: u64) -> impl Iterator<Item = &mut Link<M>> {
+    fn links_affected_by(&mut self, fault: Fault) -> impl Iterator<Item = &mut Link<M>> {
+        let link_bits = fault.links();
         let links = self.links.iter_mut().enumerate();
         links.filter_map(move |(number, link)| has_bit(link_bits, number).then_some(link))
     }
@@ -242,17 +258,20 @@ pub const fn link(from: u8, to: u8) -> u64 {
     1 << link_number(from, to)
 }
 
-/// Returns the bit set of all network links from a node in `senders` to a node in `receivers`.
+/// Returns the bit set of all network links from any of the senders to any of the receivers.
 ///
 /// Both arguments have one bit for each node.
 #[must_use]
-pub const fn links_between(senders: u64, receivers: u64) -> u64 {
-    // The result is a bit matrix. Each sender has a row of `NODES_MAX` bits, one for each receiver.
-    let row = receivers & ALL_NODES;
+pub const fn links_between(sender_bits: u64, receiver_bits: u64) -> u64 {
+    // Each argument is a set of nodes with one bit per node: 0b110 stands for nodes 1 and 2. The
+    // result is a bit matrix, in which each sender has a row of `NODES_MAX` bits for its receivers.
+    let row = receiver_bits & ALL_NODES;
+
+    // All senders have the same receivers, so we copy the same row to each sender's position.
     let mut links = NO_LINKS;
     let mut sender = 0;
     while sender < NODES_MAX {
-        if has_bit(senders, sender) {
+        if has_bit(sender_bits, sender) {
             links |= row << (sender * NODES_MAX);
         }
         sender += 1;
@@ -274,29 +293,43 @@ mod tests {
         let link = network.link_mut(0, 1);
         assert_eq!(link.arrival_in_order_us(10, slow_us), 60);
 
-        // A faster message, sent at 20 µs, overtakes it only if reordered or on another link.
+        // A fast message, sent at 20 µs, could arrive at 25 µs, but has to wait for the slow one.
         assert_eq!(link.arrival_in_order_us(20, fast_us), 60);
+
+        // If the fast message may arrive out of order, it overtakes the slow one.
         assert_eq!(link.arrival_out_of_order_us(20, fast_us), 25);
-        assert_eq!(network.link_mut(1, 0).arrival_in_order_us(20, fast_us), 25);
+
+        // The opposite direction is a separate link, on which the fast message needn't wait.
+        let opposite_link = network.link_mut(1, 0);
+        assert_eq!(opposite_link.arrival_in_order_us(20, fast_us), 25);
     }
 
     #[test]
     fn link_stays_cut_until_all_its_faults_end() {
+        // Two faults both cut the link from node 0 to node 1. The second also cuts 2 to 1.
         let mut network = Network::<()>::new();
-        let one_link_cut = Fault::new(FaultKind::Partition).with_links(link(0, 1));
-        let two_links_cut = one_link_cut.with_links(link(0, 1) | link(2, 1));
-        network.begin_fault(one_link_cut);
-        network.begin_fault(two_links_cut);
+        let first_fault = fault_that_cuts(&[(0, 1)]);
+        let second_fault = fault_that_cuts(&[(0, 1), (2, 1)]);
+        network.begin_fault(first_fault);
+        network.begin_fault(second_fault);
 
-        network.end_fault(one_link_cut);
+        // When the first fault ends, both links stay cut. The direction 1 to 0 was never cut.
+        network.end_fault(first_fault);
         assert!(network.is_cut(0, 1) && network.is_cut(2, 1) && !network.is_cut(1, 0));
-        network.end_fault(two_links_cut);
+
+        // When the second fault ends too, all links work again.
+        network.end_fault(second_fault);
         assert!(!network.has_cuts());
 
         // Healing ends all faults at once.
-        network.begin_fault(one_link_cut);
+        network.begin_fault(first_fault);
         network.heal();
         assert!(!network.has_cuts());
+    }
+
+    fn fault_that_cuts(links: &[(u8, u8)]) -> Fault {
+        let link_bits = links.iter().fold(NO_LINKS, |bits, (from, to)| bits | link(*from, *to));
+        Fault::new(FaultKind::Partition).with_links(link_bits)
     }
 
     #[test]

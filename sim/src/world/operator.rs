@@ -14,6 +14,7 @@ use super::{Event, Host, HostIndex, Injection, SHORTEST_DELAY_US, SentRequest, W
 use crate::choices::Subject;
 use crate::coverage::{Coverage, Situation};
 use crate::invariants::Violation;
+use crate::rng::Rng;
 
 /// Interval at which the simulated operator looks at the cluster, in microseconds.
 pub(super) const OPERATOR_INTERVAL_US: u64 = 500_000;
@@ -38,13 +39,13 @@ pub(super) struct Operator {
     /// Number of membership changes requested so far.
     change_count: u32,
     /// True if the operator regularly replaces damaged disks and adjusts the membership.
-    has_started_maintenance: bool,
+    is_watching_cluster: bool,
 }
 
 impl Operator {
     /// Makes the simulated operator replace damaged disks and adjust the membership from now on.
-    pub const fn start_maintenance(&mut self) {
-        self.has_started_maintenance = true;
+    pub const fn start_watching_cluster(&mut self) {
+        self.is_watching_cluster = true;
     }
 
     /// Returns true if the simulated operator has sent this request and still awaits the response.
@@ -75,13 +76,16 @@ impl World {
 
         // The operator is a simulated administrator who looks after the cluster at intervals.
         self.schedule_after(OPERATOR_INTERVAL_US, Event::RunOperator);
-        self.resolve_bootstrap_conflicts()?;
 
-        // Maintenance starts with the first fault that damages a disk or changes the members.
-        if self.operator.has_started_maintenance {
+        // If the nodes can't agree on how to start a new cluster, the operator steps in.
+        self.repair_stuck_bootstrap()?;
+
+        // The remaining work only arises once a fault has damaged a disk or changed which nodes
+        // should be members. The first such fault makes the operator watch the cluster.
+        if self.operator.is_watching_cluster {
             self.replace_damaged_disks();
             self.stop_removed_nodes()?;
-            self.request_next_change();
+            self.request_next_membership_change();
         }
         Ok(())
     }
@@ -106,33 +110,43 @@ impl World {
 
     /// Stops the nodes that were removed from the cluster some time ago, and empties their disks.
     fn stop_removed_nodes(&mut self) -> Result<(), Violation> {
-        // In the last phase of the run, keep removed nodes running for the final checks.
-        if self.run.is_healed {
+        // Once all faults have ended, the final checks are near. They inspect the removed nodes
+        // too, so we keep those running.
+        if self.run.have_faults_ended() {
             return Ok(());
         }
         for index in self.hosts.indexes() {
-            let Some(removed_at_us) = self.hosts[index].removed_at_us else { continue };
-            let is_due = self.run.now_us >= removed_at_us + REMOVED_NODE_LIFETIME_US;
-            if is_due && !self.is_voter(index) {
-                self.stop_node(index)?;
-                self.hosts[index].removed_at_us = None;
-                self.hosts[index].replace_disk();
+            // We let a node run for a while after deciding to remove it. The removal itself may
+            // take even longer, and until it's done the cluster may still need the node's vote.
+            let Some(decided_us) = self.hosts[index].removal_decided_us else { continue };
+            let has_run_long_enough = self.run.now_us >= decided_us + REMOVED_NODE_LIFETIME_US;
+            if !has_run_long_enough || self.is_voter(index) {
+                continue;
             }
+
+            // Stop the node. With an empty disk, its host is a spare that a new member can use.
+            self.stop_node(index)?;
+            self.hosts[index].removal_decided_us = None;
+            self.hosts[index].replace_disk();
         }
         Ok(())
     }
 
     /// Requests the next membership change if the cluster's members differ from the desired ones.
-    fn request_next_change(&mut self) {
+    fn request_next_membership_change(&mut self) {
         let Some(leader) = self.hosts.leader() else { return };
         let status = self.hosts[leader].node().expect("the leader is running").status();
 
-        // Raft allows one membership change at a time.
+        // Raft allows one membership change at a time. While the voters change, the cluster is in
+        // joint consensus, where the old ("outgoing") voters still count. We then have to wait, and
+        // only note for the coverage report that the run has reached this state.
         let is_in_joint_consensus = !status.outgoing.is_empty();
         if is_in_joint_consensus {
             self.run.coverage.count_situation(Situation::Joint);
             return;
         }
+
+        // Take the next step from the current members towards the desired ones, if they differ.
         let changes = self.next_changes(&status);
         if !changes.is_empty() {
             self.request_changes(changes);
@@ -150,15 +164,17 @@ impl World {
             return vec![MemberChange::AddLearner(host.member())];
         }
 
+        // Then we promote the running learners to voters, and remove the unwanted members.
         let is_up = |id: RaftId| self.hosts.with_id(id).is_some_and(Host::is_up);
         let to_promote = learners.iter().copied().find(|id| desired_ids.contains(id) && is_up(*id));
         let to_remove = members.iter().copied().find(|id| !desired_ids.contains(id));
         match (to_promote, to_remove) {
-            // Promote and remove in one change. A sole voter needs two changes, because it can
-            // hand over its leadership only after the promotion.
+            // With several voters, we can do both in one change.
             (Some(learner), Some(member)) if voters.len() > 1 => {
                 vec![MemberChange::Promote(learner), MemberChange::Remove(member)]
             }
+            // With a sole voter, a removal waits for the next change. That voter is the leader, and
+            // before it can leave, it needs another voter to hand its leadership to.
             (Some(learner), _) => vec![MemberChange::Promote(learner)],
             (None, Some(member)) => vec![MemberChange::Remove(member)],
             (None, None) => Vec::new(),
@@ -169,8 +185,8 @@ impl World {
         self.hosts.iter().filter(|host| host.should_be_member)
     }
 
-    /// Requests a membership change at a random node, which forwards it to the leader if necessary.
     fn request_changes(&mut self, changes: Vec<MemberChange>) {
+        // The coverage report shows whether the runs test changes in a partition, and promotions.
         if self.network.has_cuts() {
             self.run.coverage.count_situation(Situation::ChangeInPartition);
         }
@@ -178,31 +194,43 @@ impl World {
             self.run.coverage.count_situation(Situation::Promoted);
         }
 
-        // Send the request to a random running node.
-        self.operator.change_count += 1;
-        let n = self.operator.change_count;
-        let mut rng = self.run.rng_for(Subject::Operation { client: OPERATOR_CLIENT_ID, n });
+        // Send the request to a random running node, which forwards it to the leader if necessary.
+        let mut rng = self.rng_for_next_membership_change();
         let running: Vec<_> = self.hosts.indexes().filter(|i| self.hosts[*i].is_up()).collect();
         let receiver = rng.pick(&running);
         self.send_operator_request(receiver, Request::Change(changes));
+    }
+
+    fn rng_for_next_membership_change(&mut self) -> Rng {
+        // Each client operation has its own generator. The operator counts as one more client.
+        self.operator.change_count += 1;
+        let n = self.operator.change_count;
+        self.run.rng_for(Subject::Operation { client: OPERATOR_CLIENT_ID, n })
     }
 
     /// Starts a new node on an unused host, for the operator to add to the cluster.
     ///
     /// Does nothing if the cluster is full or not bootstrapped yet, or if all hosts are in use.
     pub(super) fn add_member(&mut self) -> Injection {
+        // We inject a new member like a fault, at a random time. Skip it if the cluster is full or
+        // hasn't started yet, or if there is no spare host for the new node.
         if self.desired_members().count() >= MEMBERS_MAX || self.is_bootstrapping() {
             return Injection::Skipped;
         }
-        let is_unused =
-            |host: &&Host| !host.should_be_member && !host.is_up() && host.removed_at_us.is_none();
-        let Some(index) = self.hosts.iter().find(is_unused).map(Host::index) else {
+        let is_spare = |host: &&Host| {
+            !host.should_be_member && !host.is_up() && host.removal_decided_us.is_none()
+        };
+        let Some(index) = self.hosts.iter().find(is_spare).map(Host::index) else {
             return Injection::Skipped;
         };
 
+        // Start the new node right away, in the next instant of simulated time.
         self.hosts[index].should_be_member = true;
         self.start_on_new_disk(index, SHORTEST_DELAY_US);
-        self.operator.start_maintenance();
+
+        // The simulated operator requests the actual membership change. While it watches the
+        // cluster, it adds every node that should be a member.
+        self.operator.start_watching_cluster();
         Injection::Done
     }
 
@@ -210,7 +238,8 @@ impl World {
     ///
     /// Does nothing during the bootstrap, or if too few members would remain.
     pub(super) fn remove_member(&mut self, index: HostIndex) -> Injection {
-        // A removal is one of the injected faults. Skip the fault if the cluster cannot afford it.
+        // We inject a removal like a fault, at a random time. Skip it if too few members would
+        // remain, if the cluster hasn't started yet, or if the node is a spare or already leaving.
         if self.desired_members().count() <= MEMBERS_MIN || self.is_bootstrapping() {
             return Injection::Skipped;
         }
@@ -219,10 +248,11 @@ impl World {
             return Injection::Skipped;
         }
 
-        // The operator (a simulated administrator) requests the removal in its next maintenance.
+        // We only mark the node. The simulated operator requests the actual membership change:
+        // while it watches the cluster, it removes every node that shouldn't be a member.
         host.should_be_member = false;
-        host.removed_at_us = Some(self.run.now_us);
-        self.operator.start_maintenance();
+        host.removal_decided_us = Some(self.run.now_us);
+        self.operator.start_watching_cluster();
         Injection::Done
     }
 

@@ -1,6 +1,6 @@
 //! Processes a simulated node's outputs: disk writes, messages, applied commands and responses.
 
-use plimsoll::raft::{AppliedCommand, Node, RequestId, Response, StateChange};
+use plimsoll::raft::{AppliedCommand, Node, Response, StateChange};
 
 use super::network::Packet;
 use super::random_faults::draw_message_fault;
@@ -9,26 +9,29 @@ use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::Fault;
 use crate::invariants::Violation;
-use crate::rng::mix;
-use crate::trace::{EventKind, RaftMessage};
 
 /// Factor that makes network faults more likely for bootstrap messages, because those messages are rare.
-const HELLO_FAULT_FACTOR: u32 = 8;
+const HELLO_FAULT_RATE_FACTOR: u32 = 8;
+
+/// Id of a packet: its link, and its sequence number on that link.
+type PacketId = Subject;
 
 impl World {
     /// Handles a node's pending disk writes, messages, applied commands, responses and snapshot.
     ///
     /// Then checks the node's invariants.
     pub(super) fn process_outputs(&mut self, index: HostIndex) -> Result<(), Violation> {
+        // A node does no IO itself. After each input, we poll it for the work that it wants done.
         while let Some(write) = self.poll_node(index, Node::poll_disk_write) {
             self.enqueue_disk_write(index, write);
         }
+
+        // A message may only confirm a term, vote or log entry that the node has already synced. We
+        // send the message even if it fails this check, so that the trace of the failure shows it.
         while let Some(envelope) = self.poll_node(index, Node::poll_transmit) {
-            let host = &self.hosts[index];
-            let durability_check = host.durable.check_message(&envelope, &host.received_entries);
-            // Send the message even if the check has failed, so that the trace contains it.
+            let check_result = self.hosts[index].check_confirms_only_synced_state(&envelope);
             self.send(index, Packet::Member(Box::new(envelope)));
-            durability_check?;
+            check_result?;
         }
 
         // Report the applied commands before the responses that depend on them.
@@ -39,6 +42,7 @@ impl World {
             self.handle_response(index, response)?;
         }
 
+        // Put the disk to work, and finally check the node's invariants.
         if let Some(job) = self.poll_node(index, Node::poll_snapshot) {
             self.schedule_snapshot(index, job);
         }
@@ -61,26 +65,28 @@ impl World {
         host: HostIndex,
         change: &StateChange,
     ) -> Result<(), Violation> {
-        let mut is_first_to_apply = false;
+        // A node's state machine changes by installing a snapshot or by applying a command.
+        let mut is_new_command = false;
         match change {
-            StateChange::Installed { index } => {
+            StateChange::Installed { index: snapshot_index } => {
                 self.run.coverage.count_situation(Situation::SnapshotInstalled);
-                self.run.record_and_hash(Some(host), EventKind::Install { index: *index }, *index);
+                self.trace_installed_snapshot(host, *snapshot_index);
             }
-            StateChange::Applied(applied) => {
-                let event = EventKind::Apply { index: applied.index, term: applied.term };
-                self.record_with_contents(host, event, applied.index);
-                // Check each command only once, on the first node that applies it.
-                is_first_to_apply = self.checker.machines.is_new(applied);
-                if is_first_to_apply {
-                    self.check_new_command(host, applied)?;
+            StateChange::Applied(command) => {
+                self.trace_applied_command(host, command);
+
+                // Every node applies the same commands, so we check each command only once: while
+                // it is still new to the checker, because no other node has applied it.
+                is_new_command = self.checker.machines.is_new(command);
+                if is_new_command {
+                    self.check_new_command(host, command)?;
                 }
             }
         }
 
-        // Report the change to the simulated clients.
+        // The workload (the simulated clients) follows the progress of each state machine.
         self.call_workload(|workload, context| {
-            workload.progress(host, change, is_first_to_apply, context);
+            workload.progress(host, change, is_new_command, context);
         });
         Ok(())
     }
@@ -91,15 +97,16 @@ impl World {
         index: HostIndex,
         applied: &AppliedCommand,
     ) -> Result<(), Violation> {
+        // Check the command's timestamp and the versions that it gives to keys.
         let node = self.hosts[index].node().expect("only a running node applies commands");
         self.checker.machines.check_applied(applied, node.machine().epoch())?;
 
-        // Check that the command expires keys neither too early nor too late. The check also
-        // reports the rare case that a key expires under a later leader than the one that wrote it.
-        let conditions = self.expiry_conditions(applied);
-        let has_expired_under_later_leader =
-            self.checker.expiry.check_applied(applied, conditions)?;
-        if has_expired_under_later_leader {
+        // Check that the command expires keys neither too early nor too late.
+        let expired_keys = self.check_key_expiry(applied)?;
+
+        // Expiry is hardest if a key expires under another leader than the one that wrote it, since
+        // their clocks differ. Count that case for the coverage report.
+        if expired_keys.has_key_of_earlier_leader {
             self.run.coverage.count_situation(Situation::ExpiredUnderOther);
         }
         Ok(())
@@ -107,21 +114,22 @@ impl World {
 
     /// Passes a response to the sender of the request: a simulated client or the operator.
     fn handle_response(&mut self, index: HostIndex, response: Response) -> Result<(), Violation> {
-        let open_requests = &mut self.hosts[index].open_requests;
-        let Some(request) = open_requests.remove(&response.request) else { return Ok(()) };
+        // A request has two ids: the sender's own, and a local id that the node uses. The node
+        // responds with the local id, by which we find the request.
+        let Response { request: local_id, .. } = response;
+        let Some(request) = self.hosts[index].open_requests.remove(&local_id) else {
+            return Ok(());
+        };
+
+        // Requests may fail, but reads in a stable cluster need a good reason.
         if let Err(failure) = &response.result {
-            self.check_read_may_fail(index, failure, &request)?;
+            self.check_failure_is_justified(index, failure, &request)?;
         }
 
-        let outcome = match &response.result {
-            Ok(_) => "done",
-            Err(failure) => failure.outcome.as_str(),
-        };
-        let event = EventKind::Answer { request: request.id.0, how: outcome };
-        self.run.record_and_hash(Some(index), event, response_fingerprint(request.id, outcome));
-
-        // Replace the node's local request id with the sender's id.
+        // Pass the response on under the sender's id. The sender is either the simulated operator
+        // (an administrator who changes the membership) or the workload (the simulated clients).
         let response = Response { request: request.id, ..response };
+        self.trace_response(index, &response);
         if self.operator.has_sent(request.id) {
             self.operator.handle_response(&response, &mut self.run.coverage);
         } else {
@@ -137,57 +145,57 @@ impl World {
             return;
         }
 
-        // The id of the message seeds the random choices of its delay and its fault.
-        let sequence_number = self.network.next_message_number(from, to);
-        let message_id = Subject::Message { from, to, n: sequence_number };
+        // Each packet gets an id, which seeds the random choices of its delay and its fault.
+        let packet_id = self.next_packet_id(from, to);
 
-        // A cut link loses the message. A clogged link keeps it until the fault ends.
-        let summary = RaftMessage::from_packet(&packet);
-        let is_cut = self.network.is_cut(from, to);
-        let event = if is_cut { EventKind::SendLost(summary) } else { EventKind::Send(summary) };
-        // Scramble the fingerprint, so that sending and receiving add different values to the hash.
-        let send_fingerprint = mix(summary.fingerprint());
-        self.run.record_and_hash(Some(from), event, send_fingerprint);
-        if is_cut {
+        // A link that a partition has cut loses the packet.
+        let is_lost = self.network.is_cut(from, to);
+        self.trace_sent_packet(from, &packet, is_lost);
+        if is_lost {
             return;
         }
+
+        // A clogged link keeps the packet, and releases it when the clog ends.
         let Some(packet) = self.network.pass_unless_clogged(from, to, packet) else { return };
 
-        // A dropped message has no arrival, and a duplicated message has two.
-        let fault = self.choose_message_fault(from, message_id, &packet);
-        let delay_us = self.run.link_delay_us(message_id);
-        let arrivals = self.network.arrivals((from, to), packet, self.run.now_us, delay_us, fault);
-        for (arrival_us, packet) in arrivals {
+        // Otherwise, the packet is delivered once, unless a random fault drops or duplicates it.
+        let fault = self.choose_packet_fault(from, packet_id, &packet);
+        let delay_us = self.run.link_delay_us(packet_id);
+        let deliveries =
+            self.network.plan_deliveries((from, to), packet, self.run.now_us, delay_us, fault);
+        for (arrival_us, packet) in deliveries {
             self.queue.push(arrival_us, Event::Deliver(packet));
         }
     }
 
-    /// Decides at random whether a message is dropped, duplicated or delayed. Records the fault.
-    fn choose_message_fault(
+    fn next_packet_id(&mut self, from: HostIndex, to: HostIndex) -> PacketId {
+        Subject::Message { from, to, n: self.network.next_message_number(from, to) }
+    }
+
+    /// Decides at random whether a packet is dropped, duplicated or delayed. Records the fault.
+    fn choose_packet_fault(
         &mut self,
         from: HostIndex,
-        message_id: Subject,
+        packet_id: PacketId,
         packet: &Packet,
     ) -> Option<Fault> {
-        if self.run.is_healed {
+        // The last phase of a run has no faults, so that the cluster can recover.
+        if self.run.have_faults_ended() {
             return None;
         }
+
+        // Nodes send hellos only in the short time before their cluster starts. We raise the fault
+        // rate for hellos, or too few of them would be hit.
         let is_hello = matches!(packet, Packet::Hello { .. });
-        let rate_factor = if is_hello { HELLO_FAULT_FACTOR } else { 1 };
+        let rate_factor = if is_hello { HELLO_FAULT_RATE_FACTOR } else { 1 };
         let fault = self
             .run
-            .draw_fault(message_id, |rates, rng| draw_message_fault(rates, rate_factor, rng))?;
+            .draw_fault(packet_id, |rates, rng| draw_message_fault(rates, rate_factor, rng))?;
 
+        // Count the fault, since reads are allowed to fail if faults hit too many packets.
         self.stability.message_faults += 1;
         self.run.coverage.count_fault(fault.kind);
-        let fault_event = EventKind::Troubled(RaftMessage::from_packet(packet), fault);
-        self.run.record_and_hash(Some(from), fault_event, fault.kind as u64);
+        self.trace_packet_fault(from, packet, fault);
         Some(fault)
     }
-}
-
-/// Hashes a response, for the check that two simulations with the same seed are identical.
-const fn response_fingerprint(request: RequestId, outcome: &str) -> u64 {
-    // The length of the text is a cheap stand-in for a hash of the text.
-    request.0 ^ outcome.len() as u64
 }

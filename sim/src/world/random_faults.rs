@@ -46,7 +46,7 @@ const ZERO_DRIFT_PER_MILLION: u32 = 200_000;
 /// Largest error of a clock's rate, in parts per million. The checks of expiry assume this limit.
 const DRIFT_PPM_MAX: u64 = 20_000;
 /// Maximum delay of a crash that the simulator injects into a membership change, in microseconds.
-const JOINT_CRASH_DELAY_MAX_US: u64 = 30_000;
+const MEMBERSHIP_CRASH_DELAY_MAX_US: u64 = 30_000;
 /// Minimum extra delay of a duplicated or reordered message, in microseconds.
 const MESSAGE_DELAY_MIN_US: u64 = 200;
 /// Maximum extra delay of a duplicated or reordered message, in microseconds.
@@ -69,12 +69,17 @@ pub(crate) fn draw_message_fault(rates: &Rates, rate_factor: u32, rng: &mut Rng)
 }
 
 /// Decides at random whether a node crashes in the middle of a membership change.
-pub(super) fn draw_joint_configuration_crash(rates: &Rates, rng: &mut Rng) -> Option<Fault> {
+pub(super) fn draw_crash_during_membership_change(rates: &Rates, rng: &mut Rng) -> Option<Fault> {
+    // We're called when a node has just begun a membership change. That phase is too short for
+    // ordinary random crashes to hit it often, so we crash the node in half of the cases.
     let are_crashes_enabled = rates.per_million(FaultKind::Crash) > 0;
     if !are_crashes_enabled || !rng.chance(FIFTY_PERCENT) {
         return None;
     }
-    let delay_us = rng.below(JOINT_CRASH_DELAY_MAX_US);
+
+    // The delay is short, so that the change is probably still in progress. The crash seed decides
+    // which unsynced data survives the crash.
+    let delay_us = rng.below(MEMBERSHIP_CRASH_DELAY_MAX_US);
     let crash_seed = rng.next();
     let down_ms = rng.between(100, 2_000);
     let crash = Fault::new(FaultKind::Crash);
@@ -89,34 +94,36 @@ pub(crate) fn draw_slot_fault(
     leader: Option<u8>,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // At most one fault begins in each time slot of a run: the first kind whose chance comes up.
-    let kind = *SLOT_FAULT_KINDS
-        .iter()
-        .find(|kind| rng.chance(rates.per_million(**kind) * rate_factor))?;
+    // A run is divided into short time slots, and at most one fault begins in each. We roll the
+    // dice for each kind of fault in turn, and stop at the first hit. Most slots have no hit. The
+    // caller can multiply all rates by `rate_factor`, to get more faults in a short phase.
+    let is_hit = |kind: &FaultKind| rng.chance(rates.per_million(*kind) * rate_factor);
+    let kind = SLOT_FAULT_KINDS.iter().copied().find(is_hit)?;
 
-    // A fault affects the leader more often than any other node.
+    // The victim is a random node, but we often take the leader, whose faults matter most.
     let random_node = draw_node(node_count, rng);
-    let node = match leader {
+    let victim = match leader {
         Some(leader) if rng.chance(LEADER_PER_MILLION) => leader,
         _ => random_node,
     };
-    let fault = Fault { node, ..Fault::new(kind) };
+    let fault = Fault { node: victim, ..Fault::new(kind) };
 
     Some(match kind {
         // A partition may be complete, one-way, or leave one node as a bridge between its sides.
         FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge => {
             let duration_ms = rng.pick(&[300, 1_000, 2_000, 4_000]);
-            fault.with_links(draw_cut_links(kind, node_count, node, rng)).lasting(duration_ms)
+            fault.with_links(draw_cut_links(kind, node_count, victim, rng)).lasting(duration_ms)
         }
         // A clogged link holds its messages until the fault ends. A slow link delays each message.
         FaultKind::Clog | FaultKind::SlowLink => {
             let peer = draw_node(node_count, rng);
             let delay_us = rng.between(5_000, 300_000);
             let duration_ms = rng.between(200, 3_000);
-            // Affect one link into the peer, and one link out of the peer.
-            let link_to_peer = link(node, peer);
-            let link_from_peer = link(peer, random_node);
-            let links = link_to_peer | link_from_peer;
+
+            // The fault affects the path victim -> peer -> random node. Usually the victim is that
+            // random node, so both directions of one connection suffer. If we took the leader as
+            // the victim instead, the path may lead on to a third node.
+            let links = link(victim, peer) | link(peer, random_node);
             fault.with_links(links).with_delay_us(delay_us).lasting(duration_ms)
         }
         _ => draw_host_fault_parameters(fault, rng),
@@ -125,37 +132,74 @@ pub(crate) fn draw_slot_fault(
 
 /// Adds random parameters to a fault of a process, a disk or a clock.
 fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
-    // `lasting` takes milliseconds: the duration of the fault, or the downtime after a crash.
+    // The exact numbers don't matter. They only have to cover both brief and long faults.
     match fault.kind {
-        FaultKind::Pause => fault.lasting(rng.pick(&[100, 500, 1_500, 4_000])),
-        FaultKind::Straggle => fault.lasting(rng.between(10, 500)),
-        FaultKind::Crash => {
-            let second_crash_delay_us = rng.between(1_000, 400_000);
-            let crash = fault.with_crash_seed(rng.next());
-            let crash = crash.lasting(rng.pick(&[20, 50, 300, 1_000, 4_000]));
-            let is_repeated = rng.chance(REPEATED_CRASH_PER_MILLION);
-            if is_repeated { crash.with_second_crash(second_crash_delay_us) } else { crash }
+        // The process is suspended for a while.
+        FaultKind::Pause => {
+            let pause_ms = rng.pick(&[100, 500, 1_500, 4_000]);
+            fault.lasting(pause_ms)
         }
-        FaultKind::LostDisk | FaultKind::SetBack => {
-            fault.with_crash_seed(rng.next()).lasting(rng.pick(&[50, 300, 1_000, 4_000]))
+        // The node's messages straggle: they arrive only after their receiver has restarted.
+        FaultKind::Straggle => {
+            let duration_ms = rng.between(10, 500);
+            fault.lasting(duration_ms)
         }
-        FaultKind::Misdirection => {
-            let fault = fault.with_wrong_sector(rng.between(1, 30));
-            fault.with_crash_seed(rng.next()).lasting(rng.between(100, 1_000))
+        FaultKind::DiskFull => {
+            let duration_ms = rng.between(200, 3_000);
+            fault.lasting(duration_ms)
         }
-        FaultKind::CrashAll | FaultKind::Corruption => {
-            fault.with_crash_seed(rng.next()).lasting(rng.between(100, 1_500))
-        }
-        FaultKind::LostMajority => {
-            let fault = fault.with_wait_for_election(rng.chance(FIFTY_PERCENT));
-            fault.with_crash_seed(rng.next()).lasting(rng.between(100, 1_500))
-        }
-        FaultKind::DiskFull => fault.lasting(rng.between(200, 3_000)),
         FaultKind::SlowDisk => {
-            fault.with_delay_us(rng.between(5_000, 200_000)).lasting(rng.between(500, 5_000))
+            let delay_per_operation_us = rng.between(5_000, 200_000);
+            let duration_ms = rng.between(500, 5_000);
+            fault.with_delay_us(delay_per_operation_us).lasting(duration_ms)
         }
         FaultKind::ClockStep => fault.with_clock_jump_ms(draw_clock_jump_ms(rng)),
         FaultKind::ClockDrift => fault.with_clock_drift_ppm(draw_clock_drift_ppm(rng)),
+        // The remaining faults either take nodes down, or have no parameters.
+        _ => draw_outage_parameters(fault, rng),
+    }
+}
+
+/// Adds random parameters to a fault that takes nodes down. Returns other faults unchanged.
+fn draw_outage_parameters(fault: Fault, rng: &mut Rng) -> Fault {
+    // Each of these faults gets a downtime in milliseconds, and a crash seed. The seed decides the
+    // random details of the crash, such as which unsynced data survives.
+    match fault.kind {
+        // The node crashes, and sometimes crashes again soon after its restart.
+        FaultKind::Crash => {
+            let second_crash_delay_us = rng.between(1_000, 400_000);
+            let crash_seed = rng.next();
+            let down_ms = rng.pick(&[20, 50, 300, 1_000, 4_000]);
+            let crash = fault.with_crash_seed(crash_seed).lasting(down_ms);
+            let is_repeated = rng.chance(REPEATED_CRASH_PER_MILLION);
+            if is_repeated { crash.with_second_crash(second_crash_delay_us) } else { crash }
+        }
+        // The node restarts with an empty disk, or is set back to an older snapshot of its data.
+        FaultKind::LostDisk | FaultKind::SetBack => {
+            let crash_seed = rng.next();
+            let down_ms = rng.pick(&[50, 300, 1_000, 4_000]);
+            fault.with_crash_seed(crash_seed).lasting(down_ms)
+        }
+        // A write lands in a wrong sector of its file, and the node crashes later.
+        FaultKind::Misdirection => {
+            let wrong_sector = rng.between(1, 30);
+            let crash_seed = rng.next();
+            let down_ms = rng.between(100, 1_000);
+            fault.with_wrong_sector(wrong_sector).with_crash_seed(crash_seed).lasting(down_ms)
+        }
+        // All nodes crash at once, or one node stops and a sector of its log is corrupted.
+        FaultKind::CrashAll | FaultKind::Corruption => {
+            let crash_seed = rng.next();
+            let down_ms = rng.between(100, 1_500);
+            fault.with_crash_seed(crash_seed).lasting(down_ms)
+        }
+        // All nodes but one lose their disks, either at once or during the next election.
+        FaultKind::LostMajority => {
+            let fault = fault.with_wait_for_election(rng.chance(FIFTY_PERCENT));
+            let crash_seed = rng.next();
+            let down_ms = rng.between(100, 1_500);
+            fault.with_crash_seed(crash_seed).lasting(down_ms)
+        }
         _ => fault,
     }
 }
@@ -177,23 +221,29 @@ fn draw_clock_drift_ppm(rng: &mut Rng) -> i64 {
 }
 
 /// Chooses the links that a network partition cuts, as a set with one bit for each link.
-fn draw_cut_links(kind: FaultKind, node_count: u64, node: u8, rng: &mut Rng) -> u64 {
-    // Split the nodes into two groups. Groups and the returned links are bit sets.
+fn draw_cut_links(kind: FaultKind, node_count: u64, victim: u8, rng: &mut Rng) -> u64 {
+    // Split the nodes into two sides. A set of nodes has one bit per node, so a random number from
+    // 1 to `all_nodes` is a random nonempty subset. For example, 0b101 stands for nodes 0 and 2.
     let all_nodes = (1_u64 << node_count) - 1;
-    let isolates_one_node = rng.chance(FIFTY_PERCENT);
-    let group = if isolates_one_node { 1 << node } else { rng.between(1, all_nodes) };
-    let others = all_nodes & !group;
+    let only_victim = 1_u64 << victim;
+    let isolates_victim = rng.chance(FIFTY_PERCENT);
+    let left = if isolates_victim { only_victim } else { rng.between(1, all_nodes) };
+    let right = all_nodes & !left;
+
+    // Return the links to cut, which are a bit set too.
     match kind {
-        // Messages are lost in one of the two directions only.
-        FaultKind::OneWay if rng.chance(FIFTY_PERCENT) => links_between(group, others),
-        FaultKind::OneWay => links_between(others, group),
-        // One node can still reach both sides.
+        // Messages are lost in only one direction, which we choose at random.
+        FaultKind::OneWay => {
+            let cuts_left_to_right = rng.chance(FIFTY_PERCENT);
+            if cuts_left_to_right { links_between(left, right) } else { links_between(right, left) }
+        }
+        // The victim belongs to neither side, so it can still reach both, like a bridge.
         FaultKind::Bridge => {
-            let bridge = 1_u64 << node;
-            let left = group & !bridge;
-            let right = others & !bridge;
+            let left = left & !only_victim;
+            let right = right & !only_victim;
             links_between(left, right) | links_between(right, left)
         }
-        _ => links_between(group, others) | links_between(others, group),
+        // A complete partition cuts both directions.
+        _ => links_between(left, right) | links_between(right, left),
     }
 }

@@ -5,7 +5,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::disk_faults::draw_disk_fault;
+use super::disk_faults::draw_sync_error_or_power_failure;
 use super::events::Queue;
 use super::network::NO_LINKS;
 use super::workload::Summary;
@@ -17,6 +17,9 @@ use crate::panics;
 use crate::rng::{Rng, mix};
 use crate::scenario::{HOSTS_MAX, Plan};
 use crate::trace::{EventKind, Filter, Note, Payload, SimTime, Trace};
+
+/// Id of a disk operation, under which the run records its fault.
+type DiskOperationId = Subject;
 
 /// Source of the faults in a simulated cluster.
 #[derive(Clone, Debug)]
@@ -91,9 +94,13 @@ impl Run {
     /// Creates the state at the start of a run. Events that match the filter are printed as they
     /// occur.
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
-        let seed = plan.fault_free_seed();
+        // `Choices` makes all random decisions of the run, and has two seeds. One is only for the
+        // faults, so that we can vary them while all else, such as message delays, stays the same.
         let (choices, rates) = match fault_source {
-            FaultSource::Drawn(fault_seed, rates) => (Choices::random(seed, fault_seed), rates),
+            FaultSource::Drawn(seed_for_faults, rates) => {
+                let seed_for_all_else = plan.fault_free_seed();
+                (Choices::random(seed_for_all_else, seed_for_faults), rates)
+            }
             // A replay injects only the recorded faults, and no random ones.
             FaultSource::Recorded(schedule) => (Choices::replay(&schedule), Rates::none()),
         };
@@ -103,7 +110,7 @@ impl Run {
             choices,
             now_us: 0,
             steps: 0,
-            slots: 0, // Time slots, in each of which a fault may begin.
+            slots: 0, // Counts the short time intervals, in each of which one fault may begin.
             disk_operations: [0; HOSTS_MAX as usize],
             coverage: Coverage::default(),
             trace: Trace::new(print_filter),
@@ -111,6 +118,17 @@ impl Run {
             is_healed: false,
             is_over: false,
         }
+    }
+
+    /// Returns true in the last phase of the run, in which the cluster recovers without faults.
+    pub(super) const fn have_faults_ended(&self) -> bool {
+        self.is_healed
+    }
+
+    /// Begins the next time slot, in which one fault may be injected, and returns the slot's id.
+    pub(super) const fn begin_next_time_slot(&mut self) -> Subject {
+        self.slots += 1;
+        Subject::Slot { n: self.slots }
     }
 
     /// Takes the next event from the queue, and moves simulated time to it. Returns None after the
@@ -168,20 +186,21 @@ impl Run {
         self.trace.record(entry, |_| None);
     }
 
-    /// Records an event about a request or a command in the trace, and in the hash that checks determinism.
-    ///
-    /// `describe_contents` returns the text of the request or command, which `--trace` prints.
+    /// Records an event about a request or a command in the trace and in the hash of the run.
     pub fn record_with_contents(
         &mut self,
         node: u8,
         event: EventKind,
-        fingerprint: u64,
-        describe_contents: impl FnOnce(Payload) -> Option<String>,
+        event_hash: u64,
+        describe_payload: impl FnOnce(Payload) -> Option<String>,
     ) {
-        // The hash of all events shows whether two runs are identical.
-        self.add_to_hash(fingerprint);
+        // We combine all events into one hash, to check that the same seed gives the same run.
+        self.add_to_hash(event_hash);
+
+        // The event refers to its payload (a request or a command) only by number. If the trace
+        // prints the event, it calls `describe_payload` to turn that number into text.
         let entry = self.new_trace_entry(Some(node), event);
-        self.trace.record(entry, describe_contents);
+        self.trace.record(entry, describe_payload);
     }
 
     const fn new_trace_entry(&self, node: Option<u8>, event: EventKind) -> Note {
@@ -190,18 +209,19 @@ impl Run {
 
     /// Adds the end of a network fault or a disk fault to the trace.
     pub fn record_end_of_fault(&mut self, fault: Fault) {
-        // A partition may be one-way, or leave one node as a bridge between its sides. The trace
-        // reports the end of both variants as the end of a partition.
+        // There are two partial partitions: one loses messages in one direction only, and the other
+        // leaves a "bridge" node that reaches both sides. We trace both as plain partitions.
         let kind = match fault.kind {
             FaultKind::OneWay | FaultKind::Bridge => FaultKind::Partition,
             kind => kind,
         };
-        if kind.has_links() {
-            self.record(None, EventKind::FaultEnds { kind, links: fault.links() });
-        } else {
-            // A disk fault affects one node and no network links.
-            self.record(Some(fault.node), EventKind::FaultEnds { kind, links: NO_LINKS });
-        }
+
+        // We're only called for network faults and for full or slow disks. A network fault affects
+        // links rather than one node, and a disk fault affects one node and no links.
+        let is_network_fault = kind.has_links();
+        let (node, links) =
+            if is_network_fault { (None, fault.links()) } else { (Some(fault.node), NO_LINKS) };
+        self.record(node, EventKind::FaultEnds { kind, links });
     }
 
     /// Returns a random number generator that depends only on the run's seed and on `event_id`.
@@ -225,13 +245,18 @@ impl Run {
         self.rng_for(message_id).between(self.plan.link_us_min, self.plan.link_us_max)
     }
 
+    /// Returns the shortest time that any message needs on a link, in microseconds.
+    pub(super) const fn min_link_delay_us(&self) -> u64 {
+        self.plan.link_us_min
+    }
+
     /// Returns the duration of a disk operation in microseconds, without the delay of a slow disk.
     pub fn disk_duration_us(&self, operation: Subject) -> u64 {
         self.rng_for(operation).between(self.plan.disk_us_min, self.plan.disk_us_max)
     }
 
     /// Returns a new id for the next disk operation of a node.
-    pub fn next_disk_operation(&mut self, node: u8) -> Subject {
+    pub fn next_disk_operation(&mut self, node: u8) -> DiskOperationId {
         let operation_count = &mut self.disk_operations[usize::from(node)];
         *operation_count += 1;
         Subject::File { node, n: *operation_count }
@@ -241,20 +266,27 @@ impl Run {
     pub fn draw_disk_fault(
         &mut self,
         node: u8,
-        operation_id: Subject,
+        operation_id: DiskOperationId,
         rate_factor: u32,
     ) -> Option<Fault> {
-        // The last phase of a run has no faults.
-        if self.is_healed {
+        // The last phase of a run has no faults, so that the cluster can recover.
+        if self.have_faults_ended() {
             return None;
         }
-        let fault =
-            self.draw_fault(operation_id, |rates, rng| draw_disk_fault(rates, rate_factor, rng))?;
+
+        // A new run decides at random, with the usual fault rates multiplied by `rate_factor`. A
+        // replay looks up the fault that was recorded for this operation instead.
+        let fault = self.draw_fault(operation_id, |rates, rng| {
+            draw_sync_error_or_power_failure(rates, rate_factor, rng)
+        })?;
         self.coverage.count_fault(fault.kind);
-        self.record(Some(node), EventKind::Fault(fault));
-        // The hash of all events shows whether two runs are identical.
-        self.add_to_hash(fault.crash_seed());
+        self.trace_disk_fault(node, fault);
         Some(fault)
+    }
+
+    fn trace_disk_fault(&mut self, node: u8, fault: Fault) {
+        // Each disk fault has its own random seed, so the seed can stand for it in the run's hash.
+        self.record_and_hash(Some(node), EventKind::Fault(fault), fault.crash_seed());
     }
 
     /// Begins a disk operation of a node, and decides at random whether the operation fails.

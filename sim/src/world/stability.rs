@@ -7,7 +7,7 @@
 use plimsoll::raft::{Failure, FailureReason, Node, Request};
 
 use super::host::OpenRequest;
-use super::{Host, HostIndex, World};
+use super::{Host, HostIndex, SentRequest, World};
 use crate::invariants::{READS_SERVED, Violation};
 use crate::names::NodeName;
 
@@ -34,24 +34,26 @@ impl Stability {
     pub fn mark_unstable_until(&mut self, until_us: u64) {
         self.unstable_until_us = self.unstable_until_us.max(until_us);
     }
+
+    /// Returns true if the cluster was unstable at any time from `since_us` on.
+    const fn has_been_unstable_since(&self, since_us: u64) -> bool {
+        self.unstable_until_us >= since_us
+    }
 }
 
 impl World {
-    /// Returns true if a request is a read that must succeed: the cluster is stable and the node is up to
-    /// date.
-    ///
-    /// The node must also be a voter, and the timeout must be long enough.
-    pub(super) fn is_read_in_stable_cluster(
-        &self,
-        index: HostIndex,
-        request: &Request,
-        timeout_ms: u64,
-    ) -> bool {
-        *request == Request::Read
-            && timeout_ms >= READ_TIMEOUT_MIN_MS
-            && self.is_cluster_stable()
-            && self.is_up_to_date(index)
-            && self.is_voter(index)
+    pub(super) fn is_read_that_must_succeed(&self, index: HostIndex, sent: &SentRequest) -> bool {
+        // Requests may fail while faults occur, but a stable cluster has to serve reads. We only
+        // demand this if the read gives the node enough time, for example to retry a lost message.
+        let is_read = sent.request == Request::Read;
+        let has_enough_time = sent.timeout_ms >= READ_TIMEOUT_MIN_MS;
+        if !is_read || !has_enough_time {
+            return false;
+        }
+
+        // We also exempt nodes that are still catching up, and nodes without a vote, which may be
+        // joining or leaving the cluster.
+        self.is_cluster_stable() && self.is_up_to_date(index) && self.is_voter(index)
     }
 
     /// Returns true if the cluster has a leader, and has had no fault or election for a while.
@@ -70,26 +72,28 @@ impl World {
     }
 
     /// Returns a violation if a read has timed out although the cluster was stable all the time.
-    pub(super) fn check_read_may_fail(
+    pub(super) fn check_failure_is_justified(
         &self,
         index: HostIndex,
         failure: &Failure,
         request: &OpenRequest,
     ) -> Result<(), Violation> {
-        // Only a read that arrived in a stable cluster must be served.
-        if !request.is_read_in_stable_cluster {
-            return Ok(());
-        }
+        // Most requests may fail. The exception is a read that arrived while the cluster was
+        // stable: it must not time out or find no leader.
         let was_unavailable =
             matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
-        if !was_unavailable {
+        if !request.is_read_that_must_succeed || !was_unavailable {
             return Ok(());
         }
 
-        // Faults after the arrival of the read excuse the failure.
+        // Even such a read may fail if a crash, an election or the like occurred while it waited.
+        if self.stability.has_been_unstable_since(request.received_us) {
+            return Ok(());
+        }
+
+        // It may also fail if too many messages were dropped, duplicated or delayed meanwhile.
         let message_faults = self.stability.message_faults - request.message_faults_at_arrival;
-        let became_unstable = self.stability.unstable_until_us >= request.received_us;
-        if became_unstable || message_faults > TOLERATED_MESSAGE_FAULTS {
+        if message_faults > TOLERATED_MESSAGE_FAULTS {
             return Ok(());
         }
 
