@@ -9,10 +9,8 @@ use plimsoll::raft::{Request, RequestId};
 
 use super::operation::{GeneratedOperation, OperationGenerator};
 use super::recording::Purpose;
-use super::table::{Ending, Method, Variant, count_operation};
-use super::{
-    Clients, OpenOperation, PendingRequest, RETRY_TOKEN_OFFSET, RequestOrigin, wake_client_at,
-};
+use super::table::CoverageCategory;
+use super::{Clients, OpenOperation, PendingRequest, RequestOrigin, wake_client_at};
 use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::rng::Rng;
@@ -26,11 +24,11 @@ const RETRY_WAIT_MIN_US: u64 = 50_000;
 /// Longest wait before a retry, in microseconds.
 const RETRY_WAIT_MAX_US: u64 = 1_500_000;
 /// Longest wait before a retry once all faults are repaired, in microseconds.
-const RETRY_WAIT_MAX_AFTER_HEALING_US: u64 = 300_000;
+const RETRY_WAIT_MAX_AT_END_US: u64 = 300_000;
 /// Offset for the seed of watches, so that their random numbers differ from those of operations and retries.
 const WATCH_RNG_OFFSET: u32 = 1 << 29;
 /// Probability, per million, that a client sends an operation to its usual node instead of a random one.
-const CONNECTED_NODE_PER_MILLION: u32 = 700_000;
+const CONNECTED_NODE_CHANCE_PER_MILLION: u32 = 700_000;
 /// Probability, per million, that a list request continues after the client's previous page.
 const CONTINUED_LISTINGS_PER_MILLION: u32 = 500_000;
 /// Upper limit for the number of clients.
@@ -40,7 +38,7 @@ const TIMEOUT_MIN_MS: u64 = 500;
 /// How long a client still waits for a response after the request's deadline, in milliseconds.
 const GRACE_PERIOD_MS: u64 = 500;
 /// How often clients look for overdue requests once all faults are repaired, in microseconds.
-pub(super) const POLL_INTERVAL_AFTER_HEALING_US: u64 = 300_000;
+pub(super) const TIMEOUT_CHECK_INTERVAL_US: u64 = 300_000;
 /// Number of attempts after which a client gives up a write.
 const ATTEMPTS_MAX: u32 = 200;
 
@@ -51,9 +49,9 @@ impl Clients {
         self.maintain_watch(client, context);
 
         // After all faults are healed, the run is ending. Only wait for the pending requests.
-        if self.are_faults_repaired {
+        if self.is_run_ending {
             if !self.pending_requests.is_empty() {
-                wake_client_at(client, context.now_us + POLL_INTERVAL_AFTER_HEALING_US, context);
+                wake_client_at(client, context.now_us + TIMEOUT_CHECK_INTERVAL_US, context);
             }
             return;
         }
@@ -83,11 +81,14 @@ impl Clients {
         let mut rng = context.rng_for(operation_id);
         let generated = self.generate_operation(client_index, context.plan, &mut rng);
 
-        // Send most operations to the connected node, and the rest to a random node.
-        let connected_node = self.clients[usize::from(client_index)].connected_node;
-        let uses_connected_node = rng.chance(CONNECTED_NODE_PER_MILLION);
-        let node =
-            if uses_connected_node { connected_node } else { random_node(&mut rng, context) };
+        // With a high probability, the client uses the node to which it is connected. Otherwise it
+        // uses a random node.
+        let node = if rng.chance(CONNECTED_NODE_CHANCE_PER_MILLION) {
+            self.clients[usize::from(client_index)].connected_node
+        } else {
+            random_node(&mut rng, context)
+        };
+
         let operation = self.record_start(client_index, node, generated);
         self.send_operation(operation, node, context);
     }
@@ -122,26 +123,30 @@ impl Clients {
         generator.generate(rng)
     }
 
-    /// Records the start of an operation for the linearizability check.
-    pub(super) fn record_start(
+    /// Records the start of an operation, and returns the state with which the client tracks it.
+    fn record_start(
         &mut self,
         client: u8,
         node: u8,
         generated: GeneratedOperation,
     ) -> OpenOperation {
-        let keyspace = &self.keys.keyspaces[generated.keyspace];
-        let call_index = self.recording.begin_call(client, node, keyspace, generated.request);
+        // Add the operation to the history, which we check for linearizability after the run.
+        let keyspace = &self.keys.keyspaces[generated.keyspace_index];
+        let history_index =
+            self.history.begin_call(client, node, keyspace, generated.checker_request);
+
         OpenOperation {
             client,
-            call_index,
-            method: generated.method,
-            variant: generated.variant,
-            keyspace: generated.keyspace,
-            action: generated.action,
+            history_index,
+            coverage_category: generated.coverage_category,
+            write_action: generated.write_action,
+
+            // The remaining fields track the attempts to send a write, and we have made none yet.
+            // The first attempt assigns the session stamp, by which the cluster recognizes retries.
             session_stamp: None,
             send_count: 0,
             has_unknown_outcome: false,
-            was_applied_before_retry: false,
+            was_applied_by_earlier_attempt: false,
         }
     }
 
@@ -152,17 +157,16 @@ impl Clients {
         node: u8,
         context: &mut Context<'_>,
     ) {
+        // A read takes two steps. Here we only ask the node to confirm that it is up to date, so
+        // the request needs no key. When the node responds, `finish_read` looks up the data
+        // directly in the node's state machine.
         if !operation.is_write() {
-            // A read request names no key. The node only confirms that its state is current.
-            return self.send_request(
-                RequestOrigin::Operation(operation),
-                node,
-                Request::Read,
-                context,
-            );
+            let origin = RequestOrigin::Operation(operation);
+            return self.send_request(origin, node, Request::Read, context);
         }
 
-        // A write gets its stamp (session id and sequence number) when it is first sent.
+        // A write gets its session stamp (session id and sequence number) when it is first sent,
+        // so a write that already has a stamp is a retry.
         match operation.session_stamp {
             None => self.send_new_write(operation, node, context),
             Some(previous_stamp) => self.resend_write(operation, previous_stamp, node, context),
@@ -181,7 +185,7 @@ impl Clients {
             // The session has too many unfinished writes.
             return self.finish_failed(&write, ErrorKind::RateLimited, context);
         };
-        self.recording.record_stamp(write.call_index, stamp);
+        self.history.record_session_stamp(write.history_index, stamp);
         self.send_stamped_write(write, stamp, node, context);
     }
 
@@ -193,10 +197,13 @@ impl Clients {
         node: u8,
         context: &mut Context<'_>,
     ) {
-        let session = &mut self.clients[usize::from(write.client)].session;
+        // The cluster recognizes a retry by its stamp (session id and sequence number), and doesn't
+        // execute the write twice. So we ask the client's session for the stamp to resend.
+        let session = &self.clients[usize::from(write.client)].session;
         let Some(stamp) = session.stamp_for_retry(previous_stamp) else {
-            // The session has ended or has given up the write, so a retry could execute it twice.
-            return self.finish_unknown(&write, context);
+            // The session has expired, or has dropped this write to make room for newer writes. A
+            // retry is no longer safe, so we will never learn whether the write took effect.
+            return self.give_up_with_unknown_outcome(&write, context);
         };
         self.send_stamped_write(write, stamp, node, context);
     }
@@ -208,13 +215,16 @@ impl Clients {
         node: u8,
         context: &mut Context<'_>,
     ) {
+        // The stamp (session id and sequence number) lets the cluster recognize a write that it has
+        // already applied. Keep the stamp, in case we have to send the write again.
         write.session_stamp = Some(stamp);
         write.send_count += 1;
 
-        // The coverage statistics count the retries of writes that are already in the log.
-        write.was_applied_before_retry = self.recording.log_position(write.call_index).is_some();
+        // If this is a retry, a node may have applied an earlier attempt whose response was lost.
+        // A real client couldn't know that. We look it up only for the test coverage report.
+        write.was_applied_by_earlier_attempt = self.history.is_write_applied(write.history_index);
 
-        let action = write.action.clone().expect("a write has an action");
+        let action = write.write_action.clone().expect("a write has an action");
         let request = Request::Write(Command { session: Some(stamp), action });
         self.send_request(RequestOrigin::Operation(write), node, request, context);
     }
@@ -251,11 +261,11 @@ impl Clients {
         // Record the purpose of the request for failure reports.
         let purpose = match &origin {
             RequestOrigin::Operation(operation) => {
-                Purpose::Call { call_index: operation.call_index }
+                Purpose::Operation { history_index: operation.history_index }
             }
             RequestOrigin::OpenSession(client) => Purpose::OpenSession { client: *client },
         };
-        self.recording.record_request(request_id, purpose);
+        self.history.record_request(request_id, purpose);
 
         // A paused or crashed node does not respond, so the client needs its own deadline.
         let give_up_us = context.now_us + (timeout_ms + GRACE_PERIOD_MS) * 1_000;
@@ -305,37 +315,34 @@ impl Clients {
         // Record the unknown outcome only once.
         if !write.has_unknown_outcome {
             write.has_unknown_outcome = true;
-            self.recording.end_call(write.call_index, CallResult::Unknown);
-            count_operation(context.coverage, write.method, write.variant, Ending::Unknown);
+            self.history.end_call(write.history_index, CallResult::Unknown);
+            context.coverage.count_unknown_outcome(write.coverage_category);
         }
 
         if write.send_count >= ATTEMPTS_MAX {
-            return self.finish_unknown(&write, context);
+            return self.give_up_with_unknown_outcome(&write, context);
         }
         self.schedule_retry(write, context);
     }
 
     /// Schedules another attempt of an operation, after a random wait.
     pub(super) fn schedule_retry(&mut self, operation: OpenOperation, context: &mut Context<'_>) {
-        // Once all faults are repaired, the clients hurry to finish their operations.
-        let wait_max_us = if self.are_faults_repaired {
-            RETRY_WAIT_MAX_AFTER_HEALING_US
-        } else {
-            RETRY_WAIT_MAX_US
-        };
-        let mut rng = retry_rng(operation.client, operation.call_index, context);
+        // Pick a random wait. When the run is ending, the clients hurry to finish their operations.
+        let wait_max_us =
+            if self.is_run_ending { RETRY_WAIT_MAX_AT_END_US } else { RETRY_WAIT_MAX_US };
+        let mut rng = retry_rng(operation.client, operation.history_index, context);
         let wait_us = rng.between(RETRY_WAIT_MIN_US, wait_max_us);
 
-        // Start a timer with a new token, and store the operation under that token.
-        self.retry_count += 1;
-        let timer_token = self.last_retry_token();
+        // Start a timer. When it fires, its token lets us find the operation in `retries`.
+        let timer_token = self.allocate_retry_token();
         context.wake_at(context.now_us + wait_us, timer_token);
         self.retries.insert(timer_token, operation);
     }
 
-    /// Returns the id (token) of the most recently started retry timer.
-    const fn last_retry_token(&self) -> u32 {
-        RETRY_TOKEN_OFFSET + self.retry_count
+    /// Returns an unused id (token) for a retry timer.
+    const fn allocate_retry_token(&mut self) -> u32 {
+        self.last_retry_token += 1;
+        self.last_retry_token
     }
 
     /// Resends an operation whose retry timer has fired.
@@ -345,17 +352,19 @@ impl Clients {
         timer_token: u32,
         context: &mut Context<'_>,
     ) {
+        // Each retry has its own timer token. Seeding the random generator with the token lets
+        // successive retries of an operation pick different nodes.
         let mut rng = retry_rng(operation.client, timer_token, context);
-        let node = if self.are_faults_repaired {
-            // The run is ending and the retry must succeed, so pick a node that the operator
-            // wants to keep in the cluster.
-            let remaining_members = context.nodes.wanted();
-            rng.pick(&remaining_members)
+
+        // Normally any node will do, even one that is down. But when the run is ending, the retry
+        // should succeed, so we pick a node that stays in the cluster.
+        let node = if self.is_run_ending {
+            random_remaining_member(&mut rng, context)
         } else {
             random_node(&mut rng, context)
         };
 
-        // Count the retries that test the deduplication of writes.
+        // Sending a write again tests the cluster's deduplication, so count it as test coverage.
         let was_sent_before = operation.send_count > 0;
         if was_sent_before {
             context.coverage.count_situation(Situation::SentAgain);
@@ -370,18 +379,22 @@ impl Clients {
         result: CallResult,
         context: &mut Context<'_>,
     ) {
-        // Update the coverage statistics. If the outcome was unknown until now, also count that
-        // the client has resolved it.
+        // Count the result for the test coverage report. If an earlier attempt left the outcome
+        // unknown, for example after a timeout, also count that retrying has resolved the outcome.
         if operation.has_unknown_outcome {
-            count_operation(context.coverage, Method::Resolve, Variant::Plain, Ending::Done);
+            context.coverage.count_success(CoverageCategory::RESOLVE_UNKNOWN_OUTCOME);
         }
-        let ending = Ending::from_result(&result);
-        count_operation(context.coverage, operation.method, operation.variant, ending);
+        context.coverage.count_result(operation.coverage_category, &result);
         self.known_outcome_count += 1;
 
-        self.remember_result(operation, &result);
-        self.recording.end_call(operation.call_index, result);
-        self.finish_in_session(operation);
+        // The client builds later operations on the key versions and the list cursor in the result.
+        self.remember_versions_and_cursor(operation.history_index, &result);
+
+        // Add the result to the history, which we check for linearizability after the run.
+        self.history.end_call(operation.history_index, result);
+
+        // We will never resend this operation, so the cluster may forget its result.
+        self.mark_finished_in_session(operation);
     }
 
     /// Ends an operation that has failed without an effect.
@@ -395,57 +408,58 @@ impl Clients {
     }
 
     /// Ends a write whose outcome stays unknown.
-    pub(super) fn finish_unknown(&mut self, write: &OpenOperation, context: &mut Context<'_>) {
-        self.recording.end_call(write.call_index, CallResult::Unknown);
+    pub(super) fn give_up_with_unknown_outcome(
+        &mut self,
+        write: &OpenOperation,
+        context: &mut Context<'_>,
+    ) {
+        self.history.end_call(write.history_index, CallResult::Unknown);
         if !write.has_unknown_outcome {
-            count_operation(context.coverage, write.method, write.variant, Ending::Unknown);
+            context.coverage.count_unknown_outcome(write.coverage_category);
         }
-        self.finish_in_session(write);
+        self.mark_finished_in_session(write);
     }
 
     /// Marks a write as finished in its client's session, so that the cluster may discard the stored result.
-    fn finish_in_session(&mut self, operation: &OpenOperation) {
+    fn mark_finished_in_session(&mut self, operation: &OpenOperation) {
         if let Some(stamp) = operation.session_stamp {
             self.clients[usize::from(operation.client)].session.finish(stamp);
         }
     }
 
-    /// Remembers the key versions and the list cursor that an operation has returned.
-    ///
-    /// The client uses them in later conditional writes and list requests.
-    pub(super) fn remember_result(&mut self, operation: &OpenOperation, result: &CallResult) {
-        use history::Request;
+    /// Lets a client learn from the result of its operation.
+    pub(super) fn remember_versions_and_cursor(&mut self, history_index: u32, result: &CallResult) {
+        let call = self.history.call(history_index);
+        let client = &mut self.clients[call.client as usize];
 
-        // The client uses the versions that it has seen as conditions of later writes.
-        let client = &mut self.clients[usize::from(operation.client)];
+        // The client remembers the versions of keys, to use them as conditions of later writes.
         let mut remember_version = |key: &Key, version: Version| {
-            if let Some(index) = self.keys.find_key_index(operation.keyspace, key) {
-                client.known_versions[index].add(version);
+            if let Some(key_index) = self.keys.find_key_index(&call.keyspace, key) {
+                client.known_versions[key_index].add(version);
             }
         };
 
-        match (result, &self.recording.call(operation.call_index).request) {
-            (
-                CallResult::Ok(ReturnValue::Entry(entry)),
-                Request::Get(key) | Request::Entry(key),
-            ) => {
-                remember_version(key, entry.version);
+        match result {
+            // Reading or putting a single key returns that key's entry.
+            CallResult::Ok(ReturnValue::Entry(entry)) => {
+                if let Some(key) = key_of_read_or_put(&call.request) {
+                    remember_version(key, entry.version);
+                }
             }
-            (CallResult::Ok(ReturnValue::Entry(entry)), Request::Put(put)) => {
-                remember_version(&put.key, entry.version);
-            }
-            (CallResult::Ok(ReturnValue::Page(page)), _) => {
+            // A listing returns a page of keys, and a cursor at which a later listing can continue.
+            CallResult::Ok(ReturnValue::Page(page)) => {
                 for item in &page.items {
                     remember_version(&item.key, item.version);
                 }
-                // A later listing can continue after this page.
                 client.list_cursor =
                     if page.has_more { page.cursor.clone() } else { String::new() };
             }
-            // A rejected put reports the key's current version.
-            (CallResult::Failed(rejection), Request::Put(put)) => {
-                if let Some(version) = rejection.current {
-                    remember_version(&put.key, version);
+            // A put whose condition has failed reports the key's current version.
+            CallResult::Failed(rejection) => {
+                if let history::Request::Put(put) = &call.request
+                    && let Some(current_version) = rejection.current
+                {
+                    remember_version(&put.key, current_version);
                 }
             }
             _ => {}
@@ -455,7 +469,7 @@ impl Clients {
     /// Connects a client to a random node.
     pub(super) fn reconnect(&mut self, client: u8, context: &mut Context<'_>) {
         // The retry token only serves as a counter that varies the random choice.
-        let mut rng = client_rng(client, self.last_retry_token(), context);
+        let mut rng = client_rng(client, self.last_retry_token, context);
         self.clients[usize::from(client)].connected_node = random_node(&mut rng, context);
     }
 }
@@ -463,6 +477,20 @@ impl Clients {
 /// Picks a random node for a client to contact. The node may be down.
 pub(super) fn random_node(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.known())
+}
+
+/// Picks a random node that is a member, or will be after the current membership changes.
+fn random_remaining_member(rng: &mut Rng, context: &Context<'_>) -> u8 {
+    rng.pick(&context.nodes.wanted())
+}
+
+/// Returns the key of a request that returns a single entry, or None for all other requests.
+fn key_of_read_or_put(request: &history::Request) -> Option<&Key> {
+    match request {
+        history::Request::Get(key) | history::Request::Entry(key) => Some(key),
+        history::Request::Put(put) => Some(&put.key),
+        _ => None,
+    }
 }
 
 /// Returns a random generator for a client. The same simulation seed and `stream` give the same numbers.
@@ -489,17 +517,21 @@ fn is_omitted_from_replay(operation: Subject, context: &mut Context<'_>) -> bool
     context.choices.choose_fault(operation, draw_no_fault).is_some()
 }
 
-/// Returns the timeout of a request in milliseconds.
 fn request_timeout_ms(origin: &RequestOrigin, plan: &Plan) -> u64 {
-    // The patience of the clients is their longest timeout.
-    let timeout_max_ms = plan.patience_ms;
+    let timeout_max_ms = plan.longest_request_timeout_ms();
     match origin {
         RequestOrigin::Operation(operation) => {
-            // Use one to four quarters of the maximum, so that some requests time out during a
-            // fault.
-            let quarters = 1 + u64::from(operation.call_index) % 4;
+            // Successive operations get 1/4, 2/4, 3/4 and 4/4 of the longest timeout. This way, the
+            // same fault makes some requests time out, while others outlast it.
+            let quarters = 1 + u64::from(operation.history_index) % 4;
             (timeout_max_ms * quarters / 4).max(TIMEOUT_MIN_MS)
         }
         RequestOrigin::OpenSession(_) => timeout_max_ms,
+    }
+}
+
+impl Plan {
+    const fn longest_request_timeout_ms(&self) -> u64 {
+        self.patience_ms
     }
 }

@@ -44,20 +44,20 @@ use crate::coverage::Situation;
 use crate::invariants::{LINEARIZABLE, Violation};
 use crate::scenario::Plan;
 use crate::world::{Context, Summary, Workload};
-use attempts::{POLL_INTERVAL_AFTER_HEALING_US, random_node, watch_rng};
+use attempts::{TIMEOUT_CHECK_INTERVAL_US, random_node, watch_rng};
 use operation::{Keys, KnownVersions};
-use recording::{HistoryVerdict, Purpose, Recording};
-use table::{Method, Variant};
+use recording::{ClientHistory, HistoryVerdict, Purpose};
+use table::CoverageCategory;
 use watch::Watch;
 
-/// Smallest id (token) of a retry timer.
+/// Offset above which the ids (tokens) of retry timers begin.
 ///
 /// A timer with a smaller id starts the next operations of the client with that index.
 const RETRY_TOKEN_OFFSET: u32 = 1_000;
 /// Timeout for connecting a watch to a node, in milliseconds.
 const WATCH_TIMEOUT_MS: u64 = 500;
 /// Probability, per million, that a client disconnects its watch, to test resuming.
-const WATCH_DISCONNECTS_PER_MILLION: u32 = 20_000;
+const WATCH_DISCONNECT_CHANCE_PER_MILLION: u32 = 20_000;
 /// Simulated time at which the first client starts, in microseconds.
 const FIRST_CLIENT_START_US: u64 = 1_500_000;
 /// Delay between the starts of two consecutive clients, in microseconds.
@@ -68,13 +68,13 @@ const CLIENT_START_INTERVAL_US: u64 = 37_000;
 pub struct Clients {
     keys: Keys,
     clients: Vec<Client>,
-    recording: Recording,
+    history: ClientHistory,
     /// Requests that have no response yet.
     pending_requests: BTreeMap<RequestId, PendingRequest>,
     /// Operations that wait for a retry, keyed by the id (token) of their retry timer.
     retries: BTreeMap<u32, OpenOperation>,
-    /// Number of retries that were scheduled so far.
-    retry_count: u32,
+    /// Token of the most recently started retry timer.
+    last_retry_token: u32,
     watches: Vec<Watch>,
     next_watch_id: u64,
     /// Indexes of the clients that run in their own simulated process and use the network.
@@ -84,7 +84,7 @@ pub struct Clients {
     /// Number of operations with a known outcome.
     known_outcome_count: u64,
     /// True once all faults are repaired. Clients then start no new operations.
-    are_faults_repaired: bool,
+    is_run_ending: bool,
 }
 
 /// Simulated client with its connection and its session.
@@ -122,13 +122,11 @@ impl Client {
 #[derive(Clone, Debug)]
 struct OpenOperation {
     client: u8,
-    /// Index of the operation in the list of recorded calls.
-    call_index: u32,
-    method: Method,
-    variant: Variant,
-    keyspace: usize,
+    /// Index of the operation among the calls in the history.
+    history_index: u32,
+    coverage_category: CoverageCategory,
     /// Command of a write; None for a read.
-    action: Option<Action>,
+    write_action: Option<Action>,
     /// Session id and sequence number, by which the cluster deduplicates retries of a write.
     ///
     /// None for a read, and for a write that was not sent yet.
@@ -138,12 +136,12 @@ struct OpenOperation {
     /// True if the operation may have been applied although the client received no result.
     has_unknown_outcome: bool,
     /// True if the client has repeated the operation after the cluster had already executed it.
-    was_applied_before_retry: bool,
+    was_applied_by_earlier_attempt: bool,
 }
 
 impl OpenOperation {
     const fn is_write(&self) -> bool {
-        self.action.is_some()
+        self.write_action.is_some()
     }
 }
 
@@ -170,40 +168,49 @@ impl Clients {
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let keys = Keys::new(plan.keys);
+        let clients = (0..plan.clients).map(|_| Client::new(keys.len())).collect();
+
+        // Some clients also watch keys. The watches are numbered from 0, so the first unused id
+        // equals the number of watches.
+        let watches = create_watches(plan.watches, &keys);
+        let next_watch_id = watches.len() as u64;
+
         Self {
-            clients: (0..plan.clients).map(|_| Client::new(keys.len())).collect(),
-            watches: create_watches(plan.watches, &keys),
-            next_watch_id: plan.watches,
             keys,
-            recording: Recording::default(),
+            clients,
+            history: ClientHistory::default(),
             pending_requests: BTreeMap::new(),
             retries: BTreeMap::new(),
-            retry_count: 0,
-            // No client runs in its own simulated process (is "remote") yet.
+            last_retry_token: RETRY_TOKEN_OFFSET,
+            watches,
+            next_watch_id,
             remote_clients: BTreeSet::new(),
             remote_pending_count: 0,
             known_outcome_count: 0,
-            are_faults_repaired: false,
+            is_run_ending: false,
         }
     }
 
     /// Reconnects a client's key watch to a random node, if the watch is disconnected.
     fn maintain_watch(&mut self, client: u8, context: &mut Context<'_>) {
+        // Not every client has a watch.
         let Some(watch) = self.watches.get_mut(usize::from(client)) else { return };
-        let operation_count = self.clients[usize::from(client)].operation_count;
-        let mut rng = watch_rng(client, operation_count, context);
+
+        // Seed the random generator with the client's growing operation count. With a fixed seed,
+        // we would make the same choices every time.
+        let seed = self.clients[usize::from(client)].operation_count;
+        let mut rng = watch_rng(client, seed, context);
 
         // Sometimes disconnect on purpose, to test that the watch resumes correctly.
-        let should_disconnect = rng.chance(WATCH_DISCONNECTS_PER_MILLION);
-        if should_disconnect {
+        if rng.chance(WATCH_DISCONNECT_CHANCE_PER_MILLION) {
             watch.disconnect();
         }
 
-        // After all faults are healed, the run is ending, so start no new requests.
-        if watch.is_disconnected() && !self.are_faults_repaired {
+        // Reconnect to a random node, unless the run is ending and we must start no new requests.
+        if watch.is_disconnected() && !self.is_run_ending {
             let node = random_node(&mut rng, context);
             let request = watch.connect(node, WATCH_TIMEOUT_MS, context);
-            self.recording.record_request(request, Purpose::Watch { client });
+            self.history.record_request(request, Purpose::Watch { client });
         }
     }
 
@@ -230,9 +237,39 @@ impl Clients {
         matching.map(|(id, _)| *id).collect()
     }
 
+    fn handle_applied_command(
+        &mut self,
+        node: u8,
+        applied: &AppliedCommand,
+        is_first_node_to_apply: bool,
+        context: &mut Context<'_>,
+    ) {
+        // A cluster that is rebuilt after a disaster may reuse log indexes and revisions. Its epoch
+        // changes with each rebuild, so we record the epoch to tell old and new numbers apart.
+        let epoch = context.machine(node).map(StateMachine::epoch).unwrap_or_default();
+
+        // Every node applies the command, but the history records it only once.
+        if is_first_node_to_apply {
+            self.record_command(applied, epoch, context);
+
+            // Usually the leader's cleanup removes expired entries. Count the rare case that a
+            // client's write gets there first, for the test coverage report.
+            if has_write_removed_expired_entries(applied) {
+                context.coverage.count_situation(Situation::ExpiredInWrite);
+            }
+        }
+
+        // If the command has changed any keys, pass the change to the watches at this node.
+        if let Some(change) = &applied.outcome.change {
+            for watch in self.watches.iter_mut().filter(|watch| watch.node == node) {
+                watch.handle_change(change, epoch, &mut self.history);
+            }
+        }
+    }
+
     /// Adds an applied command to the history of operations. Called only for the first node that applies it.
     fn record_command(&mut self, applied: &AppliedCommand, epoch: u64, context: &mut Context<'_>) {
-        let execution = self.recording.record_command(applied, epoch);
+        let execution = self.history.record_command(applied, epoch);
 
         // Count retries that the state machine answered without executing them again.
         if execution == Execution::Repeat {
@@ -257,7 +294,7 @@ impl Workload for Clients {
     }
 
     fn wake(&mut self, token: u32, context: &mut Context<'_>) {
-        self.recording.now = context.time();
+        self.history.set_current_time(context.time());
 
         // A small timer token is the index of a client. A larger one identifies a scheduled retry.
         if token < RETRY_TOKEN_OFFSET {
@@ -269,14 +306,17 @@ impl Workload for Clients {
     }
 
     fn respond(&mut self, node: u8, response: Response, context: &mut Context<'_>) {
-        // The simulator calls this when a node responds to one of the clients.
-        self.recording.now = context.time();
+        // The simulator calls this when `node` has responded to a client. We handle the response on
+        // the client's behalf.
+
+        // The history records what the clients observe and when, so bring its clock up to date.
+        self.history.set_current_time(context.time());
 
         // Pass the response to a watch, if a watch sent the request.
         let mut watches = self.watches.iter_mut();
         if let Some(watch) = watches.find(|watch| watch.is_waiting_for(response.request)) {
             let next_watch_id = &mut self.next_watch_id;
-            watch.handle_connect_response(&response, &mut self.recording, next_watch_id, context);
+            watch.handle_connect_response(&response, &mut self.history, next_watch_id, context);
             return;
         }
 
@@ -299,15 +339,21 @@ impl Workload for Clients {
     }
 
     fn refuse(&mut self, _node: u8, request_id: RequestId, context: &mut Context<'_>) {
-        // The simulator calls this when a node is down and therefore refuses a request.
-        self.recording.now = context.time();
-        if let Some(watch) = self.watches.iter_mut().find(|watch| watch.is_waiting_for(request_id))
-        {
+        // The simulator calls this when a node has refused a client's request, because the node is
+        // down. We handle the refusal on the client's behalf.
+
+        // The history records what the clients observe and when, so bring its clock up to date.
+        self.history.set_current_time(context.time());
+
+        // Pass the refusal to a watch, if a watch sent the request.
+        let mut watches = self.watches.iter_mut();
+        if let Some(watch) = watches.find(|watch| watch.is_waiting_for(request_id)) {
             watch.handle_refusal(context.coverage);
             return;
         }
 
-        // The request had no effect. Pick a new node and fail the request.
+        // Otherwise, reconnect the client to a random node, and fail the request if it is still
+        // pending.
         let Some(request) = self.pending_requests.remove(&request_id) else { return };
         match request.origin {
             RequestOrigin::OpenSession(client) => {
@@ -316,6 +362,9 @@ impl Workload for Clients {
             }
             RequestOrigin::Operation(operation) => {
                 self.reconnect(operation.client, context);
+
+                // A node that is down can't respond, so we create the failure ourselves: the node
+                // has stopped, and the request had no effect.
                 let failure = Failure::without_effect(raft::FailureReason::Stopped);
                 self.handle_failure(operation, &failure, context);
             }
@@ -329,34 +378,24 @@ impl Workload for Clients {
         is_first_node_to_apply: bool,
         context: &mut Context<'_>,
     ) {
-        // The simulator calls this when a node has applied a command or installed a snapshot.
-        self.recording.now = context.time();
-        let StateChange::Applied(applied) = state_change else {
-            // A snapshot skips changes that the node's watches must deliver.
+        // The simulator calls this to report that a node's state machine has made progress, either
+        // by applying one command or by installing a snapshot.
+
+        // The history records what the clients observe and when, so bring its clock up to date.
+        self.history.set_current_time(context.time());
+
+        if let StateChange::Applied(applied) = state_change {
+            self.handle_applied_command(node, applied, is_first_node_to_apply, context);
+        } else {
+            // A snapshot jumps ahead, say from revision 10 to 50, so the watches at this node would
+            // miss changes 11 to 50. We disconnect them, and they ask for those changes when they
+            // reconnect.
             self.disconnect_watches(node);
-            return;
-        };
-
-        let epoch = context.machine(node).map_or(0, StateMachine::epoch);
-
-        // Every node applies the command, but the history records it only once.
-        if is_first_node_to_apply {
-            self.record_command(applied, epoch, context);
-            if is_write_that_expires_entries(applied) {
-                context.coverage.count_situation(Situation::ExpiredInWrite);
-            }
-        }
-
-        // Deliver the change to the watches that are connected to this node.
-        if let Some(change) = &applied.outcome.change {
-            for watch in self.watches.iter_mut().filter(|watch| watch.node == node) {
-                watch.handle_change(change, epoch, &mut self.recording);
-            }
         }
     }
 
     fn end_node(&mut self, node: u8, context: &mut Context<'_>) {
-        self.recording.now = context.time();
+        self.history.set_current_time(context.time());
         self.disconnect_watches(node);
         for request in self.find_pending(|request| request.node == node) {
             context.coverage.count_situation(Situation::ConnectionBroken);
@@ -365,14 +404,18 @@ impl Workload for Clients {
     }
 
     fn heal(&mut self, context: &mut Context<'_>) {
-        // The simulator calls this after it has repaired all faults, near the end of the run.
-        self.are_faults_repaired = true;
+        // The simulator calls this to report that it has healed all faults. The run is now ending:
+        // the clients start no new operations, and only finish those in progress.
+        self.is_run_ending = true;
 
-        // Wake each local client, so that it times out its remaining requests.
+        // Some requests will never get a response, and a client checks for timeouts only when it
+        // wakes up. So we wake each client soon. Remote clients run in their own simulated
+        // processes, and handle their timeouts themselves.
+        let wake_at_us = context.now_us + TIMEOUT_CHECK_INTERVAL_US;
         let client_count = u8::try_from(self.clients.len()).expect("a client index fits in u8");
-        for index in 0..client_count {
-            if !self.remote_clients.contains(&index) {
-                wake_client_at(index, context.now_us + POLL_INTERVAL_AFTER_HEALING_US, context);
+        for client in 0..client_count {
+            if !self.remote_clients.contains(&client) {
+                wake_client_at(client, wake_at_us, context);
             }
         }
     }
@@ -392,25 +435,31 @@ impl Workload for Clients {
         new_cluster_start: LogPosition,
         context: &mut Context<'_>,
     ) {
-        // The simulator calls this after it has recovered the cluster from one surviving node.
-        // The recovery begins a new epoch, but the rest of that node's log belongs to the old one.
-        let old_epoch = self.recording.epoch();
+        // The simulator calls this to report that it has recovered a lost cluster, by building a
+        // new cluster from one surviving node. Our only job is to record that in the history.
+
+        // The survivor's log may have contained commands that no node had applied yet, and the
+        // recovery has applied them. They come from the old cluster, so we record them under the
+        // old cluster's epoch (the number that tells the old and the new cluster apart).
+        let old_cluster_epoch = self.history.epoch();
         for command in commands_applied_by_recovery {
-            self.record_command(command, old_epoch, context);
+            self.record_command(command, old_cluster_epoch, context);
         }
-        self.recording.record_recovery(new_cluster_start);
+
+        // Then record the log position at which the new cluster starts.
+        self.history.record_recovery(new_cluster_start);
     }
 
     fn describe(&self, request: RequestId) -> Option<String> {
-        self.recording.describe(request)
+        self.history.describe(request)
     }
 
     fn describe_pending(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for operation in self.unfinished_operations() {
             // Reports identify an operation by its first request, even after retries.
-            if let Some(request) = self.recording.first_request(operation.call_index) {
-                let description = self.recording.describe(request).unwrap_or_default();
+            if let Some(request) = self.history.first_request(operation.history_index) {
+                let description = self.history.describe(request).unwrap_or_default();
                 lines.push(format!("request {}: {description}", request.0));
             }
         }
@@ -418,13 +467,18 @@ impl Workload for Clients {
     }
 
     fn finish(&mut self) -> Result<Summary, Violation> {
-        let verdict = self.recording.check().map_err(|details| LINEARIZABLE.broken(details))?;
+        let verdict = self.history.check().map_err(|details| LINEARIZABLE.broken(details))?;
         let verified_count = match verdict {
             HistoryVerdict::Linearizable => self.known_outcome_count,
             HistoryVerdict::NothingSucceeded => 0,
         };
-        Ok(Summary { operations: self.recording.call_count() as u64, definite: verified_count })
+        Ok(Summary { operations: self.history.call_count() as u64, definite: verified_count })
     }
+}
+
+/// Returns the state machine of a node that has just responded to a client.
+fn state_machine_of<'a>(node: u8, context: &'a Context<'_>) -> &'a StateMachine {
+    context.machine(node).expect("a node that responds is running")
 }
 
 /// Sets a timer for a client's next operations.
@@ -446,7 +500,7 @@ fn create_watches(count: u64, keys: &Keys) -> Vec<Watch> {
 }
 
 /// Returns true if an applied command has removed expired entries, and is not the leader's own cleanup.
-fn is_write_that_expires_entries(applied: &AppliedCommand) -> bool {
+fn has_write_removed_expired_entries(applied: &AppliedCommand) -> bool {
     let Some(change) = &applied.outcome.change else { return false };
     let is_leader_cleanup = applied.command.action == Action::Advance;
     !is_leader_cleanup && change.events.iter().any(|event| event.kind == EventKind::Expire)

@@ -12,7 +12,7 @@ use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, QualifiedKey, Write};
 use plimsoll::value::{Encoded, Value};
 
-use super::table::{Method, Variant};
+use super::table::{CoverageCategory, Method, Variant};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
@@ -64,8 +64,7 @@ impl Keys {
         &self.keys[key_id.key]
     }
 
-    /// Returns a key with its keyspace.
-    pub fn qualified(&self, key_id: KeyId) -> &QualifiedKey {
+    pub fn key_with_keyspace(&self, key_id: KeyId) -> &QualifiedKey {
         &self.qualified[self.key_index(key_id)]
     }
 
@@ -80,7 +79,8 @@ impl Keys {
     }
 
     /// Looks up a key by name and returns its [`Keys::key_index`], or None if the key is unknown.
-    pub fn find_key_index(&self, keyspace: usize, key: &Key) -> Option<usize> {
+    pub fn find_key_index(&self, keyspace: &Keyspace, key: &Key) -> Option<usize> {
+        let keyspace = self.keyspaces.iter().position(|other| other == keyspace)?;
         let key = self.keys.iter().position(|other| other == key)?;
         Some(self.key_index(KeyId { keyspace, key }))
     }
@@ -124,30 +124,15 @@ enum ConditionKind {
     IfVersionOfOtherCluster,
 }
 
-impl ConditionKind {
-    /// Returns the category in which the test coverage report counts a write with this condition.
-    const fn coverage_variant(self) -> Variant {
-        match self {
-            Self::Unconditional => Variant::Plain,
-            Self::IfAbsent => Variant::IfAbsent,
-            Self::IfLatestVersion => Variant::LastVersion,
-            Self::IfOutdatedVersion => Variant::OldVersion,
-            Self::IfVersionOfOtherCluster => Variant::ForeignVersion,
-        }
-    }
-}
-
 /// Random client operation, ready to be recorded and sent.
 #[derive(Debug)]
 pub(crate) struct GeneratedOperation {
-    pub method: Method,
-    pub variant: Variant,
-    /// Index of the keyspace.
-    pub keyspace: usize,
+    pub coverage_category: CoverageCategory,
+    pub keyspace_index: usize,
     /// Operation in the form that the linearizability checker reads.
-    pub request: Request,
+    pub checker_request: Request,
     /// Command of a write; None for a read.
-    pub action: Option<Action>,
+    pub write_action: Option<Action>,
 }
 
 /// Generates random operations for one client.
@@ -165,19 +150,19 @@ pub(crate) struct OperationGenerator<'a> {
 impl OperationGenerator<'_> {
     /// Generates a random operation of a simulated client.
     pub fn generate(&self, rng: &mut Rng) -> GeneratedOperation {
-        let key_id = self.draw_key(rng);
+        let key_id = self.random_key(rng);
         if percent_chance(rng, self.plan.read_percent) {
             if percent_chance(rng, self.plan.list_percent) {
-                return self.list(key_id.keyspace, rng);
+                return self.generate_list(key_id.keyspace, rng);
             }
-            return self.read(key_id, rng);
+            return self.generate_read(key_id, rng);
         }
         if percent_chance(rng, self.plan.transact_percent) {
-            return self.transact(key_id, rng);
+            return self.generate_transaction(key_id, rng);
         }
 
         // A write may have a condition, for example that the key has a certain version.
-        let condition_kind = self.draw_condition_kind(rng);
+        let condition_kind = self.random_condition_kind(rng);
         if percent_chance(rng, DELETE_PERCENT) {
             // A delete cannot require that the key is absent.
             let condition_kind = if condition_kind == ConditionKind::IfAbsent {
@@ -185,151 +170,182 @@ impl OperationGenerator<'_> {
             } else {
                 condition_kind
             };
-            return self.delete(key_id, condition_kind);
+            return self.generate_delete(key_id, condition_kind);
         }
-        self.put(key_id, condition_kind, rng)
+        self.generate_put(key_id, condition_kind, rng)
     }
 
-    fn draw_key(&self, rng: &mut Rng) -> KeyId {
+    fn random_key(&self, rng: &mut Rng) -> KeyId {
         let key = usize::try_from(rng.below(self.plan.keys)).expect("the key count fits in usize");
         KeyId { keyspace: usize::from(rng.chance(SECOND_KEYSPACE_PER_MILLION)), key }
     }
 
-    fn read(&self, key_id: KeyId, rng: &mut Rng) -> GeneratedOperation {
+    fn generate_read(&self, key_id: KeyId, rng: &mut Rng) -> GeneratedOperation {
         let key = self.keys.key(key_id).clone();
         let (method, request) = match rng.below(3) {
             0 => (Method::Get, Request::Get(key)),
             1 => (Method::Entry, Request::Entry(key)),
             _ => (Method::Has, Request::Has(key)),
         };
-        let keyspace = key_id.keyspace;
-        GeneratedOperation { method, variant: Variant::Plain, keyspace, request, action: None }
+        GeneratedOperation {
+            coverage_category: CoverageCategory::plain(method),
+            keyspace_index: key_id.keyspace,
+            checker_request: request,
+            write_action: None,
+        }
     }
 
     /// Generates a request that lists one page of keys.
-    fn list(&self, keyspace: usize, rng: &mut Rng) -> GeneratedOperation {
+    fn generate_list(&self, keyspace_index: usize, rng: &mut Rng) -> GeneratedOperation {
         // Most pages are small, so that a listing needs several requests.
         let prefix = rng.pick(&["", "", "a", "ab", "b"]);
         let limit = rng.pick(&[1, 2, 3, 100]);
         let query = ListQuery::new().prefix(prefix).limit(limit).after(self.list_cursor);
         let variant = if self.list_cursor.is_empty() { Variant::Plain } else { Variant::After };
-        let request = Request::list(query);
-        GeneratedOperation { method: Method::List, variant, keyspace, request, action: None }
+        GeneratedOperation {
+            coverage_category: CoverageCategory { method: Method::List, variant },
+            keyspace_index,
+            checker_request: Request::list(query),
+            write_action: None,
+        }
     }
 
-    fn put(
+    fn generate_put(
         &self,
         key_id: KeyId,
         condition_kind: ConditionKind,
         rng: &mut Rng,
     ) -> GeneratedOperation {
-        let ttl = self.draw_ttl(rng);
-        let value = draw_value(self.unique_number(), rng);
-        let condition = self.condition(key_id, condition_kind);
+        let ttl = self.random_ttl(rng);
+        let value = random_value_containing(self.unique_write_id(), rng);
+        let condition = self.build_condition(key_id, condition_kind);
 
-        // Build the action that the cluster executes, and the equivalent request for the checker.
-        let action = Some(write_action(Write::Put {
-            key: self.keys.qualified(key_id).clone(),
+        // We need the put in two forms. The first is the write that the cluster executes.
+        let cluster_write = Write::Put {
+            key: self.keys.key_with_keyspace(key_id).clone(),
             value: Encoded::new(&value).expect("the value is small enough"),
             ttl,
             condition,
-        }));
-        let request =
-            Request::put(self.keys.key(key_id).clone(), value, PutOptions { ttl, condition });
-
-        // The coverage statistics count an unconditional write as `set`, and a conditional one as
-        // `put`.
-        let (method, variant) = match condition_kind {
-            ConditionKind::Unconditional if ttl.is_some() => (Method::Set, Variant::Ttl),
-            ConditionKind::Unconditional => (Method::Set, Variant::Plain),
-            _ => (Method::Put, condition_kind.coverage_variant()),
         };
-        GeneratedOperation { method, variant, keyspace: key_id.keyspace, request, action }
-    }
 
-    fn delete(&self, key_id: KeyId, condition_kind: ConditionKind) -> GeneratedOperation {
-        let if_version = required_version(self.condition(key_id, condition_kind));
+        // The second is the request that the linearizability checker reads after the run.
+        let key = self.keys.key(key_id).clone();
+        let checker_request = Request::put(key, value, PutOptions { ttl, condition });
 
-        // Build the action that the cluster executes, and the equivalent request for the checker.
-        let write = Write::Delete { key: self.keys.qualified(key_id).clone(), if_version };
-        let action = Some(write_action(write));
-        let request = Request::delete(self.keys.key(key_id).clone(), if_version);
-
-        let variant = condition_kind.coverage_variant();
         GeneratedOperation {
-            method: Method::Delete,
-            variant,
-            keyspace: key_id.keyspace,
-            request,
-            action,
+            coverage_category: categorize_put(condition_kind, ttl),
+            keyspace_index: key_id.keyspace,
+            checker_request,
+            write_action: Some(single_write_action(cluster_write)),
         }
     }
 
-    /// Generates a transaction of two or three steps on different keys.
-    fn transact(&self, first_key: KeyId, rng: &mut Rng) -> GeneratedOperation {
-        let first_condition_kind = self.draw_condition_kind(rng);
-        let step_count = self.plan.keys.min(rng.between(2, 3));
-        let key_count = usize::try_from(self.plan.keys).expect("the key count fits in usize");
+    fn generate_delete(&self, key_id: KeyId, condition_kind: ConditionKind) -> GeneratedOperation {
+        // The only condition that a delete supports is that the key has a certain version. Without
+        // such a condition, the delete applies to any version.
+        let condition = self.build_condition(key_id, condition_kind);
+        let if_version = required_version(condition);
 
-        // Build the same transaction twice: for the linearizability checker, and for the cluster.
+        // We need the delete in two forms: the write that the cluster executes, and the request
+        // that the linearizability checker reads after the run.
+        let cluster_write =
+            Write::Delete { key: self.keys.key_with_keyspace(key_id).clone(), if_version };
+        let checker_request = Request::delete(self.keys.key(key_id).clone(), if_version);
+
+        GeneratedOperation {
+            coverage_category: categorize_write(Method::Delete, condition_kind),
+            keyspace_index: key_id.keyspace,
+            checker_request,
+            write_action: Some(single_write_action(cluster_write)),
+        }
+    }
+
+    fn generate_transaction(&self, first_key: KeyId, rng: &mut Rng) -> GeneratedOperation {
+        // The test coverage report categorizes a transaction by the condition of its first step.
+        let first_condition_kind = self.random_condition_kind(rng);
+        let coverage_category = categorize_write(Method::Transact, first_condition_kind);
+
+        // A transaction has two or three steps. Each step needs its own key, so there can't be more
+        // steps than keys.
+        let step_count = rng.between(2, 3).min(self.keys_per_keyspace());
+
+        // We need each step in two forms: for the linearizability checker, and for the cluster.
         let mut checker_steps = Vec::new();
         let mut cluster_writes = Vec::new();
-        for index in 0..step_count {
-            // Only the first step is likely to have a condition.
-            let mut condition_kind = self.draw_mostly_unconditional_kind(rng);
-            if index == 0 {
-                // Override the draw instead of skipping it, so that known seeds keep their runs.
-                condition_kind = first_condition_kind;
-            }
+        for step_index in 0..step_count {
+            let key_id = self.key_for_step(step_index, first_key);
+            let condition_kind =
+                self.condition_kind_for_step(step_index, first_condition_kind, rng);
+            let write_id = self.unique_write_id() + step_index.cast_signed();
+            let step = self.random_transaction_step(key_id, condition_kind, write_id, rng);
 
-            // Use consecutive keys, so that no key occurs twice.
-            let offset = usize::try_from(index).expect("a transaction is short");
-            let key_id = KeyId { key: (first_key.key + offset) % key_count, ..first_key };
-
-            // Each step writes a unique value, so that a read shows which write it returns.
-            let unique_number = self.unique_number() + index.cast_signed();
-            let step = self.draw_transaction_step(key_id, condition_kind, unique_number, rng);
-            cluster_writes.push(to_write(&step, self.keys.qualified(key_id).clone()));
+            let key = self.keys.key_with_keyspace(key_id).clone();
+            cluster_writes.push(to_cluster_write(&step, key));
             checker_steps.push(step);
         }
 
         GeneratedOperation {
-            method: Method::Transact,
-            variant: first_condition_kind.coverage_variant(),
-            keyspace: first_key.keyspace,
-            request: Request::transact(checker_steps),
-            action: Some(transaction_action(cluster_writes)),
+            coverage_category,
+            keyspace_index: first_key.keyspace,
+            checker_request: Request::transact(checker_steps),
+            write_action: Some(transaction_action(cluster_writes)),
         }
     }
 
-    /// Draws one step of a transaction: a check, a delete or a put.
-    fn draw_transaction_step(
+    const fn keys_per_keyspace(&self) -> u64 {
+        self.plan.keys
+    }
+
+    fn key_for_step(&self, step_index: u64, first_key: KeyId) -> KeyId {
+        // The steps of a transaction use consecutive keys, so that no key occurs twice. After the
+        // last key of the keyspace, we wrap around to key 0.
+        let key_count =
+            usize::try_from(self.keys_per_keyspace()).expect("the key count fits in usize");
+        let offset = usize::try_from(step_index).expect("a transaction is short");
+        KeyId { key: (first_key.key + offset) % key_count, ..first_key }
+    }
+
+    fn condition_kind_for_step(
+        &self,
+        step_index: u64,
+        first_condition_kind: ConditionKind,
+        rng: &mut Rng,
+    ) -> ConditionKind {
+        // The first step of a transaction uses `first_condition_kind`, and each later step gets a
+        // random kind. We consume the random numbers even for the first step. Skipping them would
+        // shift all later numbers, and known seeds would no longer reproduce their runs.
+        let random_kind = self.random_mostly_unconditional_kind(rng);
+        if step_index == 0 { first_condition_kind } else { random_kind }
+    }
+
+    fn random_transaction_step(
         &self,
         key_id: KeyId,
         condition_kind: ConditionKind,
-        unique_number: i64,
+        write_id: i64,
         rng: &mut Rng,
     ) -> Operation {
         let key = self.keys.key(key_id).clone();
-        let condition = self.condition(key_id, condition_kind);
+        let condition = self.build_condition(key_id, condition_kind);
 
         match (rng.below(4), condition) {
-            // One in four is a check, provided that there is a condition to check.
+            // One step in four is a check, provided that there is a condition to check.
             (0, Condition::Absent | Condition::Version(_)) => Operation::Check { key, condition },
-            // One in four is a delete, unless the key must be absent.
+            // One step in four is a delete, unless the condition requires the key to be absent.
             (1, Condition::None | Condition::Version(_)) => {
                 Operation::Delete { key, if_version: required_version(condition) }
             }
-            // Everything else is a put.
+            // All other steps are puts. The value contains the write's id, so that a later read
+            // shows which write it has seen.
             _ => {
-                let ttl = self.draw_ttl(rng);
-                let value = draw_value(unique_number, rng);
+                let ttl = self.random_ttl(rng);
+                let value = random_value_containing(write_id, rng);
                 Operation::Put { key, value, options: PutOptions { ttl, condition } }
             }
         }
     }
 
-    fn draw_condition_kind(&self, rng: &mut Rng) -> ConditionKind {
+    fn random_condition_kind(&self, rng: &mut Rng) -> ConditionKind {
         if !percent_chance(rng, self.plan.condition_percent) {
             return ConditionKind::Unconditional;
         }
@@ -343,16 +359,16 @@ impl OperationGenerator<'_> {
         ])
     }
 
-    /// Draws the kind of condition for a later step of a transaction. Most have no condition.
-    fn draw_mostly_unconditional_kind(&self, rng: &mut Rng) -> ConditionKind {
+    /// Picks the kind of condition for a later step of a transaction. Most have no condition.
+    fn random_mostly_unconditional_kind(&self, rng: &mut Rng) -> ConditionKind {
         if !rng.chance(FURTHER_CONDITIONS_PER_MILLION) {
             return ConditionKind::Unconditional;
         }
-        self.draw_condition_kind(rng)
+        self.random_condition_kind(rng)
     }
 
     /// Builds the condition for a write, such as "the key still has the version that the client saw last".
-    fn condition(&self, key_id: KeyId, condition_kind: ConditionKind) -> Condition {
+    fn build_condition(&self, key_id: KeyId, condition_kind: ConditionKind) -> Condition {
         // Stands in for a version that the client has not seen yet.
         const DUMMY_VERSION: Version = Version::Numbered { epoch: 1, revision: 1 };
 
@@ -376,7 +392,7 @@ impl OperationGenerator<'_> {
         }
     }
 
-    fn draw_ttl(&self, rng: &mut Rng) -> Option<Ttl> {
+    fn random_ttl(&self, rng: &mut Rng) -> Option<Ttl> {
         if !percent_chance(rng, self.plan.ttl_percent) {
             return None;
         }
@@ -387,18 +403,42 @@ impl OperationGenerator<'_> {
     /// Returns a number that makes the value of this write differ from all other written values.
     ///
     /// A transaction also uses the next numbers, at most [`WRITES_MAX`] in total.
-    const fn unique_number(&self) -> i64 {
+    const fn unique_write_id(&self) -> i64 {
         self.operation_number * WRITES_MAX
     }
 }
 
-/// Generates a value to write: `unique_number`, sometimes followed by padding of random length.
-fn draw_value(unique_number: i64, rng: &mut Rng) -> Value {
+const fn categorize_put(condition_kind: ConditionKind, ttl: Option<Ttl>) -> CoverageCategory {
+    // The test coverage report counts a put without a condition as a call of the client's `set`
+    // method, either with or without a time to live.
+    match condition_kind {
+        ConditionKind::Unconditional if ttl.is_some() => {
+            CoverageCategory { method: Method::Set, variant: Variant::Ttl }
+        }
+        ConditionKind::Unconditional => CoverageCategory::plain(Method::Set),
+        _ => categorize_write(Method::Put, condition_kind),
+    }
+}
+
+const fn categorize_write(method: Method, condition_kind: ConditionKind) -> CoverageCategory {
+    // The test coverage report counts each kind of condition as a separate variant of the method.
+    let variant = match condition_kind {
+        ConditionKind::Unconditional => Variant::Plain,
+        ConditionKind::IfAbsent => Variant::IfAbsent,
+        ConditionKind::IfLatestVersion => Variant::LastVersion,
+        ConditionKind::IfOutdatedVersion => Variant::OldVersion,
+        ConditionKind::IfVersionOfOtherCluster => Variant::ForeignVersion,
+    };
+    CoverageCategory { method, variant }
+}
+
+/// Generates a value to write: `write_id`, sometimes followed by padding of random length.
+fn random_value_containing(write_id: i64, rng: &mut Rng) -> Value {
     if rng.chance(SHORT_VALUES_PER_MILLION) {
-        return Value::from(unique_number);
+        return Value::from(write_id);
     }
     let padding_len = usize::try_from(rng.below(PADDING_MAX)).expect("the padding is short");
-    Value::from(format!("{unique_number} {}", "x".repeat(padding_len)))
+    Value::from(format!("{write_id} {}", "x".repeat(padding_len)))
 }
 
 /// Returns true with a probability of `percent` in 100.
@@ -407,7 +447,7 @@ fn percent_chance(rng: &mut Rng, percent: u64) -> bool {
 }
 
 /// Returns the action for a single write that evicts no other entries.
-const fn write_action(write: Write) -> Action {
+const fn single_write_action(write: Write) -> Action {
     Action::Write { write, make_room: false }
 }
 
@@ -418,7 +458,7 @@ const fn transaction_action(writes: Vec<Write>) -> Action {
 }
 
 /// Converts a step of a transaction to the write that the cluster executes.
-fn to_write(step: &Operation, key: QualifiedKey) -> Write {
+fn to_cluster_write(step: &Operation, key: QualifiedKey) -> Write {
     match step {
         Operation::Check { condition, .. } => Write::Check { key, condition: *condition },
         Operation::Delete { if_version, .. } => Write::Delete { key, if_version: *if_version },

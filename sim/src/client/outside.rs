@@ -14,9 +14,9 @@ use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, KeyEvent, RevisionChange, SessionStamp};
 use plimsoll::raft::RequestId;
 
+use super::Clients;
 use super::recording::{Purpose, UNKNOWN_NODE};
 use super::watch::Watch;
-use super::{Clients, OpenOperation};
 use crate::choices::Choices;
 use crate::invariants::{Promise, Violation};
 use crate::scenario::Plan;
@@ -32,7 +32,10 @@ pub(crate) struct RemoteOperation {
     pub request: Request,
     /// Command that the cluster executes for a write; None for a read.
     pub write_action: Option<Action>,
-    open_operation: OpenOperation,
+    /// Index of the operation among the calls in the history.
+    history_index: u32,
+    /// True once the history contains the session stamp of this write.
+    is_stamp_recorded: bool,
 }
 
 /// Subscription to key changes, held by a client that connects over the simulated network.
@@ -62,8 +65,13 @@ impl RemoteWatch {
 
 impl RemoteOperation {
     /// Returns the index of the operation in the list of recorded calls.
+    pub const fn history_index(&self) -> u32 {
+        self.history_index
+    }
+
+    #[deprecated(note = "renamed to `history_index`")] // TEMPORARY
     pub const fn call_index(&self) -> u32 {
-        self.open_operation.call_index
+        self.history_index()
     }
 }
 
@@ -79,7 +87,7 @@ impl Clients {
 
     /// Sets the simulated time with which the following client events are recorded.
     pub(crate) const fn set_time(&mut self, now: SimTime) {
-        self.recording.now = now;
+        self.history.set_current_time(now);
     }
 
     /// Describes the outcome of an operation.
@@ -88,7 +96,7 @@ impl Clients {
         operation: &RemoteOperation,
         outcome: &CallResult,
     ) -> String {
-        self.recording.describe_result(&operation.request, outcome)
+        self.history.describe_result(&operation.request, outcome)
     }
 
     /// Generates the next operation of a remote client, and records its start.
@@ -99,35 +107,40 @@ impl Clients {
         choices: &mut Choices,
         request_id: RequestId,
     ) -> RemoteOperation {
+        // A remote client sends its operations over the simulated network itself. We only generate
+        // a random operation for it, and record the start.
         let mut rng = choices.rng_for(self.next_operation_id(client_index));
         let generated = self.generate_operation(client_index, plan, &mut rng);
-        let keyspace = self.keys.keyspaces[generated.keyspace].clone();
-        let request = generated.request.clone();
-        let write_action = generated.action.clone();
+        let keyspace = self.keys.keyspaces[generated.keyspace_index].clone();
+        let request = generated.checker_request;
 
-        // Add a call to the history for the linearizability check. The client picks its node later.
-        let open_operation = self.record_start(client_index, UNKNOWN_NODE, generated);
+        // Add the operation to the history, which we check for linearizability after the run. The
+        // node is unknown, because the client picks one later.
+        let history_index =
+            self.history.begin_call(client_index, UNKNOWN_NODE, &keyspace, request.clone());
 
-        // Link the request id to that call, so that failure reports can name the request.
-        let call_index = open_operation.call_index;
-        self.recording.record_request(request_id, Purpose::Call { call_index });
+        // Traces and failure reports refer to the operation by its request id, so link the two.
+        self.history.record_request(request_id, Purpose::Operation { history_index });
 
         self.remote_pending_count += 1;
-        RemoteOperation { request_id, keyspace, request, write_action, open_operation }
+        RemoteOperation {
+            request_id,
+            keyspace,
+            request,
+            write_action: generated.write_action,
+            history_index,
+            is_stamp_recorded: false,
+        }
     }
 
-    /// Records the session id and sequence number (the stamp) of a remote client's write.
-    ///
-    /// The stamp links the client's call to the command that the nodes apply.
-    pub(crate) fn record_remote_stamp(
-        &mut self,
-        operation: &mut RemoteOperation,
-        stamp: SessionStamp,
-    ) {
-        // A retry may report a stamp again. Record only the stamp of the first attempt.
-        if operation.open_operation.session_stamp.is_none() {
-            operation.open_operation.session_stamp = Some(stamp);
-            self.recording.record_stamp(operation.call_index(), stamp);
+    /// Records the session stamp of a remote client's write.
+    pub(crate) fn record_remote_stamp(&mut self, write: &mut RemoteOperation, stamp: SessionStamp) {
+        // The stamp (session id and sequence number) identifies a write in the Raft log. The
+        // history needs the stamp to match the client's write with the command that the nodes
+        // apply. A retry reports the stamp again, but we must record it only once.
+        if !write.is_stamp_recorded {
+            write.is_stamp_recorded = true;
+            self.history.record_session_stamp(write.history_index, stamp);
         }
     }
 
@@ -136,7 +149,7 @@ impl Clients {
     /// [`Clients::finish_remote_operation`] replaces this record once the client has learned the
     /// outcome.
     pub(crate) fn record_unknown_outcome(&mut self, operation: &RemoteOperation) {
-        self.recording.end_call(operation.call_index(), CallResult::Unknown);
+        self.history.end_call(operation.history_index, CallResult::Unknown);
     }
 
     /// Records the final result of a remote client's operation.
@@ -152,8 +165,12 @@ impl Clients {
         if result != CallResult::Unknown {
             self.known_outcome_count += 1;
         }
-        self.remember_result(&operation.open_operation, &result);
-        self.recording.end_call_at(operation.call_index(), result, log_position);
+
+        // The client builds later operations on the key versions and the list cursor in the result.
+        self.remember_versions_and_cursor(operation.history_index, &result);
+
+        // Add the result to the history, which we check for linearizability after the run.
+        self.history.end_call_at(operation.history_index, result, log_position);
     }
 
     /// Checks that the response to a write names the log position at which the write was executed.
@@ -165,7 +182,7 @@ impl Clients {
         operation: &RemoteOperation,
         reported: LogPosition,
     ) -> Result<(), Violation> {
-        let executed_at = self.recording.log_position(operation.call_index());
+        let executed_at = self.history.log_position(operation.history_index);
         if executed_at == Some(reported) {
             return Ok(());
         }
@@ -186,15 +203,16 @@ impl Clients {
     ) {
         let version = Version::Numbered { epoch, revision: change.revision };
         let events = change.events.iter().map(KeyEvent::to_event).collect();
-        self.recording.record_delivery(Delivery {
+        self.history.record_delivery(Delivery {
             watch: watch.id,
             client: u32::from(watch.client),
+            // A remote client picks its node itself, so we don't know which node sent the change.
             node: u32::from(UNKNOWN_NODE),
             keyspace: watch.keyspace.clone(),
             prefix: watch.prefix.clone(),
             // Link to the previous delivery, so that the checker can detect gaps and duplicates.
             after: watch.last,
-            // The recording sets the time.
+            // This is a placeholder, which `record_delivery` replaces with the current time.
             delivered_at: 0,
             change: Change { revision: version, events },
         });

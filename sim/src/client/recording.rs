@@ -2,13 +2,13 @@
 //!
 //! The *history* lists each client operation (a *call*) and each change that a watch delivered. It
 //! numbers its events and its calls, but the trace of a run shows simulated times and request ids.
-//! If the history violates an invariant, the recording therefore checks a copy that uses these
+//! If the history violates an invariant, this module therefore checks a copy that uses these
 //! times and ids instead, and reports the violation of that copy.
 
 use std::collections::BTreeMap;
 
 use plimsoll::check::history::{
-    Call, CallResult, Delivery, History, LogPosition, Request, ReturnValue,
+    Call, CallResult, Delivery, History, LogPosition, Maintenance, Request, ReturnValue,
 };
 use plimsoll::check::verdict::{self, Verdict};
 use plimsoll::check::violation::Violation;
@@ -29,10 +29,10 @@ const UNSENT_CALL_ID_OFFSET: u64 = 1 << 40;
 
 /// Record of all operations of the simulated clients and their times, for the linearizability check.
 #[derive(Debug, Default)]
-pub(super) struct Recording {
+pub(super) struct ClientHistory {
     recorder: Recorder,
     /// Current simulated time, with which new events are recorded.
-    pub now: SimTime,
+    now: SimTime,
     /// Simulated time of each recorded event. Event number 1 has index 0.
     event_times: Vec<SimTime>,
     /// Reason why each request was sent, for traces and failure reports.
@@ -53,14 +53,19 @@ pub(super) enum HistoryVerdict {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
     /// The request is the first attempt or a retry of a client's read or write.
-    Call { call_index: u32 },
+    Operation { history_index: u32 },
     /// The request opens a session for the client.
     OpenSession { client: u8 },
     /// The request connects the client's watch.
     Watch { client: u8 },
 }
 
-impl Recording {
+impl ClientHistory {
+    /// Sets the simulated time with which the following events are recorded.
+    pub const fn set_current_time(&mut self, now: SimTime) {
+        self.now = now;
+    }
+
     /// Records the start of a client operation (a call), and returns its index in the history.
     pub fn begin_call(
         &mut self,
@@ -76,23 +81,23 @@ impl Recording {
     /// Records a request that a client sends.
     pub fn record_request(&mut self, request: RequestId, purpose: Purpose) {
         self.purposes.insert(request, purpose);
-        if let Purpose::Call { call_index } = purpose {
-            self.requests_by_call.entry(call_index).or_default().push(request);
+        if let Purpose::Operation { history_index } = purpose {
+            self.requests_by_call.entry(history_index).or_default().push(request);
         }
     }
 
     /// Records the stamp (session id and sequence number) of a write.
     ///
     /// The stamp links the client's call to the command that the nodes apply.
-    pub fn record_stamp(&mut self, call_index: u32, stamp: SessionStamp) {
-        self.recorder.stamp(call_index, stamp);
+    pub fn record_session_stamp(&mut self, history_index: u32, stamp: SessionStamp) {
+        self.recorder.stamp(history_index, stamp);
     }
 
     /// Records the result of a client operation.
-    pub fn end_call(&mut self, call_index: u32, result: CallResult) {
+    pub fn end_call(&mut self, history_index: u32, result: CallResult) {
         // The log position is recorded separately, when a node executes the call.
         let log_position = None;
-        self.end_call_at(call_index, result, log_position);
+        self.end_call_at(history_index, result, log_position);
     }
 
     /// Records the result of a client operation.
@@ -100,12 +105,12 @@ impl Recording {
     /// For a read, `log_position` is the last Raft log entry that the read saw.
     pub fn end_call_at(
         &mut self,
-        call_index: u32,
+        history_index: u32,
         result: CallResult,
         log_position: Option<LogPosition>,
     ) {
         self.event_times.push(self.now);
-        self.recorder.end(call_index, result, log_position);
+        self.recorder.end(history_index, result, log_position);
     }
 
     /// Records that a watch has delivered a change to its client.
@@ -137,23 +142,29 @@ impl Recording {
     }
 
     /// Returns the recorded call with this index.
-    pub fn call(&self, call_index: u32) -> &Call {
-        &self.recorder.history.calls[call_index as usize]
+    pub fn call(&self, history_index: u32) -> &Call {
+        &self.recorder.history.calls[history_index as usize]
+    }
+
+    /// Returns true if at least one node has applied the write.
+    pub fn is_write_applied(&self, history_index: u32) -> bool {
+        // A write gets its log position when the first node applies it.
+        self.log_position(history_index).is_some()
     }
 
     /// Returns the Raft log position at which a client operation was executed, or None if it has none yet.
-    pub fn log_position(&self, call_index: u32) -> Option<LogPosition> {
-        executed_at(self.call(call_index))
+    pub fn log_position(&self, history_index: u32) -> Option<LogPosition> {
+        log_position_of_call(self.call(history_index))
     }
 
     /// Records the log position at which a read was executed.
-    pub fn set_log_position(&mut self, call_index: u32, log_position: LogPosition) {
-        self.recorder.history.calls[call_index as usize].label = Some(log_position);
+    pub fn set_log_position(&mut self, history_index: u32, log_position: LogPosition) {
+        self.recorder.history.calls[history_index as usize].label = Some(log_position);
     }
 
     /// Returns the id of the first request sent for a client operation, or None if none was sent.
-    pub fn first_request(&self, call_index: u32) -> Option<RequestId> {
-        self.requests_by_call.get(&call_index).map(|requests| requests[0])
+    pub fn first_request(&self, history_index: u32) -> Option<RequestId> {
+        self.requests_by_call.get(&history_index).map(|requests| requests[0])
     }
 
     /// Describes a request for traces and reports, for example `open a session (client 2)`.
@@ -161,10 +172,10 @@ impl Recording {
         Some(match *self.purposes.get(&request)? {
             Purpose::OpenSession { client } => format!("open a session (client {client})"),
             Purpose::Watch { client } => format!("start a watch (client {client})"),
-            Purpose::Call { call_index } => {
-                let call = self.call(call_index);
+            Purpose::Operation { history_index } => {
+                let call = self.call(history_index);
                 let operation = shorten(&self.abbreviate_versions(&call.request.to_string()));
-                let first_request = self.requests_by_call[&call_index][0];
+                let first_request = self.requests_by_call[&history_index][0];
                 let retry_note = if request == first_request {
                     String::new()
                 } else {
@@ -204,25 +215,30 @@ impl Recording {
     ///
     /// The copy has the same order of events, so it violates the same invariants.
     fn history_for_report(&self) -> History {
-        let event_times_ns = self.event_times_ns();
-        let event_time_ns = |event_number: u64| {
-            let index = usize::try_from(event_number - 1).expect("the history fits in memory");
-            event_times_ns[index]
-        };
-
-        // Replace event numbers by simulated times, and call ids by request ids.
+        // The history numbers its events 1, 2, 3, and so on, but a failure report should show
+        // simulated times. So we make a copy in which each event number is replaced by a timestamp.
         let mut history = self.recorder.history.clone();
-        for (call_index, call) in (0..).zip(&mut history.calls) {
-            call.called_at = event_time_ns(call.called_at);
-            call.returned_at = call.returned_at.map(event_time_ns);
-            call.id = match self.first_request(call_index) {
+        let timestamps_ns = self.unique_timestamps_ns();
+        let number_to_timestamp = |event_number: u64| {
+            let event_index =
+                usize::try_from(event_number - 1).expect("the history fits in memory");
+            timestamps_ns[event_index]
+        };
+        for call in &mut history.calls {
+            call.called_at = number_to_timestamp(call.called_at);
+            call.returned_at = call.returned_at.map(number_to_timestamp);
+        }
+        for delivery in &mut history.deliveries {
+            delivery.delivered_at = number_to_timestamp(delivery.delivered_at);
+        }
+
+        // The report also shows request ids, so each call takes the id of its first request.
+        for (history_index, call) in (0..).zip(&mut history.calls) {
+            call.id = match self.first_request(history_index) {
                 Some(first_request) => first_request.0,
                 // The call was never sent. The offset keeps its id apart from all request ids.
                 None => UNSENT_CALL_ID_OFFSET + call.id,
             };
-        }
-        for delivery in &mut history.deliveries {
-            delivery.delivered_at = event_time_ns(delivery.delivered_at);
         }
         history
     }
@@ -231,46 +247,46 @@ impl Recording {
     ///
     /// Simulated time counts microseconds, so several events can occur at the same time. Each later
     /// one is then a nanosecond after the previous one.
-    fn event_times_ns(&self) -> Vec<u64> {
-        let mut event_times_ns = Vec::with_capacity(self.event_times.len());
+    fn unique_timestamps_ns(&self) -> Vec<u64> {
+        let mut timestamps_ns = Vec::with_capacity(self.event_times.len());
         let mut last_ns = 0;
         for time in &self.event_times {
             last_ns = (time.at_us * 1_000).max(last_ns + 1);
-            event_times_ns.push(last_ns);
+            timestamps_ns.push(last_ns);
         }
-        event_times_ns
+        timestamps_ns
     }
 
-    /// Returns the index of the recorded event that happened at exactly `time_ns`, or None.
-    fn find_event_at(&self, time_ns: u64) -> Option<usize> {
-        self.event_times_ns().binary_search(&time_ns).ok()
+    /// Returns the index of the recorded event that has this unique timestamp, or None.
+    fn find_event_index(&self, timestamp_ns: u64) -> Option<usize> {
+        self.unique_timestamps_ns().binary_search(&timestamp_ns).ok()
     }
 
     /// Rewrites the checker's explanation of a violation in the notation of failure reports.
     fn reword_explanation(&self, explanation: &str) -> String {
         // Before: `call 7 at node 2 started at 49781477000`.
         // After: `request 7 at n2 started at 49.781477 s`.
-        let format_time = |word: &str| self.format_event_time(word);
+        let format_time = |word: &str| self.format_timestamp(word.parse().ok()?);
         let text = replace_words(&self.abbreviate_versions(explanation), format_time);
         let text = rename_calls_to_requests(&text);
         let text = text.replace(&format!(" at node {UNKNOWN_NODE}"), "");
         shorten(&text.replace("at node ", "at n"))
     }
 
-    /// Converts an event time such as `49781477000` (nanoseconds) to `49.781477 s`.
-    ///
-    /// Returns None if the word is not the time of a recorded event.
-    fn format_event_time(&self, word: &str) -> Option<String> {
-        // The word is a time only if it is a number, and an event occurred at that nanosecond.
-        let time_ns: u64 = word.parse().ok()?;
-        let event_index = self.find_event_at(time_ns)?;
-        let SimTime { at_us, step } = self.event_times[event_index];
-        let seconds = Seconds(at_us);
+    /// Converts a timestamp such as `49781477000` to `49.781477 s`, or returns None if no recorded
+    /// event has this timestamp.
+    fn format_timestamp(&self, timestamp_ns: u64) -> Option<String> {
+        // The timestamp identifies a recorded event. Failure reports show the event's simulated
+        // time in seconds, for example `49.781477 s`.
+        let event_index = self.find_event_index(timestamp_ns)?;
+        let simulated_time = self.event_times[event_index];
+        let seconds = Seconds(simulated_time.at_us);
 
-        // A failure report finds related events by the request or the simulation step that a text
-        // names. A change that a watch delivers has no request, so name its step.
+        // If our text mentions "request 7" or "step 120", the report adds the matching lines of the
+        // trace. A call is already mentioned by its request id. A watch delivery has no request
+        // id, so we mention its simulation step instead.
         if self.is_watch_delivery(event_index) {
-            return Some(format!("{seconds} (step {step})"));
+            return Some(format!("{seconds} (step {})", simulated_time.step));
         }
         Some(seconds.to_string())
     }
@@ -294,7 +310,7 @@ impl Recording {
         let result = self.describe_result(request, outcome);
         let operation = format!("{request} in {keyspace} -> {result}");
         let operation = shorten(&self.abbreviate_versions(&operation));
-        let log_index = match executed_at(call) {
+        let log_index = match log_position_of_call(call) {
             None => String::new(),
             Some(position) if request.is_write() => format!(", log index {}", position.index),
             Some(position) => format!(", saw the log up to {}", position.index),
@@ -309,16 +325,23 @@ impl Recording {
 
     /// Describes when a call was sent and when it ended.
     fn describe_times(&self, call: &Call) -> String {
-        let format_time = |time_ns: u64| {
-            let event_index = self.find_event_at(time_ns).expect("an event has this time");
-            self.event_times[event_index].to_string()
-        };
-        let end = match (call.returned_at, &call.outcome) {
+        // The call's timestamps are raw nanoseconds. We show them as simulated times, in the form
+        // that the trace uses: `49.781477 s (step 120)`.
+        let sent_at = self.to_simulated_time(call.called_at);
+        let ended_at = call.returned_at.map(|timestamp_ns| self.to_simulated_time(timestamp_ns));
+
+        let end = match (ended_at, &call.outcome) {
             (None, _) => "never answered".to_owned(),
-            (Some(time_ns), CallResult::Unknown) => format!("given up at {}", format_time(time_ns)),
-            (Some(time_ns), _) => format!("answered at {}", format_time(time_ns)),
+            (Some(time), CallResult::Unknown) => format!("given up at {time}"),
+            (Some(time), _) => format!("answered at {time}"),
         };
-        format!("sent at {}, {end}", format_time(call.called_at))
+        format!("sent at {sent_at}, {end}")
+    }
+
+    /// Returns the simulated time and step of the recorded event that has this unique timestamp.
+    fn to_simulated_time(&self, timestamp_ns: u64) -> SimTime {
+        let event_index = self.find_event_index(timestamp_ns).expect("an event has this time");
+        self.event_times[event_index]
     }
 
     /// Describes the result of a call. For a successful put, this is the new version, such as
@@ -336,10 +359,10 @@ impl Recording {
 
     /// Lists the retries of a request, or returns an empty string if the request was not retried.
     fn describe_retries(&self, first_request: RequestId) -> String {
-        let Some(Purpose::Call { call_index }) = self.purposes.get(&first_request) else {
+        let Some(Purpose::Operation { history_index }) = self.purposes.get(&first_request) else {
             return String::new();
         };
-        let retries = self.requests_by_call[call_index].iter().skip(1);
+        let retries = self.requests_by_call[history_index].iter().skip(1);
         let retry_ids: Vec<_> = retries.map(|request| request.0.to_string()).collect();
         if retry_ids.is_empty() {
             return String::new();
@@ -359,17 +382,18 @@ impl Recording {
         text
     }
 
-    /// Returns all epochs that occur in the history. Each rebuild of the cluster from one node
-    /// begins an epoch.
+    /// Returns all epochs that occur in the history.
     fn epochs(&self) -> Vec<u64> {
-        let history = &self.recorder.history;
-        let call_positions = history.calls.iter().filter_map(executed_at);
+        // The cluster begins a new epoch each time it is rebuilt from one node. Every log position
+        // names its epoch, so we go through all log positions in the history: those of client
+        // calls, and those of the cluster's own maintenance, such as removing expired entries.
+        let History { calls, upkeep: maintenance, .. } = &self.recorder.history;
+        let call_positions = calls.iter().filter_map(log_position_of_call);
+        let maintenance_positions = maintenance.iter().map(log_position_of_maintenance);
 
-        // The cluster's own work (upkeep), such as expiry, is labeled with log positions too.
-        let upkeep_positions = history.upkeep.iter().map(|work| work.label);
-
+        // Keep each epoch once, in the order in which we find them.
         let mut epochs = Vec::new();
-        for log_position in call_positions.chain(upkeep_positions) {
+        for log_position in call_positions.chain(maintenance_positions) {
             if !epochs.contains(&log_position.epoch) {
                 epochs.push(log_position.epoch);
             }
@@ -379,9 +403,14 @@ impl Recording {
 }
 
 /// Returns the Raft log position at which a client operation was executed, or None if it has none yet.
-const fn executed_at(call: &Call) -> Option<LogPosition> {
+const fn log_position_of_call(call: &Call) -> Option<LogPosition> {
     // The history labels each executed call with its log position.
     call.label
+}
+
+const fn log_position_of_maintenance(maintenance: &Maintenance) -> LogPosition {
+    // The history labels each piece of maintenance with the log position at which it was done.
+    maintenance.label
 }
 
 /// Checks that a history is linearizable, with two independent algorithms.

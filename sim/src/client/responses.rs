@@ -5,8 +5,8 @@ use plimsoll::history::recorder::answers;
 use plimsoll::kv::CommandResult;
 use plimsoll::raft::{self, Failure};
 
-use super::table::{Ending, Method, Variant, count_operation};
-use super::{Clients, OpenOperation};
+use super::table::CoverageCategory;
+use super::{Clients, OpenOperation, state_machine_of};
 use crate::coverage::{Coverage, Situation};
 use crate::world::Context;
 
@@ -38,38 +38,44 @@ impl Clients {
         read_index: u64,
         context: &mut Context<'_>,
     ) {
-        // The node has only confirmed that its state is current. Now read from its state machine.
-        let machine = context.machine(node).expect("a node that responds is running");
-        let keyspace = &self.keys.keyspaces[read.keyspace];
-        let request = &self.recording.call(read.call_index).request;
-        let result = answers::read(machine, keyspace, request);
+        // The node has confirmed that it is up to date, but its response carries no data. We get
+        // the answer by executing the read directly on the node's state machine.
+        let state_machine = state_machine_of(node, context);
+        let call = self.history.call(read.history_index);
+        let answer = answers::read(state_machine, &call.keyspace, &call.request);
 
-        // The linearizability check needs the log position (epoch and index) that the read saw.
-        let log_position = answers::read_position(machine, read_index);
-        self.recording.set_log_position(read.call_index, log_position);
-        if !context.nodes.leads(node) {
+        // Record how much of the Raft log the read has seen. The linearizability check uses this
+        // position to order the read among the writes.
+        let log_position = answers::read_position(state_machine, read_index);
+        self.history.set_log_position(read.history_index, log_position);
+
+        // Count the reads that followers serve, for the test coverage report.
+        let is_follower = !context.nodes.leads(node);
+        if is_follower {
             context.coverage.count_situation(Situation::FollowerRead);
         }
-        self.finish_operation(read, result, context);
+        self.finish_operation(read, answer, context);
     }
 
-    /// Handles the result that the state machine has returned for a write.
     fn handle_write_result(
         &mut self,
         write: OpenOperation,
-        command_result: &CommandResult,
+        reply: &CommandResult,
         context: &mut Context<'_>,
     ) {
-        // Convert the result for the history. None means that the client's session has expired.
-        let request = &self.recording.call(write.call_index).request;
-        let Some(call_result) = answers::from_reply(request, command_result) else {
+        // Convert the state machine's reply to the answer that a real client would return to its
+        // caller. There is no answer if the reply reports that the client's session has expired.
+        let request = &self.history.call(write.history_index).request;
+        let Some(answer) = answers::from_reply(request, reply) else {
             return self.handle_expired_session(write, context);
         };
 
+        // If an earlier attempt left the outcome unknown, the cluster has applied either that
+        // attempt or this retry. The test coverage report counts the two cases separately.
         if write.has_unknown_outcome {
-            count_resolved_outcome(&write, context.coverage);
+            count_which_attempt_was_applied(&write, context.coverage);
         }
-        self.finish_operation(&write, call_result, context);
+        self.finish_operation(&write, answer, context);
     }
 
     /// Handles a write whose session has expired.
@@ -88,7 +94,7 @@ impl Clients {
 
         // An earlier attempt may have executed the write before the session expired.
         if write.send_count > 1 || write.has_unknown_outcome {
-            return self.finish_unknown(&write, context);
+            return self.give_up_with_unknown_outcome(&write, context);
         }
 
         // Resend the write as a new write, in the next session.
@@ -105,19 +111,24 @@ impl Clients {
         context: &mut Context<'_>,
     ) {
         if operation.is_write() {
+            // Despite the error, this attempt or an earlier one may have taken effect. In that case
+            // we can't report the write as failed.
             let may_have_effect =
                 failure.outcome == Outcome::Unknown || operation.has_unknown_outcome;
             if may_have_effect {
                 return self.handle_unknown_outcome(operation, context);
             }
 
-            // The write had no effect. To test retries, resend every second such write once.
+            // The write had no effect. To test retries, we give half of the writes a second
+            // attempt, unless the run is ending and the clients should finish quickly.
             let is_first_attempt = operation.send_count <= 1;
-            let is_chosen_for_retry = operation.call_index.is_multiple_of(2);
-            if is_first_attempt && is_chosen_for_retry && !self.are_faults_repaired {
+            let is_chosen_for_retry = operation.history_index.is_multiple_of(2);
+            if is_first_attempt && is_chosen_for_retry && !self.is_run_ending {
                 return self.schedule_retry(operation, context);
             }
         }
+
+        // For reads and for the remaining writes, the error is the final result.
         self.finish_failed(&operation, failure.to_error().kind(), context);
     }
 
@@ -134,8 +145,11 @@ impl Clients {
         else {
             unreachable!("unexpected response to OpenSession: {success:?}")
         };
-        count_operation(context.coverage, Method::OpenSession, Variant::Plain, Ending::Done);
 
+        // Count the opened session for the test coverage report.
+        context.coverage.count_success(CoverageCategory::OPEN_SESSION);
+
+        // A write needs a session, so the client can now send the writes that it has held back.
         let client = &mut self.clients[usize::from(client_index)];
         client.session.mark_opened(*session_id);
         client.is_opening_session = false;
@@ -144,31 +158,29 @@ impl Clients {
         }
     }
 
-    /// Handles a failed `OpenSession` request: fails all writes that have waited for the session.
+    /// Handles a failed `OpenSession` request.
     pub(super) fn handle_session_failure(
         &mut self,
         client_index: u8,
-        kind: ErrorKind,
+        error_kind: ErrorKind,
         context: &mut Context<'_>,
     ) {
-        count_operation(
-            context.coverage,
-            Method::OpenSession,
-            Variant::Plain,
-            Ending::Failed(kind),
-        );
+        // The client has failed to open a session. Count the failure for the test coverage report.
+        context.coverage.count_failure(CoverageCategory::OPEN_SESSION, error_kind);
 
+        // A write needs a session, so the writes that have waited for it fail with the same error.
+        // The client's next write will try to open a session again.
         let client = &mut self.clients[usize::from(client_index)];
         client.is_opening_session = false;
         for write in std::mem::take(&mut client.waiting_writes) {
-            self.finish_failed(&write, kind, context);
+            self.finish_failed(&write, error_kind, context);
         }
     }
 }
 
 /// Counts, for the coverage report, a write whose outcome the client has learned only through a retry.
-fn count_resolved_outcome(write: &OpenOperation, coverage: &mut Coverage) {
-    if write.was_applied_before_retry {
+fn count_which_attempt_was_applied(write: &OpenOperation, coverage: &mut Coverage) {
+    if write.was_applied_by_earlier_attempt {
         // The retry found that an earlier attempt had already been applied.
         coverage.count_situation(Situation::ResolvedApplied);
     } else {

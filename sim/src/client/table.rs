@@ -116,23 +116,45 @@ const ENDING_COUNT: usize = 2 + ErrorKind::ALL.len();
 /// Number of combinations of a client call's method, variant and ending, including impossible ones.
 pub(crate) const CELLS: usize = METHODS.len() * VARIANTS.len() * ENDING_COUNT;
 
-/// Counts a client call for the coverage report.
-pub(super) fn count_operation(
-    coverage: &mut Coverage,
-    method: Method,
-    variant: Variant,
-    ending: Ending,
-) {
-    coverage.count_operation(Cell { method, variant, ending });
+/// Method and variant of a client call, under which the coverage report counts how the call ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CoverageCategory {
+    pub method: Method,
+    pub variant: Variant,
 }
 
-impl Ending {
-    /// Classifies the result of a call as a success, an error or an unknown outcome.
-    pub(super) fn from_result(result: &CallResult) -> Self {
+impl CoverageCategory {
+    pub const OPEN_SESSION: Self = Self::plain(Method::OpenSession);
+    pub const RESOLVE_UNKNOWN_OUTCOME: Self = Self::plain(Method::Resolve);
+
+    /// Returns the category of a call without optional arguments.
+    pub const fn plain(method: Method) -> Self {
+        Self { method, variant: Variant::Plain }
+    }
+
+    const fn with_ending(self, ending: Ending) -> Cell {
+        Cell { method: self.method, variant: self.variant, ending }
+    }
+}
+
+impl Coverage {
+    pub(super) fn count_success(&mut self, category: CoverageCategory) {
+        self.count_operation(category.with_ending(Ending::Done));
+    }
+
+    pub(super) fn count_failure(&mut self, category: CoverageCategory, error_kind: ErrorKind) {
+        self.count_operation(category.with_ending(Ending::Failed(error_kind)));
+    }
+
+    pub(super) fn count_unknown_outcome(&mut self, category: CoverageCategory) {
+        self.count_operation(category.with_ending(Ending::Unknown));
+    }
+
+    pub(super) fn count_result(&mut self, category: CoverageCategory, result: &CallResult) {
         match result {
-            CallResult::Ok(_) => Self::Done,
-            CallResult::Failed(rejection) => Self::Failed(rejection.kind),
-            CallResult::Unknown => Self::Unknown,
+            CallResult::Ok(_) => self.count_success(category),
+            CallResult::Failed(rejection) => self.count_failure(category, rejection.kind),
+            CallResult::Unknown => self.count_unknown_outcome(category),
         }
     }
 }
@@ -193,11 +215,13 @@ impl Cell {
     }
 
     const fn can_have_unknown_outcome(self) -> Possibility {
+        // An outcome is unknown if the client can't know whether its call had an effect, for
+        // example after a timeout.
         match self.method {
-            // To resolve a write, the client repeats it until it learns the outcome.
+            // `Resolve` resends a write whose outcome is unknown, until the client learns it.
             Method::Resolve => Impossible("the client retries until the outcome is known"),
-            // The cluster removes the unused session, so it does not matter whether the first call
-            // had an effect.
+            // If opening a session times out, the client treats that as a plain failure, and opens
+            // another session for its next write.
             Method::OpenSession => Impossible("the client opens another session instead"),
             method if method.is_read() => Impossible("a read has no effect"),
             _ => Possible,
@@ -207,13 +231,15 @@ impl Cell {
     fn can_fail_with(self, kind: ErrorKind) -> Possibility {
         use ErrorKind as Kind;
 
-        // `Resolve` resends a write until the client learns the outcome of the write.
+        // `Resolve` repeats a write whose outcome is unknown, until the client learns the outcome.
         let is_resolving = self.method == Method::Resolve;
         match kind {
             // These errors describe the state of a key. Only some calls depend on it.
             Kind::NotFound if self.needs_existing_key() => Possible,
             Kind::AlreadyExists if self.variant == Variant::IfAbsent => Possible,
             Kind::Conflict if self.requires_version() => Possible,
+            // If a repeated put returns `Conflict`, for example, it is the put that has failed.
+            // `Resolve` has succeeded, because the client has learned the outcome.
             Kind::NotFound | Kind::AlreadyExists | Kind::Conflict if is_resolving => {
                 Impossible("counted as the result of the repeated write")
             }
@@ -227,9 +253,10 @@ impl Cell {
             }
             Kind::Unavailable | Kind::Timeout => Possible,
 
-            // Resuming a watch fails only if the node has discarded the missed changes. A node
-            // keeps up to 8,192 revisions, until a recovery of the cluster begins a new epoch.
-            Kind::Invalid if (self.method, self.variant) == (Method::Watch, Variant::After) => {
+            // We don't expect an ordinary run to get this error from a resuming watch. The node
+            // would have to discard the changes that the watch missed, which takes 8,192 newer
+            // revisions, or a rebuild of the cluster (a new epoch).
+            Kind::Invalid if self.resumes_watch() => {
                 Impossible("needs 8,192 newer revisions or another epoch")
             }
 
@@ -250,8 +277,24 @@ impl Cell {
 
     /// Returns true if the call succeeds only if the key has a certain version.
     fn requires_version(self) -> bool {
-        matches!(self.variant, Variant::LastVersion | Variant::OldVersion | Variant::ForeignVersion)
-            && self.method != Method::Resolve
+        self.variant.is_version_condition() && self.method != Method::Resolve
+    }
+
+    fn resumes_watch(self) -> bool {
+        self.method == Method::Watch && self.variant.is_start_position()
+    }
+}
+
+impl Variant {
+    const fn is_version_condition(self) -> bool {
+        // A write can expect the last version of its key that the client saw, an older version, or
+        // a version from a foreign cluster.
+        matches!(self, Self::LastVersion | Self::OldVersion | Self::ForeignVersion)
+    }
+
+    const fn is_start_position(self) -> bool {
+        // A listing continues after a cursor, and a watch resumes after a revision.
+        matches!(self, Self::After)
     }
 }
 
@@ -261,20 +304,20 @@ impl Method {
         matches!(self, Self::Get | Self::Entry | Self::Has | Self::List | Self::Watch)
     }
 
-    /// Returns true if clients can call this method in the given variant.
-    const fn supports(self, variant: Variant) -> bool {
-        // A variant names the optional argument of a call, such as the position to continue after.
-        let is_plain = matches!(variant, Variant::Plain);
-        let has_ttl = matches!(variant, Variant::Ttl);
-        let has_start_position = matches!(variant, Variant::After);
-        let requires_absent_key = matches!(variant, Variant::IfAbsent);
-        let requires_version =
-            matches!(variant, Variant::LastVersion | Variant::OldVersion | Variant::ForeignVersion);
+    /// Returns true if clients can call this method with the given optional argument.
+    const fn supports(self, optional_argument: Variant) -> bool {
+        // The coverage report tells calls apart by their optional argument. A plain call has none.
+        let is_plain = matches!(optional_argument, Variant::Plain);
+        let has_ttl = matches!(optional_argument, Variant::Ttl);
+        let has_start_position = optional_argument.is_start_position();
+        let requires_absent_key = matches!(optional_argument, Variant::IfAbsent);
+        let requires_version = optional_argument.is_version_condition();
 
         match self {
             Self::Get | Self::Entry | Self::Has | Self::OpenSession | Self::Resolve => is_plain,
+            // A listing or a watch can start where an earlier one stopped.
             Self::List | Self::Watch => is_plain || has_start_position,
-            // `set` is the unconditional write, and `put` is the conditional write.
+            // `Set` is the unconditional write, and `Put` is the conditional write.
             Self::Set => is_plain || has_ttl,
             Self::Put => requires_absent_key || requires_version,
             Self::Delete => is_plain || requires_version,

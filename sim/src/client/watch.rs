@@ -12,8 +12,9 @@ use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{KeyEvent, RevisionChange, StateMachine};
 use plimsoll::raft::{Request, RequestId, Response};
 
-use super::recording::Recording;
-use super::table::{Ending, Method, Variant, count_operation};
+use super::recording::{ClientHistory, UNKNOWN_NODE};
+use super::state_machine_of;
+use super::table::{CoverageCategory, Method, Variant};
 use crate::coverage::{Coverage, Situation};
 use crate::world::Context;
 
@@ -23,7 +24,7 @@ pub(crate) struct Watch {
     /// Id under which the watch's changes are recorded. A watch that cannot resume gets a new id.
     pub id: u64,
     pub client: u8,
-    /// Node to which the watch is connected, or was connected last.
+    /// Node to which the watch is connected, or was connected last; at first [`UNKNOWN_NODE`].
     pub node: u8,
     pub keyspace: Keyspace,
     /// Prefix with which all watched keys begin.
@@ -50,7 +51,8 @@ impl Watch {
         Self {
             id,
             client,
-            node: 0,
+            // The node is chosen later, when the watch connects.
+            node: UNKNOWN_NODE,
             keyspace,
             prefix,
             last_delivered: None,
@@ -84,56 +86,74 @@ impl Watch {
     pub fn handle_connect_response(
         &mut self,
         response: &Response,
-        recording: &mut Recording,
+        history: &mut ClientHistory,
         next_watch_id: &mut u64,
         context: &mut Context<'_>,
     ) {
+        // The node has responded to our attempt to connect. The test coverage report counts both
+        // failed and successful attempts.
         if let Err(failure) = &response.result {
-            self.count_attempt(Ending::Failed(failure.to_error().kind()), context.coverage);
+            context.coverage.count_failure(self.coverage_category(), failure.to_error().kind());
             self.disconnect();
             return;
         }
-        self.count_attempt(Ending::Done, context.coverage);
-        let machine = context.machine(self.node).expect("a node that responds is running").clone();
-        self.connection = Connection::Connected { revision: machine.revision() };
+        context.coverage.count_success(self.coverage_category());
+
+        // From now on, the watch receives every change after the node's current revision.
+        let state_machine = state_machine_of(self.node, context).clone();
+        self.connection = Connection::Connected { revision: state_machine.revision() };
 
         // If the watch was connected before, deliver the changes that it has missed since then.
         if let Some(last_delivered) = self.last_delivered {
-            self.resume_after(last_delivered, &machine, recording, next_watch_id, context.coverage);
+            self.resume_after(
+                last_delivered,
+                &state_machine,
+                history,
+                next_watch_id,
+                context.coverage,
+            );
         }
     }
 
     /// Resumes the watch by delivering the changes after `last_delivered`.
-    ///
-    /// If the node has discarded these changes, the watch starts over under a new id.
     fn resume_after(
         &mut self,
         last_delivered: Version,
-        machine: &StateMachine,
-        recording: &mut Recording,
+        state_machine: &StateMachine,
+        history: &mut ClientHistory,
         next_watch_id: &mut u64,
         coverage: &mut Coverage,
     ) {
-        let Some(missed_changes) = changes_after(machine, last_delivered) else {
-            // The node has discarded the missed changes, so resuming fails. Continue as a new
-            // watch.
+        // A node keeps only its recent changes. If it has already discarded (compacted) changes
+        // that we missed, we can't resume. A real client would get an `Invalid` error, so we count
+        // that error for the test coverage report, and then start over.
+        let Some(missed_changes) = changes_after(state_machine, last_delivered) else {
             coverage.count_situation(Situation::WatchCompacted);
-            self.count_attempt(Ending::Failed(ErrorKind::Invalid), coverage);
-            self.last_delivered = None;
-            self.id = *next_watch_id;
-            *next_watch_id += 1;
+            coverage.count_failure(self.coverage_category(), ErrorKind::Invalid);
+            self.restart_as_new_watch(next_watch_id);
             return;
         };
 
+        // Deliver the missed changes. A change's version consists of its revision and the
+        // cluster's epoch, a number that changes when the cluster is rebuilt after a disaster.
         coverage.count_situation(Situation::WatchResumed);
+        let epoch = state_machine.epoch();
         for change in missed_changes {
-            self.deliver(&change, machine.epoch(), recording);
+            self.deliver(&change, epoch, history);
         }
+    }
+
+    const fn restart_as_new_watch(&mut self, next_watch_id: &mut u64) {
+        // The watch has missed changes for good. It needs a new id, because the linearizability
+        // checker would report a gap in the changes of the old id as a violation.
+        self.last_delivered = None;
+        self.id = *next_watch_id;
+        *next_watch_id += 1;
     }
 
     /// Handles a connection attempt that failed because the node is down.
     pub fn handle_refusal(&mut self, coverage: &mut Coverage) {
-        self.count_attempt(Ending::Failed(ErrorKind::Unavailable), coverage);
+        coverage.count_failure(self.coverage_category(), ErrorKind::Unavailable);
         self.disconnect();
     }
 
@@ -142,7 +162,7 @@ impl Watch {
         &mut self,
         change: &RevisionChange,
         epoch: u64,
-        recording: &mut Recording,
+        history: &mut ClientHistory,
     ) {
         let Connection::Connected { revision: seen_revision } = self.connection else { return };
 
@@ -151,11 +171,11 @@ impl Watch {
             return;
         }
         self.connection = Connection::Connected { revision: change.revision };
-        self.deliver(change, epoch, recording);
+        self.deliver(change, epoch, history);
     }
 
     /// Delivers a change to the client, restricted to the watched keys, and records the delivery.
-    fn deliver(&mut self, change: &RevisionChange, epoch: u64, recording: &mut Recording) {
+    fn deliver(&mut self, change: &RevisionChange, epoch: u64, history: &mut ClientHistory) {
         let is_watched = |event: &&KeyEvent| {
             event.key.keyspace() == self.keyspace.as_str()
                 && event.key.key().as_bytes().starts_with(&self.prefix)
@@ -167,7 +187,7 @@ impl Watch {
         }
 
         let version = Version::Numbered { epoch, revision: change.revision };
-        recording.record_delivery(Delivery {
+        history.record_delivery(Delivery {
             watch: self.id,
             client: u32::from(self.client),
             node: u32::from(self.node),
@@ -175,18 +195,19 @@ impl Watch {
             prefix: self.prefix.clone(),
             // Link to the previous delivery, so that the checker can detect gaps and duplicates.
             after: self.last_delivered,
-            // The recording sets the time.
+            // This is a placeholder, which `record_delivery` replaces with the current time.
             delivered_at: 0,
             change: Change { revision: version, events },
         });
         self.last_delivered = Some(version);
     }
 
-    /// Counts a connection attempt in the coverage statistics.
-    fn count_attempt(&self, ending: Ending, coverage: &mut Coverage) {
+    const fn coverage_category(&self) -> CoverageCategory {
+        // The test coverage report counts a watch that resumes after an earlier change separately
+        // from a watch that starts afresh.
         let is_resuming = self.last_delivered.is_some();
         let variant = if is_resuming { Variant::After } else { Variant::Plain };
-        count_operation(coverage, Method::Watch, variant, ending);
+        CoverageCategory { method: Method::Watch, variant }
     }
 }
 
