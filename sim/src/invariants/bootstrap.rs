@@ -1,12 +1,10 @@
 //! Invariants of the bootstrap, which is the first start of a cluster.
 //!
 //! A *founder* is a node that starts a new cluster together with others. Each founder first saves a
-//! [`BootstrapAgreement`]: the id of the new cluster and the list of its founders. Only then does
-//! it send the agreement to the others, in a [`Hello`]. The cluster starts once all listed founders
-//! have saved the same agreement. A founder keeps its agreement after a crash, so two clusters
-//! never have a common founder.
-//!
-//! Failure reports, and the fields of [`Identity`] and [`Hello`], call the agreement a *pledge*.
+//! *pledge* (a [`BootstrapAgreement`]): the id of the new cluster and the list of its founders.
+//! Only then does it send the pledge to the others, in a [`Hello`]. The cluster starts once all
+//! listed founders have saved the same pledge. A founder keeps its pledge after a crash, so two
+//! clusters never have a common founder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +17,11 @@ pub(super) const PLEDGE_DURABLE_BEFORE_SENT: Promise = Promise {
     name: "pledge is durable before sent",
     sentence: "a founder sends its pledge to start a cluster only after the pledge is durable",
 };
-pub(super) const PLEDGED_ONCE: Promise = Promise {
+pub(super) const PLEDGE_NEVER_CHANGES: Promise = Promise {
     name: "pledged once",
     sentence: "a founder keeps its pledge after every crash and never makes another one",
 };
-pub(super) const FOUNDED_ONCE: Promise = Promise {
+pub(super) const CLUSTER_STARTS_AS_PLEDGED: Promise = Promise {
     name: "cluster is founded once",
     sentence: "all founders of a cluster have made the same pledge, and no two clusters have a common \
                founder",
@@ -37,77 +35,90 @@ pub(crate) const FOUNDED_AFTER_HEALING: Promise = Promise {
 /// Checks that nodes which bootstrap a cluster together agree on its id and initial members.
 #[derive(Debug, Default)]
 pub(crate) struct BootstrapChecker {
-    /// Bootstrap agreement (cluster id and initial members) that each node has saved to disk.
-    agreements: BTreeMap<RaftId, BootstrapAgreement>,
-    /// Initial members of each cluster that has started.
+    /// Pledge (cluster id and founders) that each node has saved to disk.
+    saved_pledges: BTreeMap<RaftId, BootstrapAgreement>,
+    /// Founders of each cluster that has started.
     started_clusters: BTreeMap<ClusterId, BTreeSet<RaftId>>,
 }
 
 impl BootstrapChecker {
-    /// Records the bootstrap agreement (pledge) on a node's disk, and checks that it never
-    /// changes or vanishes.
+    /// Records the pledge on a node's disk, and checks that it never changes or vanishes.
     pub fn check_and_record_pledge(&mut self, identity: &Identity) -> Result<(), Violation> {
-        // A pledge is a node's agreement to start one particular cluster with certain founders.
-        let previous_agreement = self.agreements.get(&identity.id);
-        let current_agreement = identity.pledge.as_ref();
+        // Before nodes start a new cluster together, each of them saves a pledge: a promise to
+        // start this cluster and no other.
+        let node_id = identity.id;
+        let previous_pledge = self.saved_pledges.get(&node_id);
+        let current_pledge = identity.pledge.as_ref();
 
-        // A node that changed its agreement could bootstrap two clusters.
-        if previous_agreement.is_some() && previous_agreement != current_agreement {
-            return Err(PLEDGED_ONCE.broken(format!(
+        // A node that changed or lost its pledge could start a second cluster, so we report that
+        // as a broken invariant.
+        if previous_pledge.is_some() && previous_pledge != current_pledge {
+            return Err(PLEDGE_NEVER_CHANGES.broken(format!(
                 "{} had saved the pledge to {}, and now has {}",
-                MemberName(identity.id.0),
-                describe_agreement(previous_agreement),
-                describe_agreement(current_agreement)
+                MemberName(node_id.0),
+                describe_pledge(previous_pledge),
+                describe_pledge(current_pledge)
             )));
         }
-        if let Some(agreement) = current_agreement {
-            self.agreements.insert(identity.id, agreement.clone());
+
+        // Remember the pledge for later checks.
+        if let Some(pledge) = current_pledge {
+            self.saved_pledges.insert(node_id, pledge.clone());
         }
         Ok(())
     }
 
-    /// Checks that a node has saved its bootstrap agreement to disk before it sends the agreement.
+    /// Checks that a node sends its pledge only after it has saved the pledge to disk.
     pub fn check_hello(&self, hello: &Hello) -> Result<(), Violation> {
-        // A pledge is a node's agreement to start one particular cluster with certain founders.
-        let sent_agreement = hello.pledge.as_ref();
-        let saved_agreement = self.agreements.get(&hello.member.id);
-        if sent_agreement.is_none() || sent_agreement == saved_agreement {
+        // A hello message may carry its sender's pledge: a promise to start one particular cluster.
+        // If it carries none, there is nothing to check.
+        let Some(sent_pledge) = &hello.pledge else { return Ok(()) };
+
+        // Other nodes rely on the pledge, so the sender must already have saved it to disk.
+        // Otherwise, the sender could forget the pledge in a crash and make a different one.
+        let sender = hello.member.id;
+        let saved_pledge = self.saved_pledges.get(&sender);
+        if saved_pledge == Some(sent_pledge) {
             return Ok(());
         }
         Err(PLEDGE_DURABLE_BEFORE_SENT.broken(format!(
             "{} sends its pledge to start {}, but has saved {}",
-            MemberName(hello.member.id.0),
-            describe_agreement(sent_agreement),
-            describe_agreement(saved_agreement)
+            MemberName(sender.0),
+            describe_pledge(Some(sent_pledge)),
+            describe_pledge(saved_pledge)
         )))
     }
 
     /// Returns true if a node can only join `cluster`: the cluster has started, and the
-    /// node never agreed to a bootstrap.
+    /// node never made a pledge.
     pub fn joins_existing_cluster(&self, id: RaftId, cluster: ClusterId) -> bool {
-        !self.agreements.contains_key(&id) && self.started_clusters.contains_key(&cluster)
+        !self.saved_pledges.contains_key(&id) && self.started_clusters.contains_key(&cluster)
     }
 
-    /// Returns true if a node has agreed to bootstrap a cluster that can never start.
+    /// Returns true if a node has pledged to start a cluster that can never start.
     ///
     /// `node_exists` returns false for the id of a node that has lost its disk.
     pub fn is_bootstrap_stuck(&self, id: RaftId, node_exists: impl Fn(RaftId) -> bool) -> bool {
-        let Some(agreement) = self.agreements.get(&id) else { return false };
-        if self.started_clusters.contains_key(&agreement.cluster) {
+        // To bootstrap a cluster, each of its founders (the initial members) saves a pledge: a
+        // promise to start this cluster and no other. It then waits for the other founders.
+        // A node can't be stuck if it has made no pledge, or if its cluster has already started.
+        let Some(pledge) = self.saved_pledges.get(&id) else { return false };
+        if self.started_clusters.contains_key(&pledge.cluster) {
             return false;
         }
 
-        // The cluster needs the same agreement from all its founders, and agreements are final.
-        agreement.founders.iter().any(|founder| {
-            let founder_agreement = self.agreements.get(&founder.id);
-            let has_other_agreement = founder_agreement.is_some_and(|other| other != agreement);
-            !node_exists(founder.id) || has_other_agreement
+        // The cluster starts only once all founders have saved the same pledge. That can never
+        // happen if a founder no longer exists, or has already made a different pledge.
+        pledge.founders.iter().any(|founder| {
+            let founder_pledge = self.saved_pledges.get(&founder.id);
+            let has_different_pledge = founder_pledge.is_some_and(|saved| saved != pledge);
+            !node_exists(founder.id) || has_different_pledge
         })
     }
 
-    /// Returns true if any saved bootstrap agreement lists the node as an initial member.
+    /// Returns true if any saved pledge lists the node as a founder.
     pub fn is_in_any_agreement(&self, id: RaftId) -> bool {
-        let mut founders = self.agreements.values().flat_map(|agreement| &agreement.founders);
+        let mut founders = self.saved_pledges.values().flat_map(|pledge| &pledge.founders);
         founders.any(|founder| founder.id == id)
     }
 
@@ -116,39 +127,44 @@ impl BootstrapChecker {
         !self.started_clusters.is_empty()
     }
 
-    /// Records that an initial member has started a cluster, and checks that all initial members had agreed.
+    /// Records that a node has started a cluster, and checks that all founders had pledged to it.
     pub fn record_cluster_start(
         &mut self,
-        founder: RaftId,
+        node_id: RaftId,
         cluster: ClusterId,
     ) -> Result<(), Violation> {
-        // The node must have saved an agreement (a "pledge") to bootstrap this cluster.
-        let saved_agreement = self.agreements.get(&founder);
-        let Some(agreement) = saved_agreement.filter(|saved| saved.cluster == cluster) else {
-            return Err(FOUNDED_ONCE.broken(format!(
+        // A node may start a cluster only if it has saved a pledge: a promise to start this cluster
+        // and no other. Any other start breaks the invariant.
+        let saved_pledge = self.saved_pledges.get(&node_id);
+        let Some(pledge) = saved_pledge.filter(|pledge| pledge.cluster == cluster) else {
+            return Err(CLUSTER_STARTS_AS_PLEDGED.broken(format!(
                 "{} starts cluster {cluster}, but its pledge is to {}",
-                MemberName(founder.0),
-                describe_agreement(saved_agreement)
+                MemberName(node_id.0),
+                describe_pledge(saved_pledge)
             )));
         };
 
-        // All other founders must have saved the same agreement.
-        let founders: BTreeSet<RaftId> =
-            agreement.founders.iter().map(|member| member.id).collect();
-        if let Some(other) = founders.iter().find(|id| self.agreements.get(id) != Some(agreement)) {
-            return Err(FOUNDED_ONCE.broken(format!(
-                "{} starts {}, but {} has not made this pledge",
-                MemberName(founder.0),
-                describe_agreement(Some(agreement)),
-                MemberName(other.0)
-            )));
+        // The pledge lists the cluster's founders (its initial members). Each of them must have
+        // saved the same pledge.
+        let founders: BTreeSet<RaftId> = pledge.founders.iter().map(|founder| founder.id).collect();
+        for founder in &founders {
+            if self.saved_pledges.get(founder) != Some(pledge) {
+                return Err(CLUSTER_STARTS_AS_PLEDGED.broken(format!(
+                    "{} starts {}, but {} has not made this pledge",
+                    MemberName(node_id.0),
+                    describe_pledge(Some(pledge)),
+                    MemberName(founder.0)
+                )));
+            }
         }
 
         // No founder may have started another cluster.
         for (other_cluster, other_founders) in &self.started_clusters {
-            if *other_cluster != cluster && !other_founders.is_disjoint(&founders) {
-                return Err(FOUNDED_ONCE.broken(format!(
-                    "{} start cluster {cluster}, but one of them has already started another cluster",
+            let has_common_founder = !other_founders.is_disjoint(&founders);
+            if *other_cluster != cluster && has_common_founder {
+                return Err(CLUSTER_STARTS_AS_PLEDGED.broken(format!(
+                    "{} start cluster {cluster}, but one of them has already started another \
+                     cluster",
                     member_names(founders.iter().map(|id| id.0))
                 )));
             }
@@ -158,11 +174,11 @@ impl BootstrapChecker {
     }
 }
 
-/// Describes a bootstrap agreement for a failure report.
-fn describe_agreement(agreement: Option<&BootstrapAgreement>) -> String {
-    let Some(agreement) = agreement else { return "no cluster".to_owned() };
-    let founders = member_names(agreement.founders.iter().map(|member| member.id.0));
-    format!("cluster {} of {founders} (pledge of {:?})", agreement.cluster, agreement.at)
+/// Describes a pledge for a failure report.
+fn describe_pledge(pledge: Option<&BootstrapAgreement>) -> String {
+    let Some(pledge) = pledge else { return "no cluster".to_owned() };
+    let founders = member_names(pledge.founders.iter().map(|founder| founder.id.0));
+    format!("cluster {} of {founders} (pledge of {:?})", pledge.cluster, pledge.at)
 }
 
 #[cfg(test)]
@@ -178,20 +194,21 @@ mod tests {
     const CLUSTER_B: ClusterId = ClusterId(8);
     const CLUSTER_C: ClusterId = ClusterId(9);
 
-    /// Records that `node` has agreed to bootstrap `cluster` with the initial members `founders`.
-    fn record_agreement(
+    fn save_pledge(
         checker: &mut BootstrapChecker,
         node: RaftId,
         cluster: ClusterId,
-        founders: &[RaftId],
+        founder_ids: &[RaftId],
     ) {
-        let member = |id: &RaftId| Member { id: *id, name: String::new(), address: String::new() };
-        let founders = founders.iter().map(member).collect();
-        let agreement = BootstrapAgreement { cluster, epoch: 1, at: UnixMillis(0), founders };
+        // A pledge is a node's promise to start a cluster with the given founders (its initial
+        // members). Their names and addresses don't matter in these tests.
+        let founder = |id: &RaftId| Member { id: *id, name: String::new(), address: String::new() };
+        let founders = founder_ids.iter().map(founder).collect();
+        let pledge = BootstrapAgreement { cluster, epoch: 1, at: UnixMillis(0), founders };
 
-        // A node stores its agreement in its identity, as its pledge.
-        let identity = Identity { pledge: Some(agreement), ..Identity::new(node) };
-        checker.check_and_record_pledge(&identity).unwrap();
+        // Show the pledge to the checker, as if the node had just saved it to disk.
+        let saved_on_disk = Identity { pledge: Some(pledge), ..Identity::new(node) };
+        checker.check_and_record_pledge(&saved_on_disk).unwrap();
     }
 
     #[test]
@@ -199,12 +216,12 @@ mod tests {
         let mut checker = BootstrapChecker::default();
         let founders = [NODE_1, NODE_2];
 
-        // Only node 1 has agreed, so the cluster may not start.
-        record_agreement(&mut checker, NODE_1, CLUSTER_A, &founders);
+        // Only node 1 has pledged (promised) to start the cluster, so it may not start yet.
+        save_pledge(&mut checker, NODE_1, CLUSTER_A, &founders);
         assert!(checker.record_cluster_start(NODE_1, CLUSTER_A).is_err());
 
-        // Once node 2 has agreed too, both nodes may start this cluster, but no other.
-        record_agreement(&mut checker, NODE_2, CLUSTER_A, &founders);
+        // Once node 2 has pledged too, both nodes may start this cluster, but no other.
+        save_pledge(&mut checker, NODE_2, CLUSTER_A, &founders);
         assert_eq!(checker.record_cluster_start(NODE_1, CLUSTER_A), Ok(()));
         assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_A), Ok(()));
         assert!(checker.record_cluster_start(NODE_2, CLUSTER_B).is_err());
@@ -216,38 +233,47 @@ mod tests {
 
     #[test]
     fn clusters_with_a_common_founder_are_a_violation() {
-        // Clusters A and B have different founders, so both may start.
+        // Node 1 pledges (promises) to start cluster A as its only founder, and node 2 does the
+        // same for cluster B. The clusters have no common founder, so both may start.
         let mut checker = BootstrapChecker::default();
         let founders_of_a = [NODE_1];
         let founders_of_b = [NODE_2];
-        record_agreement(&mut checker, NODE_1, CLUSTER_A, &founders_of_a);
-        record_agreement(&mut checker, NODE_2, CLUSTER_B, &founders_of_b);
+        save_pledge(&mut checker, NODE_1, CLUSTER_A, &founders_of_a);
+        save_pledge(&mut checker, NODE_2, CLUSTER_B, &founders_of_b);
         assert_eq!(checker.record_cluster_start(NODE_1, CLUSTER_A), Ok(()));
         assert_eq!(checker.record_cluster_start(NODE_2, CLUSTER_B), Ok(()));
 
-        // If a cluster C has started with the founder of B, the start of B becomes a violation.
-        checker.started_clusters.insert(CLUSTER_C, founders_of_b.into());
+        // Pretend that node 2 has also started cluster C. We have to insert C directly, because
+        // the checker would reject its start: node 2 has only pledged to start B.
+        let founders_of_c = BTreeSet::from([NODE_2]);
+        checker.started_clusters.insert(CLUSTER_C, founders_of_c);
+
+        // Repeat the start of B, which passed above. It now fails, since B and C share a founder.
         assert!(checker.record_cluster_start(NODE_2, CLUSTER_B).is_err());
     }
 
     #[test]
     fn bootstrap_is_stuck_when_a_founder_disagrees_or_is_gone() {
+        // A cluster can start only once all its founders have pledged (promised) to start it.
         let mut checker = BootstrapChecker::default();
-        let all_exist = |_: RaftId| true;
-        let all_exist_except = |gone: RaftId| move |id: RaftId| id != gone;
+        let founders_of_a = [NODE_1, NODE_2];
+        let founders_of_b = [NODE_2, NODE_3];
 
-        // Node 1 needs node 2 for cluster A, but node 2 has agreed to cluster B.
-        record_agreement(&mut checker, NODE_1, CLUSTER_A, &[NODE_1, NODE_2]);
-        record_agreement(&mut checker, NODE_2, CLUSTER_B, &[NODE_2, NODE_3]);
-        assert!(checker.is_bootstrap_stuck(NODE_1, all_exist));
+        // Node 1 needs node 2 for cluster A, but node 2 has pledged to start cluster B.
+        save_pledge(&mut checker, NODE_1, CLUSTER_A, &founders_of_a);
+        save_pledge(&mut checker, NODE_2, CLUSTER_B, &founders_of_b);
+        let all_nodes_exist = |_: RaftId| true;
+        assert!(checker.is_bootstrap_stuck(NODE_1, all_nodes_exist));
 
-        // Node 2 needs node 3, which can still agree as long as it exists.
-        assert!(!checker.is_bootstrap_stuck(NODE_2, all_exist));
-        assert!(checker.is_bootstrap_stuck(NODE_2, all_exist_except(NODE_3)));
+        // Node 2 needs node 3, which can still make its pledge as long as it exists.
+        let all_but_node_3_exist = |id: RaftId| id != NODE_3;
+        assert!(!checker.is_bootstrap_stuck(NODE_2, all_nodes_exist));
+        assert!(checker.is_bootstrap_stuck(NODE_2, all_but_node_3_exist));
 
         // Once cluster B has started, the loss of a founder no longer matters.
-        record_agreement(&mut checker, NODE_3, CLUSTER_B, &[NODE_2, NODE_3]);
+        save_pledge(&mut checker, NODE_3, CLUSTER_B, &founders_of_b);
         checker.record_cluster_start(NODE_2, CLUSTER_B).unwrap();
-        assert!(!checker.is_bootstrap_stuck(NODE_3, all_exist_except(NODE_2)));
+        let all_but_node_2_exist = |id: RaftId| id != NODE_2;
+        assert!(!checker.is_bootstrap_stuck(NODE_3, all_but_node_2_exist));
     }
 }

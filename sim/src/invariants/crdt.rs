@@ -44,6 +44,7 @@ pub(crate) use promises::*;
 /// Write that a replica has accepted.
 #[derive(Clone, Debug)]
 struct Write {
+    id: WriteId,
     key: QualifiedKey,
     stamp: Stamp,
     deadline: Option<UnixMillis>,
@@ -54,6 +55,38 @@ struct Write {
     /// Time at which the node accepted the write.
     time: SimTime,
     state: WriteState,
+}
+
+impl Write {
+    fn new(
+        node: u8,
+        key: &QualifiedKey,
+        value: Option<Encoded>,
+        result: &WriteResult,
+        time: SimTime,
+    ) -> Self {
+        // "Dot" is the name that the CRDT literature gives to the unique id of a write.
+        let WriteResult { dot: id, stamp, deadline, record: disk_record, .. } = *result;
+
+        // If the write has a disk record, it is pending until the replica has synced that record.
+        // An in-memory replica has no disk, so its writes count as stored at once.
+        let state = if disk_record.is_some() { WriteState::Pending } else { WriteState::Stored };
+        Self { id, key: key.clone(), stamp, deadline, value, node, time, state }
+    }
+
+    const fn is_delete(&self) -> bool {
+        self.value.is_none()
+    }
+
+    /// Returns true if the write has a deadline, and a clock that shows `time` has reached it.
+    fn is_expired_at(&self, time: UnixMillis) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= time)
+    }
+
+    /// Returns the wall-clock part of the write's timestamp.
+    const fn wall_clock_time(&self) -> UnixMillis {
+        self.stamp.time.wall
+    }
 }
 
 /// State of a write at the node that accepted it.
@@ -77,13 +110,13 @@ pub(crate) struct WriteLog {
     observed: Vec<ObservedReplica>,
     /// Timestamp of each member's latest write.
     last_stamps: BTreeMap<MemberId, Stamp>,
-    /// For each key, the oldest write that a replica may still return.
+    /// Newest fully replicated write of each key. No replica may return an older value.
     ///
-    /// A write becomes this lower bound once all members have received it, or once a member has
+    /// A write counts as fully replicated once all members have received it, or once a member has
     /// dropped its tombstone.
-    oldest_readable_writes: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
+    fully_replicated_writes: BTreeMap<QualifiedKey, (Stamp, WriteId)>,
     /// For each key, the timestamp that a new replica must catch up to before it serves clients.
-    min_stamps_to_join: BTreeMap<QualifiedKey, Stamp>,
+    stamps_required_to_join: BTreeMap<QualifiedKey, Stamp>,
     /// Largest tolerated difference between the clocks of two nodes, in milliseconds.
     clock_bound_ms: u64,
 }
@@ -138,6 +171,24 @@ pub(crate) struct ReplicaChanges {
     pub has_joined: bool,
 }
 
+impl ClockReadings {
+    /// Returns true if the replica's own clock may have reached `deadline`, now or in the past.
+    fn own_clock_may_have_reached(self, deadline: UnixMillis) -> bool {
+        deadline <= self.expired_until
+    }
+
+    /// Returns true if the clock of any node has ever reached `time`.
+    fn any_clock_has_reached(self, time: UnixMillis) -> bool {
+        time <= self.highest_on_any_node
+    }
+}
+
+impl MemberList<'_> {
+    fn contains(self, node: u8) -> bool {
+        self.nodes.contains(&node)
+    }
+}
+
 impl WriteLog {
     /// Creates an empty write log for a cluster whose clocks may differ by up to `clock_bound_ms`.
     pub fn new(nodes: usize, clock_bound_ms: u64) -> Self {
@@ -146,10 +197,15 @@ impl WriteLog {
             writes_by_key: BTreeMap::new(),
             observed: vec![ObservedReplica::default(); nodes],
             last_stamps: BTreeMap::new(),
-            oldest_readable_writes: BTreeMap::new(),
-            min_stamps_to_join: BTreeMap::new(),
+            fully_replicated_writes: BTreeMap::new(),
+            stamps_required_to_join: BTreeMap::new(),
             clock_bound_ms,
         }
+    }
+
+    /// Returns the last observed state of the replica on a node.
+    fn replica_on(&self, node: u8) -> &ObservedReplica {
+        &self.observed[usize::from(node)]
     }
 
     /// Records a write that the replica on a node has accepted, and checks its timestamp and id.
@@ -158,78 +214,100 @@ impl WriteLog {
         node: u8,
         key: &QualifiedKey,
         value: Option<Encoded>,
-        written: &WriteResult,
+        result: &WriteResult,
         time: SimTime,
     ) -> Result<(), Violation> {
-        let WriteResult { stamp, deadline, record: disk_record, .. } = *written;
-        self.check_stamp_grows(node, key, stamp)?;
-        self.last_stamps.insert(stamp.author.member, stamp);
+        let write = Write::new(node, key, value, result, time);
 
-        // The id of a write (its "dot") consists of its author and a counter. If a crash has undone
-        // an earlier write, the new write may reuse that id and replaces the earlier write.
-        let write_id = written.dot;
-        self.check_id_reuse(write_id)?;
-        self.remove_write(write_id);
+        // The write's timestamp must be greater than every timestamp that the node has seen.
+        self.check_stamp_grows(&write)?;
+        self.record_last_stamp(write.stamp);
 
-        // A durable replica must still sync the write. A volatile replica has no disk record to
-        // sync.
-        let state = if disk_record.is_some() { WriteState::Pending } else { WriteState::Stored };
-        let write = Write { key: key.clone(), stamp, deadline, value, node, time, state };
-        self.writes.insert(write_id, write);
+        // The write's id must be unique, with one exception: if a crash has undone an earlier
+        // write, the node may reuse its id. We then forget the undone write.
+        if self.writes.contains_key(&write.id) {
+            self.check_earlier_write_was_undone(write.id)?;
+            self.forget_write(write.id);
+        }
 
-        let writes_of_key = self.writes_by_key.entry(key.clone()).or_default();
-        let Some(duplicate_id) = writes_of_key.insert(stamp, write_id) else { return Ok(()) };
-        Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
-            "two writes have the same timestamp: {}; {}",
-            self.describe_write_id(duplicate_id),
-            self.describe_write_id(write_id)
-        )))
+        self.insert_write(write)
     }
 
-    /// Checks that a new write has a greater timestamp than all writes that its node has received or made.
-    fn check_stamp_grows(
-        &self,
-        node: u8,
-        key: &QualifiedKey,
-        stamp: Stamp,
-    ) -> Result<(), Violation> {
-        let greatest_received = self.observed[usize::from(node)].greatest_stamp;
-        let last_of_member = self.last_stamps.get(&stamp.author.member).copied();
-        let Some(greatest_before) = last_of_member.max(greatest_received) else { return Ok(()) };
-        if stamp > greatest_before {
+    /// Adds a write to the log, and checks that no other write of its key has the same timestamp.
+    fn insert_write(&mut self, write: Write) -> Result<(), Violation> {
+        let id = write.id;
+        let writes_of_key = self.writes_by_key.entry(write.key.clone()).or_default();
+        let id_with_same_stamp = writes_of_key.insert(write.stamp, id);
+        self.writes.insert(id, write);
+
+        // Timestamps decide which write of a key wins, so no two of them may be equal.
+        if let Some(other_id) = id_with_same_stamp {
+            return Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
+                "two writes have the same timestamp: {}; {}",
+                self.describe_write_id(other_id),
+                self.describe_write_id(id)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Records the timestamp of a new write as the latest one of the member that made the write.
+    fn record_last_stamp(&mut self, stamp: Stamp) {
+        self.last_stamps.insert(stamp.author.member, stamp);
+    }
+
+    /// Checks that a new write has a greater timestamp than all writes that its node knows.
+    fn check_stamp_grows(&self, new_write: &Write) -> Result<(), Violation> {
+        // The write with the greatest timestamp wins. A new write must win against all writes that
+        // its node has made or received before, so it needs a greater timestamp than any of them.
+        let Some(greatest_stamp) = self.greatest_stamp_before(new_write) else { return Ok(()) };
+        if new_write.stamp > greatest_stamp {
             return Ok(());
         }
 
-        let earlier = self.writes.iter().find(|(_, write)| write.stamp == greatest_before);
+        // The timestamp is too small. Look up the earlier write, so that the error can name it.
+        let earlier_write = self.writes.values().find(|write| write.stamp == greatest_stamp);
+        let (earlier_time, earlier_description) = match earlier_write {
+            Some(write) => (write.wall_clock_time(), self.describe_write_id(write.id)),
+            None => (UnixMillis::default(), "unknown".to_owned()),
+        };
         Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
-            "{} gave a new write to {key:?} the timestamp {:?}, but an earlier write has {:?}: {}",
-            NodeName(node),
-            stamp.time.wall,
-            earlier.map(|(_, write)| write.stamp.time.wall).unwrap_or_default(),
-            earlier.map_or("unknown".to_owned(), |(id, _)| self.describe_write_id(*id))
+            "{} gave a new write to {:?} the timestamp {:?}, but an earlier write has \
+             {earlier_time:?}: {earlier_description}",
+            NodeName(new_write.node),
+            new_write.key,
+            new_write.wall_clock_time()
         )))
     }
 
-    /// Checks that the id of a new write is unused, or belonged to a write that a crash has undone.
-    fn check_id_reuse(&self, new_id: WriteId) -> Result<(), Violation> {
-        let Some(earlier_write) = self.writes.get(&new_id) else { return Ok(()) };
+    /// Returns the greatest timestamp that the node of a new write had made or received before.
+    fn greatest_stamp_before(&self, new_write: &Write) -> Option<Stamp> {
+        // Consider both the writes that the writer has made itself and those that it has received.
+        let writer = new_write.stamp.author.member;
+        let greatest_made = self.last_stamps.get(&writer).copied();
+        let greatest_received = self.replica_on(new_write.node).greatest_stamp;
+        [greatest_made, greatest_received].into_iter().flatten().max()
+    }
 
-        // The id is free again if the earlier write was neither stored nor replicated.
-        let was_stored = earlier_write.state == WriteState::Stored;
-        let is_on_any_replica = self.observed.iter().any(|replica| replica.has_received(new_id));
+    /// Checks that a crash has undone the recorded write whose id a new write reuses.
+    fn check_earlier_write_was_undone(&self, reused_id: WriteId) -> Result<(), Violation> {
+        // A node may reuse the id of an earlier write only if a crash has left no trace of that
+        // write: the node never stored it, and no replica has received it.
+        let was_stored = self.writes[&reused_id].state == WriteState::Stored;
+        let is_on_any_replica = self.observed.iter().any(|replica| replica.has_received(reused_id));
         if !was_stored && !is_on_any_replica {
             return Ok(());
         }
         Err(WRITES_ARE_UNIQUE_AND_ORDERED.broken(format!(
             "{} uses the number {} again, which identifies this write: {}",
-            MemberName(new_id.author.member.0),
-            new_id.counter,
-            self.describe_write_id(new_id)
+            MemberName(reused_id.author.member.0),
+            reused_id.counter,
+            self.describe_write_id(reused_id)
         )))
     }
 
     /// Removes a write from the log, if it is recorded.
-    fn remove_write(&mut self, id: WriteId) {
+    fn forget_write(&mut self, id: WriteId) {
         let Some(write) = self.writes.remove(&id) else { return };
         if let Some(writes_of_key) = self.writes_by_key.get_mut(&write.key) {
             writes_of_key.remove(&write.stamp);
@@ -265,9 +343,9 @@ impl WriteLog {
     ///
     /// Call this after each change of the members.
     pub fn forget_lost_writes(&mut self, member_nodes: &BTreeSet<u8>) {
-        // A write stays the lower bound of its key only while some member still has the write.
+        // A write counts as fully replicated only while some member still has the write.
         let observed = &self.observed;
-        self.oldest_readable_writes.retain(|_, (_, write_id)| {
+        self.fully_replicated_writes.retain(|_, (_, write_id)| {
             member_nodes.iter().any(|node| observed[usize::from(*node)].has_received(*write_id))
         });
         self.drop_unreachable_join_requirements(member_nodes);
@@ -279,7 +357,7 @@ impl WriteLog {
         let has_source =
             member_nodes.iter().any(|node| self.observed[usize::from(*node)].has_joined);
         if !has_source {
-            self.min_stamps_to_join.clear();
+            self.stamps_required_to_join.clear();
         }
     }
 
@@ -333,7 +411,8 @@ impl WriteLog {
         // Check the entries only after the replica has joined. Before that, no client can read
         // them.
         if has_joined {
-            self.check_entries(node, replica, conditions.highest_on_any_node)?;
+            self.check_has_newest_writes(node, conditions.highest_on_any_node)?;
+            self.check_entries_match_writes(node, replica)?;
             if has_just_joined {
                 self.check_newly_joined(node, members.nodes)?;
             }
@@ -350,49 +429,40 @@ impl WriteLog {
     fn record_received_writes(
         &mut self,
         node: u8,
-        received_writes: &WriteIdSet,
+        received_now: &WriteIdSet,
     ) -> Result<Vec<WriteId>, Violation> {
         // A replica must never forget a write that it has received.
-        let observed = &mut self.observed[usize::from(node)];
-        let lost = observed.received_writes.difference(received_writes);
-        if !lost.is_empty() {
+        let received_before = &self.replica_on(node).received_writes;
+        let forgotten = received_before.difference(received_now);
+        if !forgotten.is_empty() {
             return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
                 "{} no longer knows writes that it had known: {}",
                 NodeName(node),
-                self.describe_writes(&lost)
+                self.describe_writes(&forgotten)
             )));
         }
 
-        // Record each new write. The set stores write ids as ranges of counters per author.
-        let mut newly_received = Vec::new();
-        for (author, (first, last)) in
-            received_writes.difference(&observed.received_writes).ranges()
-        {
-            for counter in first..=last {
-                let id = WriteId { author, counter };
-                let Some(write) = self.writes.get(&id) else {
-                    // The replica claims to have received a write that no node has made.
-                    return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
-                        "{} claims to know {}",
-                        NodeName(node),
-                        self.describe_write_id(id)
-                    )));
-                };
-                let received = (write.stamp, id);
-                let newest = observed.newest_received.entry(write.key.clone()).or_insert(received);
-                *newest = received.max(*newest);
-                observed.greatest_stamp = observed.greatest_stamp.max(Some(write.stamp));
-                newly_received.push(id);
-            }
+        // Record each newly received write. It must be a write that some node has really made.
+        let new_ids = received_now.difference(received_before);
+        let observed_replica = &mut self.observed[usize::from(node)];
+        for id in write_ids(&new_ids) {
+            let Some(write) = self.writes.get(&id) else {
+                return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
+                    "{} claims to know {}",
+                    NodeName(node),
+                    self.describe_write_id(id)
+                )));
+            };
+            observed_replica.record_received_write(write);
         }
-        observed.received_writes = received_writes.clone();
-        Ok(newly_received)
+        observed_replica.received_writes = received_now.clone();
+        Ok(write_ids(&new_ids).collect())
     }
 
     /// Returns true if a write is a delete, or expired so long ago that replicas may have removed it.
     fn is_delete_or_long_expired(&self, write: &Write, fastest_clock_time: UnixMillis) -> bool {
         let has_passed = |deadline| self.earliest_removal_time(deadline) <= fastest_clock_time;
-        write.value.is_none() || write.deadline.is_some_and(has_passed)
+        write.is_delete() || write.deadline.is_some_and(has_passed)
     }
 
     /// Returns the clock time from which a node may remove an expired value from all replicas.
@@ -401,7 +471,7 @@ impl WriteLog {
         deadline.after(self.clock_bound_ms)
     }
 
-    /// Records which writes have now reached all members. Older values of their keys must never reappear.
+    /// Records which writes have now reached all members.
     fn record_fully_replicated_writes(
         &mut self,
         node: u8,
@@ -416,12 +486,17 @@ impl WriteLog {
             }
         }
 
-        // A member that drops a tombstone claims that all members have received the delete.
-        if members.nodes.contains(&node) {
-            for (key, stamp) in dropped_tombstones {
-                if let Some(delete_id) = self.find_write_id(key, *stamp) {
-                    self.forbid_values_older_than(delete_id);
-                }
+        // If the node was removed from the cluster, its dropped tombstones tell us nothing, since
+        // it may go by an outdated member list.
+        if !members.contains(node) {
+            return;
+        }
+
+        // A member may only drop a tombstone once all members have received the delete, so we
+        // treat the delete as fully replicated. A separate check catches tombstones dropped early.
+        for (key, stamp) in dropped_tombstones {
+            if let Some(delete_id) = self.find_write_id(key, *stamp) {
+                self.forbid_values_older_than(delete_id);
             }
         }
     }
@@ -439,11 +514,11 @@ impl WriteLog {
     /// older than the write.
     fn forbid_values_older_than(&mut self, id: WriteId) {
         let Write { key, stamp, .. } = &self.writes[&id];
-        let oldest = self.oldest_readable_writes.entry(key.clone()).or_insert((*stamp, id));
+        let oldest = self.fully_replicated_writes.entry(key.clone()).or_insert((*stamp, id));
         *oldest = (*oldest).max((*stamp, id));
 
         // A new replica must receive this write, or a newer one, before it serves clients.
-        let required = self.min_stamps_to_join.entry(key.clone()).or_insert(*stamp);
+        let required = self.stamps_required_to_join.entry(key.clone()).or_insert(*stamp);
         *required = (*required).max(*stamp);
     }
 
@@ -451,4 +526,13 @@ impl WriteLog {
     fn find_write_id(&self, key: &QualifiedKey, stamp: Stamp) -> Option<WriteId> {
         self.writes_by_key.get(key)?.get(&stamp).copied()
     }
+}
+
+/// Returns each id in a set of write ids.
+fn write_ids(set: &WriteIdSet) -> impl Iterator<Item = WriteId> {
+    // A write id consists of the write's author and a counter. To save space, the set stores
+    // consecutive counters of an author as one range, such as 1-100. Expand each range.
+    set.ranges().flat_map(|(author, (first_counter, last_counter))| {
+        (first_counter..=last_counter).map(move |counter| WriteId { author, counter })
+    })
 }

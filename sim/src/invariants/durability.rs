@@ -63,7 +63,7 @@ impl ReceivedEntries {
     }
 
     /// Returns the last index that the node has received from the leader of a term, or 0.
-    fn last_index(&self, term: u64) -> u64 {
+    fn last_index_in_term(&self, term: u64) -> u64 {
         self.last_index_by_term.get(&term).copied().unwrap_or(0)
     }
 }
@@ -104,9 +104,10 @@ impl DurableState {
             self.last_index = snapshot_index;
         }
 
-        // New entries replace all entries from their first index on.
-        if let Some(last) = batch.entries.last() {
-            self.last_index = last.index;
+        // If the batch has entries, the log now ends with the last of them. This can shorten the
+        // log: writing a new entry 5 to a log with entries 1-8 discards the old entries 5-8.
+        if let Some(last_entry) = batch.entries.last() {
+            self.last_index = last_entry.index;
         }
     }
 
@@ -115,22 +116,20 @@ impl DurableState {
         self.snapshot = self.snapshot.max(meta.index);
     }
 
-    /// Returns this state with its log truncated after `last_index`, or unchanged if `last_index` is None.
+    /// Returns this state with its log truncated after `last_index`, if one is given.
     pub fn without_entries_after(self, last_index: Option<u64>) -> Self {
         let last_index = last_index.map_or(self.last_index, |index| self.last_index.min(index));
         Self { last_index, ..self }
     }
 
     /// Checks that a node has recovered all state that it had synced before a crash.
-    ///
-    /// An unsynced write may survive the crash and overwrite the end of the log. In that case,
-    /// `last_intact_index` is the index of the last entry that the write leaves intact.
     pub fn check_recovered(
         &self,
         node: u8,
         recovered: &Recovered,
-        last_intact_index: Option<u64>,
+        overwritten_after_index: Option<u64>,
     ) -> Result<(), Violation> {
+        // Compare the state that the node had synced with what it finds on its disk after a crash.
         let synced = self;
         let after_crash = Self::from_recovered(recovered);
 
@@ -142,13 +141,16 @@ impl DurableState {
             || after_crash.vote == synced.vote
             || after_crash.term > synced.term;
 
-        // Entries that the node was overwriting during the crash may be missing.
-        let required_index = match last_intact_index {
-            Some(index) => synced.last_index.min(index),
-            None => synced.last_index,
-        };
-        let log_survived = after_crash.last_index >= required_index.max(synced.snapshot);
+        // All synced entries must survive, unless the node crashed while overwriting them. For
+        // example, if it had synced entries 1-8 and was overwriting everything after index 5, we
+        // only require entries 1-5.
+        let required_index = synced.without_entries_after(overwritten_after_index).last_index;
+        let entries_survived = after_crash.last_index >= required_index;
 
+        // The log continues from the snapshot, so it can never end before the snapshot's index.
+        let log_reaches_snapshot = after_crash.last_index >= synced.snapshot;
+
+        let log_survived = entries_survived && log_reaches_snapshot;
         if term_survived && vote_survived && snapshot_survived && log_survived {
             return Ok(());
         }
@@ -160,52 +162,70 @@ impl DurableState {
 
     /// Checks that a node has synced the term, vote or log entries that its outgoing message
     /// confirms.
-    ///
-    /// A delayed response to an old leader may confirm entries that were replaced since. That is harmless,
-    /// because the old leader can no longer commit them.
     pub fn check_message(
         &self,
-        envelope: &Envelope,
+        outgoing: &Envelope,
         received: &ReceivedEntries,
     ) -> Result<(), Violation> {
-        let Body::Raft(message) = &envelope.body else { return Ok(()) };
-        let synced = self;
-        let kind = envelope.body.kind();
-        let is_past_term = message.term < synced.term;
+        // A node may confirm a term, a vote or log entries only after it has synced them to disk.
+        // Otherwise, a crash could make it forget something that the receiver relies on.
+        let Some(unsynced_state) = self.describe_unsynced_state_in(outgoing) else { return Ok(()) };
 
-        // A delayed response to an old leader may confirm entries that the node received but has
-        // since replaced. That is harmless, because the old leader can no longer commit them.
-        let is_delayed_append_response = kind == "append-response" && is_past_term;
-        if is_delayed_append_response && message.index <= received.last_index(message.term) {
+        // There is one exception. A delayed response to an old leader may confirm entries that a
+        // newer leader has since replaced. That's harmless: the old leader can't commit them now.
+        if self.is_delayed_append_response(outgoing, received) {
             return Ok(());
         }
 
-        // Find any state that the message confirms although the node has not synced it.
-        let unsynced_state = match kind {
-            // A pre-vote changes no state.
-            "pre-vote" | "pre-vote-response" => return Ok(()),
-            // A granted vote must be durable, unless the node has moved on to a later term.
-            "vote-response" if !message.reject => {
-                let is_durable = synced.term == message.term && RaftId(synced.vote) == envelope.to;
-                if is_past_term || is_durable {
-                    return Ok(());
-                }
-                format!("its vote in term {}", message.term)
-            }
-            // The response confirms all entries up to its index.
-            "append-response" if !message.reject && message.index > synced.last_index => {
-                format!("the log up to index {}", message.index)
-            }
-            // Every message contains the term of its sender.
-            _ if message.term > synced.term => format!("term {}", message.term),
-            _ => return Ok(()),
-        };
-
-        let from = MemberName(envelope.from.0);
-        let to = MemberName(envelope.to.0);
+        let from = MemberName(outgoing.from.0);
+        let to = MemberName(outgoing.to.0);
+        let kind = outgoing.body.kind();
         Err(DURABLE_BEFORE_SENT.broken(format!(
-            "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only {synced}"
+            "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only \
+             {self}"
         )))
+    }
+
+    /// Describes the state that a message confirms although it is not durable, or returns None.
+    fn describe_unsynced_state_in(&self, outgoing: &Envelope) -> Option<String> {
+        // `self` is the state that the sender has synced. Look for anything beyond it.
+        let Body::Raft(message) = &outgoing.body else { return None };
+        match outgoing.body.kind() {
+            // A pre-vote changes no state, so there is nothing to sync.
+            "pre-vote" | "pre-vote-response" => None,
+
+            // A granted vote must be synced, unless the node has already synced a later term, in
+            // which case it can never vote in the message's term again.
+            "vote-response" if !message.reject => {
+                let has_synced_vote = self.term == message.term && RaftId(self.vote) == outgoing.to;
+                let has_synced_later_term = self.term > message.term;
+                if has_synced_vote || has_synced_later_term {
+                    return None;
+                }
+                Some(format!("its vote in term {}", message.term))
+            }
+
+            // A successful append response confirms all entries up to its index.
+            "append-response" if !message.reject && message.index > self.last_index => {
+                Some(format!("the log up to index {}", message.index))
+            }
+
+            // Every message confirms the term of its sender.
+            _ if message.term > self.term => Some(format!("term {}", message.term)),
+            _ => None,
+        }
+    }
+
+    /// Returns true if a message only confirms entries that the leader of a past term has sent.
+    fn is_delayed_append_response(&self, outgoing: &Envelope, received: &ReceivedEntries) -> bool {
+        // A response is delayed if the node has moved on to a later term before sending it.
+        let Body::Raft(message) = &outgoing.body else { return false };
+        let is_append_response = outgoing.body.kind() == "append-response";
+        let is_from_past_term = message.term < self.term;
+
+        // Even then, it may only confirm entries that the node really received in that past term.
+        let confirms_only_received = message.index <= received.last_index_in_term(message.term);
+        is_append_response && is_from_past_term && confirms_only_received
     }
 }
 

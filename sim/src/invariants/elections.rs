@@ -50,29 +50,42 @@ impl CampaignMonitor {
 
     /// Checks that a new candidate has timed out, received a leadership transfer, or is the only
     /// voter.
-    pub fn check(&mut self, node: &Node, election_ticks: u64) -> Result<(), Violation> {
-        // Check only the start of a campaign.
+    pub fn check_campaign_has_reason(
+        &mut self,
+        node: &Node,
+        election_timeout_ticks: u64,
+    ) -> Result<(), Violation> {
+        // Needless elections disrupt the cluster, so a node must have a reason to campaign. We
+        // check this once for each campaign, at the moment when it starts.
         let was_campaigning = self.is_campaigning;
         self.is_campaigning = matches!(node.role(), Role::PreCandidate | Role::Candidate);
-        if was_campaigning || !self.is_campaigning {
+        let has_started_campaign = self.is_campaigning && !was_campaigning;
+        if !has_started_campaign {
             return Ok(());
         }
 
-        // Accept any of three reasons. A leadership transfer justifies only one campaign.
-        let had_transfer = std::mem::take(&mut self.has_received_transfer);
-        let has_timed_out = self.ticks_without_leader >= election_ticks;
+        // A node may campaign if the leader has transferred leadership to it, if it hasn't heard
+        // from a leader for an election timeout, or if it is the only voter. A transfer justifies
+        // only one campaign, so we clear its flag.
         let status = node.status();
+        let has_received_transfer = std::mem::take(&mut self.has_received_transfer);
+        let has_timed_out = self.ticks_without_leader >= election_timeout_ticks;
         let is_only_voter = status.voters.len() <= 1;
-        if had_transfer || has_timed_out || is_only_voter {
+        if has_received_transfer || has_timed_out || is_only_voter {
             return Ok(());
         }
         Err(ELECTIONS_HAVE_A_CAUSE.broken(format!(
-            "{} starts an election in term {} only {} ticks after it heard from a leader; the election \
-             timeout is {election_ticks} ticks, and the voters are {}",
+            "{} starts an election in term {} only {} ticks after it heard from a leader; the \
+             election timeout is {election_timeout_ticks} ticks, and the voters are {}",
             MemberName(status.id.0),
             status.term,
             self.ticks_without_leader,
             member_names(status.voters.iter().map(|id| id.0))
         )))
+    }
+
+    #[deprecated(note = "renamed to `check_campaign_has_reason`")] // TEMPORARY
+    pub fn check(&mut self, node: &Node, election_timeout_ticks: u64) -> Result<(), Violation> {
+        self.check_campaign_has_reason(node, election_timeout_ticks)
     }
 }

@@ -54,7 +54,7 @@ const CLOCK_DISAGREEMENT_DELAY_US: u64 = 10_000_000;
 /// Checks that entries with a time to live expire in order and on time.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryChecker {
-    entries: BTreeMap<QualifiedKey, ExpiringEntry>,
+    expiring_entries: BTreeMap<QualifiedKey, ExpiringEntry>,
     /// Simulator time at which the last command was applied, in microseconds.
     last_command_us: u64,
     /// Estimated total time that the cluster has spent without a leader, in microseconds.
@@ -76,9 +76,9 @@ struct ExpiringEntry {
     /// Term of the leader that gave the write its timestamp.
     write_term: u64,
     /// Total time that the cluster had spent without a leader before the write, in microseconds.
-    leaderless_before_write_us: u64,
+    total_leaderless_at_write_us: u64,
     /// How far the write's timestamp may have lagged behind simulator time, in microseconds.
-    timestamp_lag_us: u64,
+    max_timestamp_lag_us: u64,
 }
 
 /// Times and clock errors when a command is applied. They determine how early or late entries may expire.
@@ -101,46 +101,37 @@ pub(crate) struct ExpiryConditions {
 }
 
 impl ExpiryChecker {
-    /// Checks the deadlines that a command sets and the entries that it expires. Runs once for each command.
+    /// Checks the deadlines that a command sets and the entries that it expires.
     ///
-    /// Returns true if an entry expired under a later leader than the one that wrote it.
+    /// Runs once for each command. Returns true if an entry expired under a later leader than the
+    /// one that wrote it.
     pub fn check_applied(
         &mut self,
         applied: &AppliedCommand,
-        conditions: ExpiryConditions,
+        timing: ExpiryConditions,
     ) -> Result<bool, Violation> {
-        // For the coverage report, a passed check returns whether an entry has expired in a later
-        // term, and thus under a later leader, than it was written in.
+        self.record_command_time(timing.now_us);
+
+        // Go through the keys that the command has written, deleted or expired.
+        let mut previous_deadline = None;
         let mut has_expired_under_later_leader = false;
-
-        self.record_command_time(conditions.now_us);
-        let Some(change) = &applied.outcome.change else {
-            return Ok(has_expired_under_later_leader);
-        };
-
-        // The leader proposes `Advance` to advance log time and remove expired entries. Only this
-        // command must expire entries in the order of their deadlines.
-        let must_expire_in_order = applied.command.action == Action::Advance;
-        let mut last_deadline = UnixMillis(0);
-        for event in &*change.events {
+        for event in key_events(applied) {
+            // An entry must expire on time, and in the right order after the previous one.
             if event.kind == EventKind::Expire {
-                let expired = self.check_expired(&event.key, applied, conditions)?;
-                if must_expire_in_order && expired.deadline < last_deadline {
-                    return Err(EXPIRY_ORDER.broken(format!(
-                        "at index {}, {:?} with the deadline {:?} expires after an entry with the deadline \
-                         {last_deadline:?}",
-                        applied.index, event.key, expired.deadline
-                    )));
-                }
-                last_deadline = expired.deadline;
-                has_expired_under_later_leader |= expired.write_term < conditions.term;
+                let entry = self.find_expiring_entry(&event.key, applied)?;
+                self.check_expired_on_time(&event.key, entry, applied, timing)?;
+                check_expiry_order(&event.key, entry.deadline, previous_deadline, applied)?;
+                previous_deadline = Some(entry.deadline);
+                has_expired_under_later_leader |= timing.term > entry.write_term;
             }
-            if let Some(record) = &event.record {
-                let ttl = find_ttl(applied, &event.key);
-                check_deadline(&event.key, record.deadline, ttl, applied.log_time)?;
-            }
-            self.record_change(event, applied, conditions);
+
+            // A written value must get the right deadline. We track it until the value expires.
+            check_written_deadline(event, applied)?;
+            self.track_deadline(event, applied, timing);
         }
+
+        // Tell the caller if one leader wrote an entry and a later leader expired it. That case is
+        // rare, and the caller counts it for test coverage.
         Ok(has_expired_under_later_leader)
     }
 
@@ -164,28 +155,41 @@ impl ExpiryChecker {
         previous_term_lag_us + CLOCK_DISAGREEMENT_DELAY_US + since_last_command_us
     }
 
-    /// Checks that an expired entry had reached its deadline, and returns the entry.
-    fn check_expired(
+    /// Returns the tracked entry of a key that a command expires.
+    fn find_expiring_entry(
         &self,
         key: &QualifiedKey,
         applied: &AppliedCommand,
-        conditions: ExpiryConditions,
-    ) -> Result<ExpiringEntry, Violation> {
-        let Some(entry) = self.entries.get(key) else {
-            return Err(EXPIRY_ORDER.broken(format!(
-                "at index {}, {key:?} expires, but it has no deadline",
-                applied.index
-            )));
-        };
-        if entry.deadline > applied.log_time {
+    ) -> Result<&ExpiringEntry, Violation> {
+        // The applied command has expired this key. We track every entry that has a deadline, so if
+        // we don't find the key, it had no deadline and should never have expired.
+        self.expiring_entries.get(key).ok_or_else(|| {
+            let index = applied.index;
+            EXPIRY_ORDER
+                .broken(format!("at index {index}, {key:?} expires, but it has no deadline"))
+        })
+    }
+
+    /// Checks that an entry expires neither too early nor too late.
+    fn check_expired_on_time(
+        &self,
+        key: &QualifiedKey,
+        entry: &ExpiringEntry,
+        applied: &AppliedCommand,
+        timing: ExpiryConditions,
+    ) -> Result<(), Violation> {
+        // The state machine's clock is the log time: the timestamp that the leader gave the applied
+        // command. The entry may expire only once the log time has reached its deadline.
+        if applied.log_time < entry.deadline {
             return Err(EXPIRY_ORDER.broken(format!(
                 "at index {} and log time {:?}, {key:?} expires before its deadline {:?}",
                 applied.index, applied.log_time, entry.deadline
             )));
         }
 
-        self.check_lifetime(key, entry, applied.index, conditions)?;
-        Ok(*entry)
+        // The log time itself could be wrong, so we also check how long the entry has really lived,
+        // by the simulator's exact timing.
+        self.check_lifetime(key, entry, applied.index, timing)
     }
 
     /// Checks that an expired entry has lived for its time to live, within the tolerated clock
@@ -197,16 +201,16 @@ impl ExpiryChecker {
         key: &QualifiedKey,
         entry: &ExpiringEntry,
         index: u64,
-        conditions: ExpiryConditions,
+        timing: ExpiryConditions,
     ) -> Result<(), Violation> {
         // If too many clocks are wrong, the error is unbounded and nothing can be checked.
-        let Some(leader_clock_error_us) = conditions.leader_clock_error_max_us else {
+        let Some(leader_clock_error_us) = timing.leader_clock_error_max_us else {
             return Ok(());
         };
 
         // Two leaders affect an entry: one writes it, and one removes it.
         let two_leaders_error_us = 2 * leader_clock_error_us;
-        let lifetime_us = conditions.now_us - entry.written_at_us;
+        let lifetime_us = timing.now_us - entry.written_at_us;
         let drift_us = entry.ttl_us.max(lifetime_us) * DRIFT_PERCENT_MAX / 100;
         let violation_text = |allowed_us: u64| {
             format!(
@@ -222,11 +226,11 @@ impl ExpiryChecker {
 
         // Check for early expiry. A single leader's clock error cancels out. A later leader has its
         // own error, and also catches up on the lag of the write's timestamp.
-        let has_same_leader = conditions.term == entry.write_term;
+        let has_same_leader = timing.term == entry.write_term;
         let leader_change_error_us =
-            if has_same_leader { 0 } else { two_leaders_error_us + entry.timestamp_lag_us };
+            if has_same_leader { 0 } else { two_leaders_error_us + entry.max_timestamp_lag_us };
         let allowed_early_us = drift_us + EARLY_TOLERANCE_US + leader_change_error_us;
-        let longest_lifetime_us = conditions.now_us - entry.proposed_at_us;
+        let longest_lifetime_us = timing.now_us - entry.proposed_at_us;
         if longest_lifetime_us + allowed_early_us < entry.ttl_us {
             return Err(NOT_EARLY.broken(violation_text(allowed_early_us)));
         }
@@ -234,8 +238,8 @@ impl ExpiryChecker {
         // Check for late expiry. Time without a leader and disagreeing clocks both delay expiry.
         let allowed_late_us = two_leaders_error_us
             + drift_us
-            + (self.total_leaderless_us - entry.leaderless_before_write_us)
-            + conditions.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
+            + (self.total_leaderless_us - entry.total_leaderless_at_write_us)
+            + timing.elections_without_agreed_time * CLOCK_DISAGREEMENT_DELAY_US
             + LATE_TOLERANCE_US;
         if lifetime_us > entry.ttl_us + allowed_late_us {
             return Err(NOT_LATE.broken(violation_text(allowed_late_us)));
@@ -243,32 +247,84 @@ impl ExpiryChecker {
         Ok(())
     }
 
-    /// Records the deadline of a changed key, or removes the key if it has no deadline any more.
-    fn record_change(
+    /// Starts, updates or stops the tracking of a changed key's deadline.
+    fn track_deadline(
         &mut self,
         event: &KeyEvent,
         applied: &AppliedCommand,
-        conditions: ExpiryConditions,
+        timing: ExpiryConditions,
     ) {
+        // If the key was removed, or its new value has no deadline, it can no longer expire.
         let deadline = event.record.as_ref().and_then(|record| record.deadline);
         let Some(deadline) = deadline else {
-            self.entries.remove(&event.key);
+            self.expiring_entries.remove(&event.key);
             return;
         };
 
-        // Store what `check_lifetime` needs once the entry expires.
+        // Otherwise, remember when the entry was written and how long it should live, so that we
+        // can later check that it expires on time.
+        let ttl_ms = deadline.0 - applied.log_time.0;
         let entry = ExpiringEntry {
             deadline,
-            ttl_us: (deadline.0 - applied.log_time.0) * 1_000,
-            proposed_at_us: conditions.proposed_us,
+            ttl_us: ttl_ms * 1_000,
             index: applied.index,
-            written_at_us: conditions.now_us,
-            write_term: conditions.term,
-            leaderless_before_write_us: self.total_leaderless_us,
-            timestamp_lag_us: conditions.timestamp_lag_us,
+            write_term: timing.term,
+            proposed_at_us: timing.proposed_us,
+            written_at_us: timing.now_us,
+            // Nothing expires while the cluster has no leader. We note the total time without a
+            // leader so far, and allow the entry to expire late by however much that total grows.
+            total_leaderless_at_write_us: self.total_leaderless_us,
+            // The leader's timestamps may lag behind the true time. The deadline is then too early
+            // by the same amount, so the entry may expire early under the next leader.
+            max_timestamp_lag_us: timing.timestamp_lag_us,
         };
-        self.entries.insert(event.key.clone(), entry);
+        self.expiring_entries.insert(event.key.clone(), entry);
     }
+}
+
+/// Returns the events for the keys that a command has written, deleted or expired.
+fn key_events(applied: &AppliedCommand) -> &[KeyEvent] {
+    match &applied.outcome.change {
+        Some(change) => &change.events,
+        None => &[],
+    }
+}
+
+/// Checks that a command that only removes expired entries takes the earliest deadlines first.
+fn check_expiry_order(
+    key: &QualifiedKey,
+    deadline: UnixMillis,
+    previous_deadline: Option<UnixMillis>,
+    applied: &AppliedCommand,
+) -> Result<(), Violation> {
+    // The leader proposes `Advance` commands to remove expired entries, earliest deadline first.
+    // Other commands may expire the keys that they touch in any order, so we don't check those.
+    if applied.command.action != Action::Advance {
+        return Ok(());
+    }
+
+    // Compare the key's deadline with that of the previous entry that this command has expired.
+    if let Some(previous_deadline) = previous_deadline
+        && deadline < previous_deadline
+    {
+        return Err(EXPIRY_ORDER.broken(format!(
+            "at index {}, {key:?} with the deadline {deadline:?} expires after an entry with the \
+             deadline {previous_deadline:?}",
+            applied.index
+        )));
+    }
+    Ok(())
+}
+
+/// Checks the deadline of a value that a command has written.
+fn check_written_deadline(event: &KeyEvent, applied: &AppliedCommand) -> Result<(), Violation> {
+    // If the key was deleted or has expired, the event has no record, and thus no deadline.
+    let Some(record) = &event.record else { return Ok(()) };
+
+    // The deadline must be the time of the write plus the time to live that the command asked for.
+    let written_at = applied.log_time;
+    let ttl = find_ttl(applied, &event.key);
+    check_deadline(&event.key, record.deadline, ttl, written_at)
 }
 
 /// Returns the time to live that a command gives to a key, or None.

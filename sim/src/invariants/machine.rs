@@ -6,8 +6,8 @@ use plimsoll::entry::Version;
 use plimsoll::kv::Digest;
 use plimsoll::raft::{AppliedCommand, Node, RaftId};
 
-use super::raft::get_or_extend;
-use super::{LastCheck, Promise, Violation};
+use super::first_seen::FirstSeenByIndex;
+use super::{Promise, Violation};
 use crate::names::MemberName;
 
 pub(crate) const SAME_STATE_ON_ALL_NODES: Promise = Promise {
@@ -40,8 +40,8 @@ pub(super) const SESSION_OF_EPOCH: Promise = Promise {
 /// Checks that all nodes reach the same states, and that revisions and timestamps only grow.
 #[derive(Debug, Default)]
 pub(crate) struct StateMachineChecker {
-    /// For each log index: the hash of the state, and the node that reached this index first.
-    digests: Vec<Option<(Digest, RaftId)>>,
+    /// For each log index: the first node that applied it, and the digest (hash) of its state.
+    first_digests: FirstSeenByIndex<(RaftId, Digest)>,
     last_command: LastCommand,
 }
 
@@ -56,31 +56,25 @@ struct LastCommand {
 }
 
 impl StateMachineChecker {
-    /// Checks that a node's state hash (digest) equals that of other nodes at the same log index.
-    pub fn check_digest(
-        &mut self,
-        node: &Node,
-        last_check: &mut LastCheck,
-    ) -> Result<(), Violation> {
-        let applied = node.applied();
-        if applied == last_check.applied {
-            return Ok(());
-        }
-        last_check.applied = applied;
-
-        // The first node that reaches an index sets the expected digest (state hash) for all nodes.
+    /// Checks that a node has the same state as other nodes had at the same log index.
+    pub fn check_same_state_as_other_nodes(&mut self, node: &Node) -> Result<(), Violation> {
+        // Nodes that have applied the log up to the same index must have the same state. We compare
+        // their digests, which are hashes of the whole state machine.
+        let node_id = node.status().id;
+        let applied_index = node.applied();
         let digest = node.machine().digest();
-        let id = node.status().id;
-        let first = get_or_extend(&mut self.digests, applied).get_or_insert((digest, id));
-        let (first_digest, first_id) = *first;
+
+        // The first node to reach an index sets the digest that all later nodes must match.
+        let (first_node_id, first_digest) =
+            self.first_digests.get_or_insert(applied_index, (node_id, digest));
         if digest == first_digest {
             return Ok(());
         }
         Err(SAME_STATE_ON_ALL_NODES.broken(format!(
-            "after index {applied}, the state of {} has the digest {digest}, and that of {} had \
-             {first_digest}",
-            MemberName(id.0),
-            MemberName(first_id.0)
+            "after index {applied_index}, the state of {} has the digest {digest}, and that of {} \
+             had {first_digest}",
+            MemberName(node_id.0),
+            MemberName(first_node_id.0)
         )))
     }
 
@@ -89,21 +83,35 @@ impl StateMachineChecker {
         applied.index > self.last_command.index
     }
 
-    /// Checks a command's timestamp, revision, session and entry versions. Runs once for each command.
-    ///
-    /// `epoch` is an id that changes each time the cluster is rebuilt from one surviving node.
+    /// Checks a command's timestamp, revision, session and entry versions, once for each command.
     pub fn check_applied(&mut self, applied: &AppliedCommand, epoch: u64) -> Result<(), Violation> {
+        // The leader gives each command a timestamp (its log time), which must never go backwards.
         self.check_log_time_grows(applied)?;
-        let last_revision = self.last_revision_in(epoch);
-        check_revision_grows(applied, last_revision)?;
 
-        // A command that changes no entry leaves the revision as it is.
-        let new_revision = applied.outcome.change.as_ref().map(|change| change.revision);
-        let revision = new_revision.or(last_revision);
+        // The revision counts the changes to the store, so each change must increase it by one. We
+        // only compare revisions within an epoch. A new epoch begins whenever the cluster is
+        // rebuilt from one surviving node.
+        check_revision_grows(applied, self.last_revision_in(epoch))?;
+
+        // A command from a client session of an earlier epoch must be rejected.
+        check_session_epoch(applied, epoch)?;
+
+        // Each written entry must have the epoch and the command's revision as its version.
+        check_versions(applied, epoch)?;
+
+        self.record_last_command(applied, epoch);
+        Ok(())
+    }
+
+    /// Remembers a command, to compare the next command with it.
+    fn record_last_command(&mut self, applied: &AppliedCommand, epoch: u64) {
+        // The revision counts the changes to the store. A command that changes nothing keeps it.
+        let revision = match &applied.outcome.change {
+            Some(change) => Some(change.revision),
+            None => self.last_revision_in(epoch),
+        };
         self.last_command =
             LastCommand { index: applied.index, log_time: applied.log_time, epoch, revision };
-        check_session_epoch(applied, epoch)?;
-        check_versions(applied, epoch)
     }
 
     /// Checks that a command's timestamp (its log time) is not earlier than that of the last
@@ -127,7 +135,7 @@ impl StateMachineChecker {
     /// Resets the checker to this log index and time, after the cluster was rebuilt from one surviving node.
     pub fn reset_after_recovery(&mut self, index: u64, log_time: UnixMillis) {
         self.last_command = LastCommand { index, log_time, ..LastCommand::default() };
-        self.digests.clear();
+        self.first_digests.clear();
     }
 
     /// Returns the timestamp of the newest command that any node has applied.

@@ -57,10 +57,15 @@ pub(crate) struct MembershipChecker {
     /// Newest configuration, and the log index at which it was first observed.
     newest_configuration: Option<(u64, Voters)>,
     /// Voters after the membership change at each log index.
-    ///
-    /// None if the voters could not be observed, because the node applied a later change in the
-    /// same step.
-    voters_after_change: BTreeMap<u64, Option<Voters>>,
+    voters_after_change: BTreeMap<u64, VotersAfterChange>,
+}
+
+/// Voters that resulted from a membership change, as far as the checker knows them.
+#[derive(Debug)]
+enum VotersAfterChange {
+    Known(Voters),
+    /// The first node that applied the change applied another one before the checker could look.
+    Unknown,
 }
 
 impl MembershipChecker {
@@ -68,24 +73,35 @@ impl MembershipChecker {
     /// snapshot.
     ///
     /// Returns true if the cluster has just entered a joint configuration (old and new voters).
-    pub fn check(&mut self, node: &Node, change_indexes: &[u64]) -> Result<bool, Violation> {
-        // A passed check returns whether the cluster has just become joint, which means that it
-        // needs majorities of both its old and its new voters.
+    pub fn check_voters_and_detect_joint(
+        &mut self,
+        node: &Node,
+        applied_change_indexes: &[u64],
+    ) -> Result<bool, Violation> {
+        // The node has just applied the membership changes at the given log indexes. It must now
+        // have the same voters as any other node that has applied the same changes.
         let voters = Voters::from_node(node);
         let applied_index = node.applied();
-
-        // `change_indexes` are the log indexes of the membership changes that the node has applied.
-        self.record_changes(change_indexes, &voters);
+        self.record_voters_after_changes(applied_change_indexes, &voters);
         self.check_same_voters(node.status().id, applied_index, &voters)?;
 
-        // Check each configuration only for the first node that reaches it.
+        // If this is the first node to reach a new configuration, check that the change is safe:
+        // every quorum of the new voters must overlap every quorum of the previous voters.
         let is_new_configuration = self.is_new_configuration(applied_index, &voters);
         if is_new_configuration {
             self.check_quorum_overlap(applied_index, &voters)?;
             self.newest_configuration = Some((applied_index, voters));
         }
-        let has_become_joint = is_new_configuration && self.is_joint();
-        Ok(has_become_joint)
+
+        // Tell the caller if the cluster has just entered joint consensus, where it needs
+        // majorities of both the old and the new voters. That is a good moment to inject a crash.
+        let has_entered_joint_consensus = is_new_configuration && self.is_joint();
+        Ok(has_entered_joint_consensus)
+    }
+
+    #[deprecated(note = "renamed to `check_voters_and_detect_joint`")] // TEMPORARY
+    pub fn check(&mut self, node: &Node, change_indexes: &[u64]) -> Result<bool, Violation> {
+        self.check_voters_and_detect_joint(node, change_indexes)
     }
 
     /// Returns true if `voters` at log index `index` are newer than, and differ from, the last known voters.
@@ -115,33 +131,51 @@ impl MembershipChecker {
         )))
     }
 
-    /// Records the log indexes of membership changes that a node has just applied, and the resulting voters.
-    fn record_changes(&mut self, change_indexes: &[u64], resulting_voters: &Voters) {
-        let Some((last_index, earlier_indexes)) = change_indexes.split_last() else { return };
+    /// Records the voters that result from the membership changes that a node has just applied.
+    fn record_voters_after_changes(&mut self, change_log_indexes: &[u64], voters_now: &Voters) {
+        // A node may apply several membership changes at once, and we only see its voters at the
+        // end. For example, if it applies the changes at log indexes 5 and 6, we learn the voters
+        // after change 6, but the voters after change 5 remain unknown.
+        let Some((last_index, earlier_indexes)) = change_log_indexes.split_last() else { return };
 
-        // Only the voters after the last change could be observed.
+        // Only the first node to apply a change records it. Later nodes are compared against it.
         for index in earlier_indexes {
-            self.voters_after_change.entry(*index).or_insert(None);
+            self.voters_after_change.entry(*index).or_insert(VotersAfterChange::Unknown);
         }
         self.voters_after_change
             .entry(*last_index)
-            .or_insert_with(|| Some(resulting_voters.clone()));
+            .or_insert_with(|| VotersAfterChange::Known(voters_now.clone()));
     }
 
     /// Checks that a node has the same voters as the other nodes had at this log index.
-    fn check_same_voters(&self, id: RaftId, index: u64, voters: &Voters) -> Result<(), Violation> {
-        let last_change = self.voters_after_change.range(..=index).next_back();
-        let Some((change_index, observed_voters)) = last_change else { return Ok(()) };
+    fn check_same_voters(
+        &self,
+        node_id: RaftId,
+        applied_index: u64,
+        voters: &Voters,
+    ) -> Result<(), Violation> {
+        // A node's voters are set by the last membership change that it has applied. If we don't
+        // know which voters that change resulted in, we have nothing to compare with.
+        let Some((change_index, VotersAfterChange::Known(expected_voters))) =
+            self.last_change_up_to(applied_index)
+        else {
+            return Ok(());
+        };
 
-        // The voters after a change are unknown if a node applied the next change in the same step.
-        let Some(expected) = observed_voters else { return Ok(()) };
-        if expected == voters {
+        // Every node that has applied the change must have ended up with the same voters.
+        if voters == expected_voters {
             return Ok(());
         }
         Err(EQUAL_CONFIGURATIONS.broken(format!(
-            "at index {index}, {} has {voters}, but another node has {expected} since index {change_index}",
-            MemberName(id.0)
+            "at index {applied_index}, {} has {voters}, but another node has {expected_voters} \
+             since index {change_index}",
+            MemberName(node_id.0)
         )))
+    }
+
+    /// Returns the last membership change at or before a log index, with its own log index.
+    fn last_change_up_to(&self, log_index: u64) -> Option<(&u64, &VotersAfterChange)> {
+        self.voters_after_change.range(..=log_index).next_back()
     }
 
     /// Forgets all configurations, after the cluster was rebuilt from one surviving node.

@@ -21,6 +21,7 @@ mod crdt;
 mod durability;
 mod elections;
 mod expiry;
+mod first_seen;
 mod machine;
 mod membership;
 mod raft;
@@ -31,7 +32,7 @@ use std::panic::Location;
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::Ttl;
 use plimsoll::kv::QualifiedKey;
-use plimsoll::raft::Node;
+use plimsoll::raft::{Node, Role};
 
 use crate::world::World;
 
@@ -148,8 +149,8 @@ pub const PROMISES: &[Promise] = &[
     membership::EQUAL_CONFIGURATIONS,
     machine::SESSION_OF_EPOCH,
     bootstrap::PLEDGE_DURABLE_BEFORE_SENT,
-    bootstrap::PLEDGED_ONCE,
-    bootstrap::FOUNDED_ONCE,
+    bootstrap::PLEDGE_NEVER_CHANGES,
+    bootstrap::CLUSTER_STARTS_AS_PLEDGED,
     FOUNDED_AFTER_HEALING,
     READS_SERVED,
     REMOVED_NODE_IS_NO_VOTER,
@@ -163,11 +164,11 @@ pub const PROMISES: &[Promise] = &[
     crdt::REPLICA_MATCHES_RECEIVED_WRITES,
     crdt::OLD_VALUES_NEVER_RETURN,
     crdt::NO_DELETE_IS_MISSED,
-    crdt::ASSUMED_REPLICATION_IS_RIGHT,
+    crdt::REPLICATION_IS_NOT_OVERESTIMATED,
     UNJOINED_REPLICA_IGNORES_PUSHES,
     crdt::NOTHING_FROM_THE_FUTURE,
     crdt::SAME_WRITES_SAME_VALUES,
-    crdt::ACKNOWLEDGED_IS_KEPT,
+    crdt::ACKNOWLEDGED_WRITE_IS_KEPT,
     crdt::READS_OWN_WRITES,
     READS_WHAT_WAS_WRITTEN,
     NO_INTERNAL_ERRORS,
@@ -269,6 +270,16 @@ pub(crate) struct LastCheck {
     pub applied: u64,
 }
 
+impl LastCheck {
+    const fn was_leader_in(&self, term: u64) -> bool {
+        self.led_term == term
+    }
+
+    const fn record_leader_in(&mut self, term: u64) {
+        self.led_term = term;
+    }
+}
+
 impl Checker {
     /// Checks the changes in a node since its last check. Returns true if the node has just become
     /// leader.
@@ -277,10 +288,31 @@ impl Checker {
         node: &Node,
         last_check: &mut LastCheck,
     ) -> Result<bool, Violation> {
-        self.raft.check_term_and_commit_grow(node, last_check)?;
-        self.raft.check_commit(node, last_check)?;
-        self.machines.check_digest(node, last_check)?;
-        let is_new_leader = self.raft.check_new_leader(node, last_check)?;
+        // We only check what has changed since the node's last check, and update `last_check` as we
+        // go. First, the node's term and commit index must not have gone backwards.
+        raft::check_term_and_commit_index_never_decrease(node, last_check)?;
+        last_check.term = node.term();
+
+        // If the node has committed more entries, they must match those that other nodes committed.
+        if node.commit() != last_check.commit {
+            self.raft.check_newly_committed_entries(node, last_check.commit)?;
+            last_check.commit = node.commit();
+        }
+
+        // If it has applied more entries, it must have reached the same state as other nodes did.
+        if node.applied() != last_check.applied {
+            last_check.applied = node.applied();
+            self.machines.check_same_state_as_other_nodes(node)?;
+        }
+
+        // If it has just become leader, it must be the only leader of its term, and must have all
+        // committed entries. We also tell the caller about the new leader.
+        let is_new_leader = node.role() == Role::Leader && !last_check.was_leader_in(node.term());
+        if is_new_leader {
+            last_check.record_leader_in(node.term());
+            self.raft.check_only_leader(node)?;
+            self.raft.check_leader_has_committed_entries(node)?;
+        }
         Ok(is_new_leader)
     }
 }

@@ -12,10 +12,11 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::raft::{Node, RaftId, Role};
+use plimsoll::raft::{Node, RaftId};
 use plimsoll::storage::{Batch, StoredEntry};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::first_seen::FirstSeenByIndex;
 use super::{LastCheck, Promise, Violation};
 use crate::names::MemberName;
 
@@ -37,9 +38,6 @@ pub(super) const TERM_AND_COMMIT_NEVER_DECREASE: Promise = Promise {
     sentence: "the term and the commit index of a running node never decrease",
 };
 
-/// Placeholder for the term of a committed entry, while no node has committed its index.
-const NOT_COMMITTED: u64 = 0;
-
 /// Checks Raft's safety properties against the leaders, log entries and commits of all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct RaftChecker {
@@ -50,11 +48,11 @@ pub(crate) struct RaftChecker {
     /// Lower bound for the time at which each log entry was proposed, in microseconds.
     proposal_times_us: BTreeMap<EntryId, u64>,
     /// For each log index, the first entry that became durable on any node.
-    first_durable_by_index: Vec<Option<EntryFingerprint>>,
+    durable_entries: FirstSeenByIndex<EntryFingerprint>,
     /// Durable entries that conflict with the first durable entry at their index: they have another term.
     conflicting_entries: BTreeMap<EntryId, EntryFingerprint>,
-    /// Term of the committed entry at each index, or [`NOT_COMMITTED`].
-    committed_terms: Vec<u64>,
+    /// Term of the committed entry at each index.
+    committed_terms: FirstSeenByIndex<u64>,
     /// For each term, the last log entry that any node committed while it was in that term.
     last_commit_by_term: BTreeMap<u64, EntryId>,
 }
@@ -78,7 +76,7 @@ pub(crate) struct EntryFingerprint {
 }
 
 impl RaftChecker {
-    /// Records the log entries that a node is about to write. Returns the index, term and hash of each.
+    /// Records the log entries that a node is about to write, and returns their fingerprints.
     ///
     /// `proposed_us` is a lower bound for the time at which the entries were proposed.
     pub fn record_entries(
@@ -87,41 +85,35 @@ impl RaftChecker {
         batch: &Batch,
         proposed_us: u64,
     ) -> Vec<EntryFingerprint> {
-        let mut fingerprints = Vec::with_capacity(batch.entries.len());
-        let Some(first) = batch.entries.first() else { return fingerprints };
-
-        // The entries follow the node's log, unless the same batch resets the log to a snapshot.
-        let mut previous_term = match batch.reset {
-            Some((_snapshot_index, snapshot_term)) => snapshot_term,
-            None => node.log().term_at(first.index - 1).unwrap_or(0),
-        };
+        // The node is about to write a batch of log entries to disk. Remember when each entry was
+        // proposed. We keep the first time, which is the leader's, since followers write it later.
         for entry in &batch.entries {
-            let content_hash = hash_content(entry);
-            let index = entry.index;
-            let term = entry.term;
-            fingerprints.push(EntryFingerprint { index, term, content_hash, previous_term });
-            previous_term = term;
-
-            // Keep the time of the first write, which is the leader's. Followers write later.
-            self.proposal_times_us.entry(EntryId { index, term }).or_insert(proposed_us);
+            let id = EntryId { index: entry.index, term: entry.term };
+            self.proposal_times_us.entry(id).or_insert(proposed_us);
         }
-        fingerprints
+
+        // Return a fingerprint (a compact summary) of each entry. Once the batch is on disk, the
+        // caller uses them to check that all nodes have stored the same entries.
+        fingerprint_entries(node, batch)
     }
 
     /// Checks Raft's log matching property: entries with the same index and term are equal on all
-    /// nodes.
-    ///
-    /// Each entry is compared together with the term of its predecessor. By induction, the logs are
-    /// then equal up to that entry.
+    /// nodes, and so are all entries before them.
     pub fn check_entries(&mut self, synced_entries: &[EntryFingerprint]) -> Result<(), Violation> {
         for entry in synced_entries {
-            let recorded = self.find_or_record(*entry);
-            if recorded == *entry {
+            // Entries with the same index and term must be equal on all nodes, so we compare each
+            // entry with the first such entry that any node has synced.
+            let first = self.first_with_same_index_and_term(*entry);
+            let has_same_content = entry.content_hash == first.content_hash;
+
+            // The logs must also be equal before the entry. It is enough to compare the term of the
+            // previous entry in the log, since that entry goes through this same check.
+            let has_same_previous_entry = entry.previous_term == first.previous_term;
+            if has_same_content && has_same_previous_entry {
                 continue;
             }
 
-            // The entries differ either in their contents or in their predecessors' terms.
-            let difference = if recorded.content_hash == entry.content_hash {
+            let difference = if has_same_content {
                 "follow different entries"
             } else {
                 "have different contents"
@@ -136,13 +128,16 @@ impl RaftChecker {
 
     /// Returns the recorded entry with the same index and term, or else records and returns
     /// `entry`.
-    fn find_or_record(&mut self, entry: EntryFingerprint) -> EntryFingerprint {
+    fn first_with_same_index_and_term(&mut self, entry: EntryFingerprint) -> EntryFingerprint {
         let EntryFingerprint { index, term, .. } = entry;
-        let first_at_index =
-            get_or_extend(&mut self.first_durable_by_index, index).get_or_insert(entry);
+
+        // Usually, all nodes have the same entry at an index. We record the first that we see.
+        let first_at_index = self.durable_entries.get_or_insert(index, entry);
         if first_at_index.term == term {
-            return *first_at_index;
+            return first_at_index;
         }
+
+        // Leaders of different terms may write different entries at one index. We keep those apart.
         *self.conflicting_entries.entry(EntryId { index, term }).or_insert(entry)
     }
 
@@ -156,10 +151,11 @@ impl RaftChecker {
     /// Resets the checker after the cluster was recovered from one node, whose log ends at
     /// `last_index`.
     pub fn reset_after_recovery(&mut self, last_index: u64) {
-        // Keep what is known about the surviving node's log, from index 0 up to `last_index`.
-        let surviving_len = usize::try_from(last_index).expect("the log fits in memory") + 1;
-        self.first_durable_by_index.truncate(surviving_len);
-        self.committed_terms.truncate(surviving_len);
+        // The cluster has lost its majority, and was rebuilt from the log of one surviving node.
+        // That log ends at `last_index`. All later entries are gone, even committed ones, and the
+        // new cluster will write different entries at their indexes.
+        self.durable_entries.forget_after(last_index);
+        self.committed_terms.forget_after(last_index);
 
         // Forget everything else about the old cluster, except for the number of its leaders.
         self.leader_count_before_recovery += self.leaders.len();
@@ -169,55 +165,30 @@ impl RaftChecker {
         self.last_commit_by_term.clear();
     }
 
-    /// Checks that the term and the commit index of a running node have not decreased.
-    pub fn check_term_and_commit_grow(
-        &self,
-        node: &Node,
-        last_check: &mut LastCheck,
-    ) -> Result<(), Violation> {
-        let term = node.term();
-        let commit = node.commit();
-        if term < last_check.term || commit < last_check.commit {
-            return Err(TERM_AND_COMMIT_NEVER_DECREASE.broken(format!(
-                "{} went from term {} and commit index {} back to term {term} and commit index {commit}",
-                MemberName(node.status().id.0),
-                last_check.term,
-                last_check.commit
-            )));
-        }
-
-        // `check_commit` updates the commit index, after it has checked the new entries.
-        last_check.term = term;
-        Ok(())
-    }
-
     /// Checks that a node's newly committed entries have the same terms as on other nodes.
-    pub fn check_commit(
+    pub fn check_newly_committed_entries(
         &mut self,
         node: &Node,
-        last_check: &mut LastCheck,
+        previous_commit_index: u64,
     ) -> Result<(), Violation> {
-        let commit_index = node.commit();
-        if commit_index == last_check.commit {
-            return Ok(());
-        }
-
-        // Compare only the terms. Another check ensures that entries with the same index and term
-        // are equal.
-        for index in last_check.commit + 1..=commit_index {
+        // All nodes must commit the same entry at each index. It is enough to compare the entries'
+        // terms, since another check ensures that entries with the same index and term are equal.
+        for index in previous_commit_index + 1..=node.commit() {
             // Skip entries that a snapshot has replaced.
             let Some(term) = node.term_at(index) else { continue };
-            let committed_term = get_or_extend(&mut self.committed_terms, index);
-            if *committed_term != NOT_COMMITTED && *committed_term != term {
+
+            // The first node to commit an index sets the term that all later nodes must match.
+            let expected_term = self.committed_terms.get_or_insert(index, term);
+            if term != expected_term {
                 return Err(COMMITTED_ONCE.broken(format!(
-                    "at index {index}, {} has committed the entry of term {term}, and another node that of \
-                     term {committed_term}",
+                    "at index {index}, {} has committed the entry of term {term}, and another node \
+                     that of term {expected_term}",
                     MemberName(node.status().id.0)
                 )));
             }
-            *committed_term = term;
         }
-        last_check.commit = commit_index;
+
+        // Remember how far the log is committed, since future leaders must have these entries.
         self.record_commit(node);
         Ok(())
     }
@@ -234,23 +205,8 @@ impl RaftChecker {
         }
     }
 
-    /// Checks a node if it has just become leader, and returns true in that case.
-    pub fn check_new_leader(
-        &mut self,
-        node: &Node,
-        last_check: &mut LastCheck,
-    ) -> Result<bool, Violation> {
-        let is_new_leader = node.role() == Role::Leader && last_check.led_term != node.term();
-        if is_new_leader {
-            last_check.led_term = node.term();
-            self.check_only_leader(node)?;
-            self.check_leader_completeness(node)?;
-        }
-        Ok(is_new_leader)
-    }
-
     /// Records a new leader, and checks that no other node has led the same term.
-    fn check_only_leader(&mut self, leader: &Node) -> Result<(), Violation> {
+    pub fn check_only_leader(&mut self, leader: &Node) -> Result<(), Violation> {
         let term = leader.term();
         let id = leader.status().id;
         let first_leader = *self.leaders.entry(term).or_insert(id);
@@ -264,26 +220,35 @@ impl RaftChecker {
         )))
     }
 
-    /// Checks that a new leader has all entries that were committed in earlier terms.
-    fn check_leader_completeness(&self, leader: &Node) -> Result<(), Violation> {
-        // By log matching, a leader that has the last committed entry also has all earlier entries.
-        let mut earlier_commits = self.last_commit_by_term.range(..leader.term());
-        let Some((_, committed)) = earlier_commits.next_back() else { return Ok(()) };
+    /// Checks Raft's leader completeness property.
+    pub fn check_leader_has_committed_entries(&self, leader: &Node) -> Result<(), Violation> {
+        // A new leader must have all entries that were committed in earlier terms. We only need to
+        // look for the last of them: in Raft, two logs that share an entry also share all entries
+        // before it.
+        let Some(committed) = self.last_committed_before_term(leader.term()) else { return Ok(()) };
 
+        // The entry may still be in the leader's log, or already be compacted into its snapshot.
         let is_in_log = leader.term_at(committed.index) == Some(committed.term);
         let is_in_snapshot = committed.index < leader.log().first_index();
         if is_in_log || is_in_snapshot {
             return Ok(());
         }
         Err(LEADER_COMPLETENESS.broken(format!(
-            "{} became the leader of term {}, but lacks the committed entry with index {} and term {}; \
-             its log ends at {}",
+            "{} became the leader of term {}, but lacks the committed entry with index {} and term \
+             {}; its log ends at {}",
             MemberName(leader.status().id.0),
             leader.term(),
             committed.index,
             committed.term,
             leader.log().last_index()
         )))
+    }
+
+    /// Returns the last entry that any node has committed in a term before `term`.
+    fn last_committed_before_term(&self, term: u64) -> Option<EntryId> {
+        let mut earlier_terms = self.last_commit_by_term.range(..term);
+        let (_latest_term, last_committed) = earlier_terms.next_back()?;
+        Some(*last_committed)
     }
 
     /// Returns the number of terms that had a leader.
@@ -299,18 +264,50 @@ impl RaftChecker {
     }
 }
 
+/// Checks a running node against its term and commit index at the last check.
+pub(super) fn check_term_and_commit_index_never_decrease(
+    node: &Node,
+    last_check: &LastCheck,
+) -> Result<(), Violation> {
+    let term = node.term();
+    let commit_index = node.commit();
+    if term >= last_check.term && commit_index >= last_check.commit {
+        return Ok(());
+    }
+    Err(TERM_AND_COMMIT_NEVER_DECREASE.broken(format!(
+        "{} went from term {} and commit index {} back to term {term} and commit index \
+         {commit_index}",
+        MemberName(node.status().id.0),
+        last_check.term,
+        last_check.commit
+    )))
+}
+
+/// Returns a fingerprint of each log entry in a batch that a node is about to write.
+fn fingerprint_entries(node: &Node, batch: &Batch) -> Vec<EntryFingerprint> {
+    let Some(first_entry) = batch.entries.first() else { return Vec::new() };
+
+    // A fingerprint summarizes an entry, and includes the term of the entry before it. For the
+    // batch's first entry, we look that term up in the node's log. But if the batch resets the log
+    // to a snapshot, the first entry comes right after the snapshot, so we use the snapshot's term.
+    let mut previous_term = match batch.reset {
+        Some((_snapshot_index, snapshot_term)) => snapshot_term,
+        None => node.log().term_at(first_entry.index - 1).unwrap_or(0),
+    };
+
+    let mut fingerprints = Vec::with_capacity(batch.entries.len());
+    for entry in &batch.entries {
+        let StoredEntry { index, term, .. } = *entry;
+        let content_hash = hash_content(entry);
+        fingerprints.push(EntryFingerprint { index, term, content_hash, previous_term });
+        previous_term = term;
+    }
+    fingerprints
+}
+
 /// Hashes everything in a log entry except for its index and term.
 fn hash_content(entry: &StoredEntry) -> u64 {
     // Chain the hashes: each part serves as the seed for hashing the next part.
     let kind_and_context_hash = xxh3_64_with_seed(&entry.context, u64::from(entry.kind));
     xxh3_64_with_seed(&entry.data, kind_and_context_hash)
-}
-
-/// Returns the element at `index`. Extends the vector with default values if it is too short.
-pub(super) fn get_or_extend<T: Clone + Default>(elements: &mut Vec<T>, index: u64) -> &mut T {
-    let index = usize::try_from(index).expect("the log fits in memory");
-    if elements.len() <= index {
-        elements.resize((index + 1).next_power_of_two().max(1_024), T::default());
-    }
-    &mut elements[index]
 }

@@ -7,9 +7,10 @@ use plimsoll::crdt::{Replica, Stamp, WriteId};
 use plimsoll::kv::QualifiedKey;
 
 use super::WriteLog;
+use super::observed::ObservedReplica;
 use super::promises::{
-    ACKNOWLEDGED_IS_KEPT, ASSUMED_REPLICATION_IS_RIGHT, NO_DELETE_IS_MISSED,
-    NOTHING_FROM_THE_FUTURE, OLD_VALUES_NEVER_RETURN, REPLICA_MATCHES_RECEIVED_WRITES,
+    ACKNOWLEDGED_WRITE_IS_KEPT, NO_DELETE_IS_MISSED, NOTHING_FROM_THE_FUTURE,
+    OLD_VALUES_NEVER_RETURN, REPLICA_MATCHES_RECEIVED_WRITES, REPLICATION_IS_NOT_OVERESTIMATED,
     SAME_WRITES_SAME_VALUES,
 };
 use crate::invariants::Violation;
@@ -17,171 +18,215 @@ use crate::names::NodeName;
 
 impl WriteLog {
     /// Checks that no newly received write has a timestamp too far ahead of the replica's clock.
-    ///
-    /// Such a write would win against all later writes of its key. `latest_clock` is the highest
-    /// reading of the clock since `newly_received` arrived.
     pub(super) fn check_no_future_write(
         &self,
         node: u8,
         newly_received: &[WriteId],
-        latest_clock: UnixMillis,
+        highest_clock_since_arrival: UnixMillis,
     ) -> Result<(), Violation> {
-        let latest_allowed = latest_clock.after(self.clock_bound_ms);
-        let is_from_future = |id: &&WriteId| self.writes[*id].stamp.time.wall > latest_allowed;
-        let Some(id) = newly_received.iter().find(is_from_future) else { return Ok(()) };
-        Err(NOTHING_FROM_THE_FUTURE.broken(format!(
-            "{} has accepted this write, whose timestamp is {:?}: {}. Its own clock has shown at most \
-             {latest_clock:?} since the write arrived, and the clock bound is {} ms",
-            NodeName(node),
-            self.writes[id].stamp.time.wall,
-            self.describe_write_id(*id),
-            self.clock_bound_ms
-        )))
-    }
-
-    /// Checks that a replica contains the newest write that it has received for each key.
-    pub(super) fn check_entries(
-        &self,
-        node: u8,
-        replica: &Replica,
-        fastest_clock_time: UnixMillis,
-    ) -> Result<(), Violation> {
-        // The replica must contain the newest received write of each key, except for tombstones,
-        // which it may have dropped.
-        let observed = &self.observed[usize::from(node)];
-        for (key, (stamp, id)) in &observed.newest_received {
-            let entry = observed.entries.get(key).copied();
-            let is_dropped_tombstone = entry.is_none()
-                && self.is_delete_or_long_expired(&self.writes[id], fastest_clock_time);
-            if entry != Some(*stamp) && !is_dropped_tombstone {
-                return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
-                    "{} has received this write: {}. But it contains {}{}",
-                    NodeName(node),
-                    self.describe_write_id(*id),
-                    self.describe_stamp(key, entry),
-                    self.describe_key_history(key)
+        // A write with a timestamp far in the future would win against all later writes of its key,
+        // so a replica must not accept it. Clocks may differ by up to the clock bound, so we allow
+        // a timestamp to be that far ahead of the replica's own clock.
+        let clock_bound_ms = self.clock_bound_ms;
+        let latest_allowed_time = highest_clock_since_arrival.after(clock_bound_ms);
+        for id in newly_received {
+            let write_time = self.writes[id].wall_clock_time();
+            if write_time > latest_allowed_time {
+                let node = NodeName(node);
+                let write = self.describe_write_id(*id);
+                return Err(NOTHING_FROM_THE_FUTURE.broken(format!(
+                    "{node} has accepted this write, whose timestamp is {write_time:?}: {write}. \
+                     Its own clock has shown at most {highest_clock_since_arrival:?} since the \
+                     write arrived, and the clock bound is {clock_bound_ms} ms"
                 )));
             }
         }
+        Ok(())
+    }
 
-        // Each entry must be a write that the replica has received, with its original stamp and
-        // deadline.
+    /// Checks that a replica contains the newest write that it has received for each key.
+    pub(super) fn check_has_newest_writes(
+        &self,
+        node: u8,
+        fastest_clock_time: UnixMillis,
+    ) -> Result<(), Violation> {
+        let replica = self.replica_on(node);
+        for (key, (newest_stamp, newest_id)) in &replica.newest_received {
+            // The last writer wins, so the key's entry must have the newest received timestamp.
+            let entry_stamp = replica.entries.get(key).copied();
+            if entry_stamp == Some(*newest_stamp) {
+                continue;
+            }
+
+            // The entry may be missing if it was a tombstone, since replicas drop those eventually.
+            // A delete leaves a tombstone. So does a value that expired long ago by any node's
+            // clock, which is why we go by the fastest clock in the cluster.
+            let newest_write = &self.writes[newest_id];
+            let may_be_tombstone = self.is_delete_or_long_expired(newest_write, fastest_clock_time);
+            if entry_stamp.is_none() && may_be_tombstone {
+                continue;
+            }
+
+            let node = NodeName(node);
+            let write = self.describe_write_id(*newest_id);
+            let entry = self.describe_stamp(key, entry_stamp);
+            let history = self.describe_key_history(key);
+            return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
+                "{node} has received this write: {write}. But it contains {entry}{history}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks that a replica has neither invented nor altered any of its entries.
+    pub(super) fn check_entries_match_writes(
+        &self,
+        node: u8,
+        replica: &Replica,
+    ) -> Result<(), Violation> {
         for entry in replica.map().iter() {
+            // The entry must have the key, timestamp and deadline of the write that created it.
             let key = entry.key();
-            let is_as_written = self.writes.get(&entry.write_id()).is_some_and(|write| {
+            let matches_write = self.writes.get(&entry.write_id()).is_some_and(|write| {
                 write.key == key
                     && write.stamp == entry.stamp()
                     && write.deadline == entry.deadline()
             });
-            if !is_as_written || !observed.newest_received.contains_key(&key) {
+
+            // The replica also can't have an entry for a key without having received a write to it.
+            let has_received_key = self.replica_on(node).newest_received.contains_key(&key);
+
+            if !matches_write || !has_received_key {
+                let node = NodeName(node);
+                let write = self.describe_write_id(entry.write_id());
+                let history = self.describe_key_history(&key);
                 return Err(REPLICA_MATCHES_RECEIVED_WRITES.broken(format!(
-                    "{} contains {entry:?}, but the write was {}{}",
-                    NodeName(node),
-                    self.describe_write_id(entry.write_id()),
-                    self.describe_key_history(&key)
+                    "{node} contains {entry:?}, but the write was {write}{history}"
                 )));
             }
         }
         Ok(())
     }
 
-    /// Checks that a replica drops a tombstone only after all other replicas have received the delete.
+    /// Checks that a replica drops a tombstone only after all members have received the delete.
     pub(super) fn check_dropped_tombstones(
         &self,
         node: u8,
-        dropped: &[(QualifiedKey, Stamp)],
+        dropped_tombstones: &[(QualifiedKey, Stamp)],
         member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
-        // A removed node may use an old member list, so it is exempt.
+        // We don't check a node that was removed from the cluster, since its list of the members
+        // may be outdated.
         if !member_nodes.contains(&node) {
             return Ok(());
         }
 
-        // A member that has not received the delete could bring the old value back.
-        for other in member_nodes {
-            let replica = &self.observed[usize::from(*other)];
-            let is_missing = |(key, stamp): &&(QualifiedKey, Stamp)| {
-                !replica.has_received_write_or_newer(key, *stamp)
-            };
-            if replica.has_joined
-                && let Some((key, stamp)) = dropped.iter().find(is_missing)
-            {
+        // A node may drop a tombstone only once every member has received the delete, or a newer
+        // write of the key. A member that has neither could bring the deleted value back. We skip
+        // members that don't serve clients yet, since they are still fetching their data.
+        for (member, replica) in self.replicas_serving_clients(member_nodes) {
+            for (key, delete_stamp) in dropped_tombstones {
+                if replica.has_received_write_or_newer(key, *delete_stamp) {
+                    continue;
+                }
+                let (node, member) = (NodeName(node), NodeName(member));
+                let delete = self.describe_stamp(key, Some(*delete_stamp));
+                let newest_on_member = self.describe_stamp(key, replica.newest_received_stamp(key));
+                let history = self.describe_key_history(key);
                 return Err(NO_DELETE_IS_MISSED.broken(format!(
-                    "{} has dropped a tombstone that {} does not know: {}. The newest write of the key \
-                     there: {}{}",
-                    NodeName(node),
-                    NodeName(*other),
-                    self.describe_stamp(key, Some(*stamp)),
-                    self.describe_stamp(key, replica.newest_received_stamp(key)),
-                    self.describe_key_history(key)
+                    "{node} has dropped a tombstone that {member} does not know: {delete}. \
+                     The newest write of the key there: {newest_on_member}{history}"
                 )));
             }
         }
         Ok(())
     }
 
-    /// Checks that a replica that has just begun to serve clients has every write that had
-    /// reached all members.
+    /// Returns those of `nodes` whose replicas have joined the cluster, each with its replica.
+    fn replicas_serving_clients(
+        &self,
+        nodes: &BTreeSet<u8>,
+    ) -> impl Iterator<Item = (u8, &ObservedReplica)> {
+        // A replica serves clients once it has joined, that is, fetched the other members' data.
+        let replicas = nodes.iter().map(|node| (*node, self.replica_on(*node)));
+        replicas.filter(|(_, replica)| replica.has_joined)
+    }
+
+    /// Checks that a replica that has just joined has every fully replicated write.
     pub(super) fn check_newly_joined(
         &self,
         node: u8,
         member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
-        // A removed node may use an old member list, so it is exempt.
+        // The node has just finished joining, and begins to serve clients. If the cluster has
+        // removed it in the meantime, it no longer receives writes, so we don't check it.
         if !member_nodes.contains(&node) {
             return Ok(());
         }
 
-        // The new replica must have every write that had reached all members, or a newer one. This
-        // matters most for deletes: the members may drop those tombstones at any time.
-        let observed = &self.observed[usize::from(node)];
-        let mut required = self.min_stamps_to_join.iter();
-        let missing =
-            required.find(|(key, stamp)| !observed.has_received_write_or_newer(key, **stamp));
-        let Some((key, stamp)) = missing else { return Ok(()) };
-        Err(NO_DELETE_IS_MISSED.broken(format!(
-            "{} has joined without a write that all others knew: {}. The newest write of the key there: \
-             {}{}",
-            NodeName(node),
-            self.describe_stamp(key, Some(*stamp)),
-            self.describe_stamp(key, observed.newest_received_stamp(key)),
-            self.describe_key_history(key)
-        )))
+        // Every write that had already reached all members is required to join: the new replica
+        // must have received it, or a newer write of its key. This matters most for deletes, whose
+        // tombstones the members may drop at any time.
+        let replica = self.replica_on(node);
+        for (key, required_stamp) in &self.stamps_required_to_join {
+            if replica.has_received_write_or_newer(key, *required_stamp) {
+                continue;
+            }
+            let node = NodeName(node);
+            let missing_write = self.describe_stamp(key, Some(*required_stamp));
+            let newest_on_node = self.describe_stamp(key, replica.newest_received_stamp(key));
+            let history = self.describe_key_history(key);
+            return Err(NO_DELETE_IS_MISSED.broken(format!(
+                "{node} has joined without a write that all others knew: {missing_write}. \
+                 The newest write of the key there: {newest_on_node}{history}"
+            )));
+        }
+        Ok(())
     }
 
-    /// Checks that a replica considers a write fully replicated only if all members have received it.
+    /// Checks that a replica considers a write fully replicated only if all members have it.
+    pub fn check_assumed_replication(
+        &self,
+        node: u8,
+        replica: &Replica,
+        member_nodes: &BTreeSet<u8>,
+    ) -> Result<(), Violation> {
+        // We don't check a node that was removed from the cluster, since its list of the members
+        // may be outdated.
+        if !member_nodes.contains(&node) {
+            return Ok(());
+        }
+
+        // The replica tracks which writes it assumes to be known to all members, and drops the
+        // tombstones of those writes. If it assumes too much, deleted values can come back. So we
+        // compare its assumption with the writes that each other member has really received. We
+        // skip members that don't serve clients yet, since they are still fetching their data.
+        let assumed_writes = replica.known_to_all();
+        for (member, member_replica) in self.replicas_serving_clients(member_nodes) {
+            let received_writes = &member_replica.received_writes;
+            if member == node || assumed_writes.is_subset(received_writes) {
+                continue;
+            }
+            let (node, member) = (NodeName(node), NodeName(member));
+            let missing_writes = self.describe_writes(&assumed_writes.difference(received_writes));
+            return Err(REPLICATION_IS_NOT_OVERESTIMATED.broken(format!(
+                "{node} assumes that {member} knows these writes, but it does not: {missing_writes}"
+            )));
+        }
+        Ok(())
+    }
+
+    #[deprecated(note = "renamed to `check_assumed_replication`")] // TEMPORARY
     pub fn check_known_to_all(
         &self,
         node: u8,
         replica: &Replica,
         member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
-        // A removed node may use an old member list, so it is exempt.
-        if !member_nodes.contains(&node) {
-            return Ok(());
-        }
-
-        // The replica assumes that certain writes have reached all members, and drops their
-        // tombstones. If the assumption is wrong, deleted values can come back.
-        let writes_assumed_on_all = replica.known_to_all();
-        for other in member_nodes.iter().filter(|other| **other != node) {
-            let observed = &self.observed[usize::from(*other)];
-            if observed.has_joined && !writes_assumed_on_all.is_subset(&observed.received_writes) {
-                return Err(ASSUMED_REPLICATION_IS_RIGHT.broken(format!(
-                    "{} assumes that {} knows these writes, but it does not: {}",
-                    NodeName(node),
-                    NodeName(*other),
-                    self.describe_writes(
-                        &writes_assumed_on_all.difference(&observed.received_writes)
-                    )
-                )));
-            }
-        }
-        Ok(())
+        self.check_assumed_replication(node, replica, member_nodes)
     }
 
-    /// Checks that a replica never returns an older value of a key once a newer write has
-    /// reached all members.
+    /// Checks that a replica returns no value that a fully replicated write has replaced.
     pub(super) fn check_no_older_value(
         &self,
         node: u8,
@@ -189,21 +234,24 @@ impl WriteLog {
         member_nodes: &BTreeSet<u8>,
         now: UnixMillis,
     ) -> Result<(), Violation> {
-        // A removed node receives no more writes, so it may return old values.
+        // A node that was removed from the cluster receives no writes, so it may return old values.
         if !member_nodes.contains(&node) {
             return Ok(());
         }
 
-        for (key, (min_stamp, min_write_id)) in &self.oldest_readable_writes {
-            let entry = replica.map().get(key, now);
-            let stamp = entry.map(|entry| entry.stamp());
-            if stamp.is_some_and(|stamp| stamp < *min_stamp) {
+        // Once a write is fully replicated (all members have received it), no replica may return
+        // an older value of its key. Read each such key as a client would. Finding no value is
+        // fine, since the key may have been deleted or may have expired.
+        for (key, (replicated_stamp, replicated_id)) in &self.fully_replicated_writes {
+            let Some(entry) = replica.map().get(key, now) else { continue };
+            if entry.stamp() < *replicated_stamp {
+                let node = NodeName(node);
+                let old_value = self.describe_stamp(key, Some(entry.stamp()));
+                let replicated_write = self.describe_write_id(*replicated_id);
+                let history = self.describe_key_history(key);
                 return Err(OLD_VALUES_NEVER_RETURN.broken(format!(
-                    "{} returns an old value: {}. All replicas had already known a newer write: {}{}",
-                    NodeName(node),
-                    self.describe_stamp(key, stamp),
-                    self.describe_write_id(*min_write_id),
-                    self.describe_key_history(key)
+                    "{node} returns an old value: {old_value}. \
+                     All replicas had already known a newer write: {replicated_write}{history}"
                 )));
             }
         }
@@ -211,34 +259,33 @@ impl WriteLog {
     }
 
     /// Checks that replicas that have received the same writes contain the same values.
-    ///
-    /// Only values that expire may differ, because each replica removes them by its own clock.
     pub(super) fn check_equal_values(
         &self,
         node: u8,
         member_nodes: &BTreeSet<u8>,
     ) -> Result<(), Violation> {
-        // Two replicas that have received the same writes must have the same values.
-        let this = &self.observed[usize::from(node)];
-        for other_node in member_nodes.iter().filter(|other| **other != node) {
-            let other = &self.observed[usize::from(*other_node)];
-            let has_same_writes = other.has_joined && other.received_writes == this.received_writes;
-            if !has_same_writes || other.non_expiring_values == this.non_expiring_values {
+        // Two replicas that have received the same writes must have the same values, so we compare
+        // this replica with every other one that serves clients and has the same writes.
+        let replica = self.replica_on(node);
+        for (other_node, other_replica) in self.replicas_serving_clients(member_nodes) {
+            if other_node == node || other_replica.received_writes != replica.received_writes {
                 continue;
             }
 
-            // Show the history of one key whose values differ.
-            let these_values = &this.non_expiring_values;
-            let other_values = &other.non_expiring_values;
-            let is_on_both = |value| these_values.contains(value) && other_values.contains(value);
-            let difference =
-                these_values.iter().chain(other_values).find(|value| !is_on_both(*value));
-            let history =
-                difference.map_or(String::new(), |(key, _)| self.describe_key_history(key));
+            // Leave out values that can expire, since each replica expires them by its own clock.
+            if other_replica.non_expiring_values == replica.non_expiring_values {
+                continue;
+            }
+
+            // The values differ. To help with debugging, show the history of one affected key.
+            let history = match replica.find_key_with_different_value(other_replica) {
+                Some(key) => self.describe_key_history(key),
+                None => String::new(),
+            };
             return Err(SAME_WRITES_SAME_VALUES.broken(format!(
                 "{} and {} know the same writes, but contain different values{history}",
                 NodeName(node),
-                NodeName(*other_node)
+                NodeName(other_node)
             )));
         }
         Ok(())
@@ -249,7 +296,7 @@ impl WriteLog {
     pub(super) fn check_acknowledged(&self, node: u8, ids: &[WriteId]) -> Result<(), Violation> {
         let replica = &self.observed[usize::from(node)];
         let Some(id) = ids.iter().find(|id| !replica.has_received(**id)) else { return Ok(()) };
-        Err(ACKNOWLEDGED_IS_KEPT.broken(format!(
+        Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
             "{} has acknowledged a write and does not contain it: {}",
             NodeName(node),
             self.describe_write_id(*id)

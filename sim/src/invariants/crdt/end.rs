@@ -19,67 +19,83 @@ impl WriteLog {
     pub fn latest_instant(&self) -> UnixMillis {
         let mut latest = UnixMillis(0);
         for write in self.writes.values() {
-            latest = latest.max(write.stamp.time.wall).max(write.deadline.unwrap_or_default());
+            latest = latest.max(write.wall_clock_time()).max(write.deadline.unwrap_or_default());
         }
         latest
     }
 
     /// Checks at the end of a run that all replicas have converged, and have lost no stored write.
-    pub fn check_end(&self, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
-        // Compare each replica with the first one.
-        let Some((first_node, first)) = replicas.first() else { return Ok(()) };
+    pub fn check_converged(&self, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
+        // The run is over: all faults are healed, and the replicas have had time to catch up.
+        let Some((first_node, first_replica)) = replicas.first() else { return Ok(()) };
         for (node, replica) in replicas {
+            // Every replica must be available again, which requires that it has joined the cluster.
             if !replica.status().has_joined {
                 let details = format!("the replica of {} has not joined", NodeName(*node));
                 return Err(AVAILABLE_AFTER_HEALING.broken(details));
             }
-            let has_same_writes = replica.received_writes() == first.received_writes();
-            if !has_same_writes || replica.map().dump() != first.map().dump() {
-                let difference = self.describe_difference((*node, replica), (*first_node, first));
+
+            // All replicas must be equal, so we compare each one with the first.
+            let has_same_writes = replica.received_writes() == first_replica.received_writes();
+            let has_same_entries = replica.map().dump() == first_replica.map().dump();
+            if !has_same_writes || !has_same_entries {
+                let difference =
+                    self.describe_difference((*node, replica), (*first_node, first_replica));
                 return Err(REPLICAS_CONVERGE.broken(difference));
             }
+
             check_tombstones_dropped(*node, replica)?;
         }
-        self.check_newest_writes_won(first, replicas)
+
+        // The replicas agree, but they could agree on wrong data. Check the first on behalf of all.
+        for key in self.writes_by_key.keys() {
+            self.check_newest_write_won(key, first_replica, replicas)?;
+        }
+        Ok(())
     }
 
-    /// Checks that the newest write of each key has won after convergence, and that no stored write was lost.
-    fn check_newest_writes_won(
+    #[deprecated(note = "renamed to `check_converged`")] // TEMPORARY
+    pub fn check_end(&self, replicas: &[(u8, &Replica)]) -> Result<(), Violation> {
+        self.check_converged(replicas)
+    }
+
+    /// Checks that the newest write of a key has won, and that no newer stored write was lost.
+    fn check_newest_write_won(
         &self,
-        converged: &Replica,
+        key: &QualifiedKey,
+        converged_replica: &Replica,
         members: &[(u8, &Replica)],
     ) -> Result<(), Violation> {
-        for key in self.writes_by_key.keys() {
-            let newest_received =
-                self.find_newest_write(key, |id| converged.received_writes().contains(*id));
+        // The newest write that the replicas have received must win. If it is a delete or has a
+        // time to live, the key must be gone now that the run is over.
+        let received_writes = converged_replica.received_writes();
+        let newest_received = self.find_newest_write(key, |id| received_writes.contains(*id));
+        let expected_stamp = match newest_received {
+            Some(write) if write.is_permanent_value() => Some(write.stamp),
+            _ => None,
+        };
+        let actual_stamp = converged_replica.map().entry(key).map(|entry| entry.stamp());
+        let has_wrong_entry = actual_stamp != expected_stamp;
 
-            // The newest received write must win. If that write is a delete or has a time to live,
-            // the key must be gone by the end of the run.
-            let expected_stamp = match newest_received {
-                Some(write) if write.is_permanent_value() => Some(write.stamp),
-                _ => None,
-            };
-            let actual_stamp = converged.map().entry(key).map(|entry| entry.stamp());
-            let has_wrong_entry = actual_stamp != expected_stamp;
+        // The replicas also must not have missed a newer write. A write may get lost if the node
+        // that accepted it loses its data or is removed. All other stored writes have survived, and
+        // the replicas must have received the newest of them, or an even newer write.
+        let newest_survivor = self.find_newest_write(key, |id| self.has_survived(id, members));
+        let has_missed_survivor = match (newest_survivor, newest_received) {
+            (Some(survivor), Some(received)) => survivor.stamp > received.stamp,
+            (Some(_), None) => true,
+            (None, _) => false,
+        };
 
-            // The replicas must have received the newest write that has survived the faults.
-            let newest_survivor = self.find_newest_write(key, |id| self.has_survived(id, members));
-            let has_lost_write = match (newest_survivor, newest_received) {
-                (Some(survivor), Some(received)) => survivor.stamp > received.stamp,
-                (Some(_), None) => true,
-                (None, _) => false,
-            };
-
-            if has_wrong_entry || has_lost_write {
-                return Err(REPLICAS_CONVERGE.broken(format!(
-                    "all replicas contain {}. The newest write that they know: {}. The newest write that \
-                     survived: {}{}",
-                    self.describe_stamp(key, actual_stamp),
-                    self.describe_stamp(key, newest_received.map(|write| write.stamp)),
-                    self.describe_stamp(key, newest_survivor.map(|write| write.stamp)),
-                    self.describe_key_history(key)
-                )));
-            }
+        if has_wrong_entry || has_missed_survivor {
+            let entry = self.describe_stamp(key, actual_stamp);
+            let received = self.describe_stamp(key, newest_received.map(|write| write.stamp));
+            let survivor = self.describe_stamp(key, newest_survivor.map(|write| write.stamp));
+            let history = self.describe_key_history(key);
+            return Err(REPLICAS_CONVERGE.broken(format!(
+                "all replicas contain {entry}. The newest write that they know: {received}. \
+                 The newest write that survived: {survivor}{history}"
+            )));
         }
         Ok(())
     }
@@ -141,22 +157,28 @@ impl Write {
     }
 }
 
-/// Checks that a replica has dropped all tombstones, and that nothing blocks the removal of future ones.
+/// Checks that a replica has dropped all tombstones, and could drop future ones too.
 fn check_tombstones_dropped(node: u8, replica: &Replica) -> Result<(), Violation> {
-    // A replica may drop tombstones once it is whole (has fetched the missing entries from all
-    // members), and no member blocks it by possibly lacking a delete.
+    // At the end of a run, the replica must have no tombstones left.
     let status = replica.status();
+    let tombstone_count = status.tombstones;
+
+    // It must also be able to drop future tombstones. Two things would prevent that:
+    // - Another member blocks it, because the replica can't tell if that member has all deletes.
+    // - It has not yet fetched its missing data from every other member.
     let blocking_members = &status.blocking;
-    let has_fetched_from_all_members = status.is_whole;
-    if status.tombstones == 0 && blocking_members.is_empty() && has_fetched_from_all_members {
+    let has_fetched_missing_data = status.is_whole;
+    let can_drop_future_tombstones = blocking_members.is_empty() && has_fetched_missing_data;
+
+    if tombstone_count == 0 && can_drop_future_tombstones {
         return Ok(());
     }
+    let node = NodeName(node);
+    let blocking_names = member_names(blocking_members.iter().map(|member| member.0));
+    let has_or_has_not = if has_fetched_missing_data { "has" } else { "has not" };
     Err(TOMBSTONES_DROPPED_AFTER_HEALING.broken(format!(
-        "{} has {} tombstones and cannot drop tombstones because of these members: {}. \
-         It has{} fetched missing data from every other member",
-        NodeName(node),
-        status.tombstones,
-        member_names(blocking_members.iter().map(|member| member.0)),
-        if has_fetched_from_all_members { "" } else { " not" }
+        "{node} has {tombstone_count} tombstones and cannot drop tombstones because of these \
+         members: {blocking_names}. It {has_or_has_not} fetched missing data from every other \
+         member"
     )))
 }

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use plimsoll::crdt::{Author, Entry, Replica, Stamp, WriteId, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
+use super::Write;
+
 /// State of a replica when the simulator last observed it. The simulator keeps it while the node is down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ObservedReplica {
@@ -53,6 +55,22 @@ impl ObservedReplica {
         };
     }
 
+    /// Updates the newest timestamps with a write that the replica has just received.
+    pub fn record_received_write(&mut self, write: &Write) {
+        // Writes can arrive in any order, so we keep the write with the greatest timestamp as the
+        // newest write of its key.
+        let received = (write.stamp, write.id);
+        let newest_of_key = self.newest_received.entry(write.key.clone()).or_insert(received);
+        if received > *newest_of_key {
+            *newest_of_key = received;
+        }
+
+        // Also keep the greatest timestamp across all keys.
+        if self.greatest_stamp.is_none_or(|greatest| write.stamp > greatest) {
+            self.greatest_stamp = Some(write.stamp);
+        }
+    }
+
     /// Records the current entries of the replica.
     pub fn record_entries(&mut self, replica: &Replica) {
         let map = replica.map();
@@ -70,6 +88,19 @@ impl ObservedReplica {
         previous_entries: BTreeMap<QualifiedKey, Stamp>,
     ) -> Vec<(QualifiedKey, Stamp)> {
         previous_entries.into_iter().filter(|(key, _)| !self.entries.contains_key(key)).collect()
+    }
+
+    /// Returns a key with a non-expiring value that only one of the two replicas has.
+    pub fn find_key_with_different_value<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> Option<&'a QualifiedKey> {
+        let our_values = &self.non_expiring_values;
+        let their_values = &other.non_expiring_values;
+        let only_ours = our_values.iter().find(|value| !their_values.contains(value));
+        let only_theirs = their_values.iter().find(|value| !our_values.contains(value));
+        let (key, _stamp) = only_ours.or(only_theirs)?;
+        Some(key)
     }
 
     pub fn has_received(&self, id: WriteId) -> bool {

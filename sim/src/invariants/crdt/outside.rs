@@ -9,39 +9,41 @@ use plimsoll::crdt::{Author, Stamp, WriteId};
 use plimsoll::kv::QualifiedKey;
 use plimsoll::value::Encoded;
 
-use super::{ACKNOWLEDGED_IS_KEPT, Write, WriteLog, WriteState};
+use super::{ACKNOWLEDGED_WRITE_IS_KEPT, WriteLog, WriteState};
 use crate::invariants::Violation;
 
 impl WriteLog {
-    /// Checks that a client's acknowledgement matches its put (with `value`) or delete, and that the replica
-    /// still has the write.
+    /// Checks that an acknowledgement matches the client's put (with a value) or delete, and that
+    /// the replica still has the write.
     pub fn check_acknowledgement(
         &mut self,
         key: &QualifiedKey,
-        value: Option<&Encoded>,
-        (stamp, deadline): (Stamp, Option<UnixMillis>),
+        requested_value: Option<&Encoded>,
+        acknowledgement: (Stamp, Option<UnixMillis>),
     ) -> Result<(), Violation> {
-        // The acknowledged timestamp must belong to the write that the client has requested.
-        let is_as_requested = |id: &WriteId| {
-            let write = &self.writes[id];
-            write.value.as_ref() == value && write.deadline == deadline
-        };
-        let Some(id) = self.find_write_id(key, stamp).filter(is_as_requested) else {
-            return Err(ACKNOWLEDGED_IS_KEPT.broken(format!(
-                "the acknowledgement of a write to {key:?} names another write: {}{}",
-                self.describe_stamp(key, Some(stamp)),
-                self.describe_key_history(key)
+        // A replica acknowledges a client's write by returning the write's timestamp and expiry
+        // deadline. We must have recorded a write with both, and with the requested value.
+        let (stamp, deadline) = acknowledgement;
+        let recorded_write = self.find_write_id(key, stamp).map(|id| &self.writes[&id]);
+        let matching_write = recorded_write
+            .filter(|write| write.value.as_ref() == requested_value && write.deadline == deadline);
+        let Some(write) = matching_write else {
+            let other_write = self.describe_stamp(key, Some(stamp));
+            let history = self.describe_key_history(key);
+            return Err(ACKNOWLEDGED_WRITE_IS_KEPT.broken(format!(
+                "the acknowledgement of a write to {key:?} names another write: \
+                 {other_write}{history}"
             )));
         };
 
-        // A replica that has lost its data since the write is exempt.
-        let Write { node, state, .. } = self.writes[&id];
-        if state == WriteState::Lost {
+        // A replica must keep every write that it has acknowledged. We can't require that if a
+        // fault has destroyed the replica's data while the acknowledgement was on its way.
+        if write.state == WriteState::Lost {
             return Ok(());
         }
 
         // Record the acknowledgement, which also checks that the replica still has the write.
-        self.acknowledge(node, id)
+        self.acknowledge(write.node, write.id)
     }
 
     /// Describes the write that set `key` to `value`, or returns None if no replica has

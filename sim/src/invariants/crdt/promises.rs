@@ -26,7 +26,7 @@ pub(in crate::invariants) const NO_DELETE_IS_MISSED: Promise = Promise {
                a newer write of the key; a replica that joins later must know it too, if another \
                replica was joined throughout",
 };
-pub(in crate::invariants) const ASSUMED_REPLICATION_IS_RIGHT: Promise = Promise {
+pub(in crate::invariants) const REPLICATION_IS_NOT_OVERESTIMATED: Promise = Promise {
     name: "assumed coverage is right",
     sentence: "if a member's replica assumes that all others know a write, every joined replica of \
                a member does know it",
@@ -45,7 +45,7 @@ pub(in crate::invariants) const SAME_WRITES_SAME_VALUES: Promise = Promise {
     sentence: "joined replicas that know the same writes contain the same values, apart from those \
                with a deadline",
 };
-pub(in crate::invariants) const ACKNOWLEDGED_IS_KEPT: Promise = Promise {
+pub(in crate::invariants) const ACKNOWLEDGED_WRITE_IS_KEPT: Promise = Promise {
     name: "acknowledged is kept",
     sentence: "a replica knows every write that it has acknowledged, until it loses its data; a \
                durable replica keeps its data when the node crashes",

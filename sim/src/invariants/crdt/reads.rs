@@ -1,7 +1,7 @@
 //! Checks of the values that replicas return to clients.
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Replica, Stamp, VisibleValue, WriteId};
+use plimsoll::crdt::{Replica, Stamp, VisibleValue};
 use plimsoll::kv::QualifiedKey;
 
 use super::promises::{READS_OWN_WRITES, READS_THE_NEWEST, READS_WHAT_WAS_WRITTEN};
@@ -13,16 +13,16 @@ impl WriteLog {
     /// Checks that a read returns a value that was written, and not an older one than the client has seen.
     ///
     /// `last_seen_stamp` is the timestamp of the key's newest write that the client has seen at
-    /// this replica. `latest_clock_time` is the highest reading of any node's clock so far.
+    /// this replica. `fastest_clock_time` is the highest reading of any node's clock so far.
     pub fn check_read(
         &self,
         key: &QualifiedKey,
         result: Option<&VisibleValue>,
         last_seen_stamp: Option<Stamp>,
-        latest_clock_time: UnixMillis,
+        fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
         let Some(result) = result else {
-            return self.check_absent(key, last_seen_stamp, latest_clock_time);
+            return self.check_absent(key, last_seen_stamp, fastest_clock_time);
         };
 
         // The result must have the value and the deadline of the write with its timestamp.
@@ -57,79 +57,109 @@ impl WriteLog {
         &self,
         key: &QualifiedKey,
         last_seen_stamp: Option<Stamp>,
-        latest_clock_time: UnixMillis,
+        fastest_clock_time: UnixMillis,
     ) -> Result<(), Violation> {
-        // The key may be absent if the client has never seen a value.
+        // A client has read the key and found no value. That's fine if it has never seen one.
         let Some(last_seen_stamp) = last_seen_stamp else { return Ok(()) };
 
-        // Otherwise, the last seen write or a newer write must be a delete, or have expired.
-        let is_deleted_or_expired = |id: &WriteId| {
-            let write = &self.writes[id];
-            write.value.is_none()
-                || write.deadline.is_some_and(|deadline| deadline <= latest_clock_time)
-        };
-        if let Some(writes) = self.writes_by_key.get(key)
-            && writes.range(last_seen_stamp..).any(|(_, id)| is_deleted_or_expired(id))
-        {
-            return Ok(());
+        // Otherwise, the write that it saw last, or a newer one, must be a delete or have expired.
+        // Any node may have expired the value, so we go by the fastest clock in the cluster.
+        for write in self.writes_at_or_after(key, last_seen_stamp) {
+            if write.is_delete() || write.is_expired_at(fastest_clock_time) {
+                return Ok(());
+            }
         }
+        let last_seen_write = self.describe_stamp(key, Some(last_seen_stamp));
+        let history = self.describe_key_history(key);
         Err(READS_OWN_WRITES.broken(format!(
-            "a client found no value of {key:?}, but it had seen one at this replica: {}{}",
-            self.describe_stamp(key, Some(last_seen_stamp)),
-            self.describe_key_history(key)
+            "a client found no value of {key:?}, but it had seen one at this replica: \
+             {last_seen_write}{history}"
         )))
+    }
+
+    /// Returns the writes of a key whose timestamp is `stamp` or greater.
+    fn writes_at_or_after(&self, key: &QualifiedKey, stamp: Stamp) -> impl Iterator<Item = &Write> {
+        // A key that was never written has no entry in `writes_by_key`, and yields no writes.
+        let ids_by_stamp = self.writes_by_key.get(key);
+        let ids_from_stamp_on = ids_by_stamp.into_iter().flat_map(move |ids| ids.range(stamp..));
+        ids_from_stamp_on.map(|(_stamp, id)| &self.writes[id])
     }
 
     /// Checks that a read returns the newest write of the key that the replica has received.
     ///
     /// Returns true if the read found no value because the value had expired.
-    pub fn check_newest(
+    pub fn check_read_and_detect_expiry(
         &self,
         (node, replica): (u8, &Replica),
         key: &QualifiedKey,
-        result: Option<&VisibleValue>,
+        returned_value: Option<&VisibleValue>,
         clocks: ClockReadings,
     ) -> Result<bool, Violation> {
-        // For the coverage report, a passed check returns whether expiry has hidden the value.
-        let observed = &self.observed[usize::from(node)];
-        let newest = observed.newest_received.get(key).map(|(_, id)| &self.writes[id]);
-        let has_expired = newest.is_some_and(|write| self.has_expired(write, replica, clocks));
-
-        // The read must return the newest write, or nothing if that is a delete or has expired.
-        let is_correct = match result {
-            Some(result) => {
-                let is_newest = newest.is_some_and(|write| write.stamp == result.stamp);
-                is_newest && result.deadline.is_none_or(|deadline| deadline > clocks.now)
+        // A read must reflect the newest write of the key that the replica has received.
+        let newest_write = self.newest_received_write(node, key);
+        let may_have_expired =
+            newest_write.is_some_and(|write| self.may_have_expired(write, replica, clocks));
+        let is_correct = match (returned_value, newest_write) {
+            // A returned value must come from the newest write, and must not have expired yet.
+            (Some(value), Some(write)) => {
+                let has_expired = value.deadline.is_some_and(|deadline| deadline <= clocks.now);
+                value.stamp == write.stamp && !has_expired
             }
-            None => has_expired || newest.is_none_or(|write| write.value.is_none()),
+            // The read may return nothing only if the newest write is a delete or has expired.
+            (None, Some(write)) => write.is_delete() || may_have_expired,
+            // If the replica has received no write, the read must return nothing.
+            (_, None) => returned_value.is_none(),
         };
-        if is_correct {
-            let is_hidden_by_expiry = result.is_none() && has_expired;
-            return Ok(is_hidden_by_expiry);
+        if !is_correct {
+            let name = NodeName(node);
+            let now = clocks.now;
+            let returned = self.describe_stamp(key, returned_value.map(|value| value.stamp));
+            let newest_stamp = self.replica_on(node).newest_received_stamp(key);
+            let newest = self.describe_stamp(key, newest_stamp);
+            let history = self.describe_key_history(key);
+            return Err(READS_THE_NEWEST.broken(format!(
+                "{name} returns {returned} when its clock shows {now:?}. \
+                 The newest write that it knows: {newest}{history}"
+            )));
         }
-        Err(READS_THE_NEWEST.broken(format!(
-            "{} returns {} when its clock shows {:?}. The newest write that it knows: {}{}",
-            NodeName(node),
-            self.describe_stamp(key, result.map(|result| result.stamp)),
-            clocks.now,
-            self.describe_stamp(key, observed.newest_received_stamp(key)),
-            self.describe_key_history(key)
-        )))
+
+        // Tell the caller if the read hit an expired value. It counts such reads for test coverage.
+        let has_hit_expired_value = returned_value.is_none() && may_have_expired;
+        Ok(has_hit_expired_value)
+    }
+
+    #[deprecated(note = "renamed to `check_read_and_detect_expiry`")] // TEMPORARY
+    pub fn check_newest(
+        &self,
+        node_and_replica: (u8, &Replica),
+        key: &QualifiedKey,
+        returned_value: Option<&VisibleValue>,
+        clocks: ClockReadings,
+    ) -> Result<bool, Violation> {
+        self.check_read_and_detect_expiry(node_and_replica, key, returned_value, clocks)
+    }
+
+    /// Returns the newest write of a key that the replica on a node has received.
+    fn newest_received_write(&self, node: u8, key: &QualifiedKey) -> Option<&Write> {
+        let (_stamp, id) = self.replica_on(node).newest_received.get(key)?;
+        Some(&self.writes[id])
     }
 
     /// Returns true if a replica may treat the value of a write as expired.
-    fn has_expired(&self, write: &Write, replica: &Replica, clocks: ClockReadings) -> bool {
+    fn may_have_expired(&self, write: &Write, replica: &Replica, clocks: ClockReadings) -> bool {
         // Only a value with a deadline can expire.
         let (Some(_value), Some(deadline)) = (&write.value, write.deadline) else { return false };
 
-        // The replica may have expired the value by its own clock.
-        if deadline <= clocks.expired_until {
+        // Each node has its own clock. The replica expires the value once its own clock reaches the
+        // deadline, and the value stays expired even if that clock jumps back later.
+        if clocks.own_clock_may_have_reached(deadline) {
             return true;
         }
 
-        // Or a node with a faster clock may have removed the value from all replicas.
-        let entry = replica.map().entry(&write.key);
-        let is_removed = entry.is_none_or(|entry| entry.value().is_none());
-        is_removed && self.earliest_removal_time(deadline) <= clocks.highest_on_any_node
+        // Another node with a faster clock may also remove the value from all replicas. It must
+        // first wait until the removal time, which is the deadline plus a margin for clock skew.
+        let removal_time = self.earliest_removal_time(deadline);
+        let stored_value = replica.map().entry(&write.key).and_then(|entry| entry.value());
+        stored_value.is_none() && clocks.any_clock_has_reached(removal_time)
     }
 }

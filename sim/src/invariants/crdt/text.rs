@@ -3,7 +3,7 @@
 use plimsoll::crdt::{Stamp, WriteId, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
-use super::{Write, WriteLog, WriteState};
+use super::{Write, WriteLog, WriteState, write_ids};
 use crate::names::{MemberName, NodeName};
 use crate::trace::Seconds;
 
@@ -34,13 +34,7 @@ impl WriteLog {
 
     /// Describes up to [`LISTED_WRITES_MAX`] writes of a set, and counts the omitted writes.
     pub(super) fn describe_writes(&self, writes: &WriteIdSet) -> String {
-        // The set stores write ids as ranges of counters per author.
-        let mut texts = Vec::new();
-        for (author, (first, last)) in writes.ranges() {
-            let ids = (first..=last).map(|counter| WriteId { author, counter });
-            texts.extend(ids.map(|id| self.describe_write_id(id)));
-        }
-
+        let mut texts: Vec<_> = write_ids(writes).map(|id| self.describe_write_id(id)).collect();
         let omitted = texts.len().saturating_sub(LISTED_WRITES_MAX);
         texts.truncate(LISTED_WRITES_MAX);
         if omitted > 0 {
