@@ -74,22 +74,30 @@ impl Subject {
     /// Returns a unique number for this event, which seeds the event's random choices.
     #[must_use]
     pub const fn id(self) -> u64 {
-        // `n` numbers the messages, operations and so on. The tag keeps the variants' ids apart.
+        // Each variant is the n-th event of some kind. A tag for each kind keeps their ids apart.
         let (tag, node_or_client, receiver, n) = match self {
             Self::Message { from, to, n } => (1, from, to, n),
             Self::Operation { client, n } => (2, client, 0, n),
             Self::File { node, n } => (3, node, 0, n),
             Self::Start { node, n } => (4, node, 0, n),
-            Subject::Slot { n } => (5, 0, 0, n),
-            Subject::Joint { n } => (6, 0, 0, n),
+            // The n-th time slot of the run. It belongs to no node.
+            Self::Slot { n } => (5, 0, 0, n),
+            // The n-th membership change of the run, named after Raft's joint consensus.
+            Self::Joint { n } => (6, 0, 0, n),
         };
-        (tag as u64) << 56 | (node_or_client as u64) << 48 | (receiver as u64) << 40 | n as u64
+
+        // Pack the four numbers into separate bits of the id.
+        ((tag as u64) << 56)
+            | ((node_or_client as u64) << 48)
+            | ((receiver as u64) << 40)
+            | n as u64
     }
 }
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Write where a fault strikes, such as `message n0>n2 17`. `n` is a sequence number.
+        // Name the event that a fault hits. For example, `message n0>n2 17` is message number 17
+        // from node 0 to node 2. In each variant, `n` is the event's sequence number.
         match self {
             Self::Message { from, to, n } => {
                 write!(f, "message {}>{} {n}", NodeName(*from), NodeName(*to))
@@ -97,8 +105,10 @@ impl fmt::Display for Subject {
             Self::Operation { client, n } => write!(f, "operation {client} {n}"),
             Self::File { node, n } => write!(f, "file {} {n}", NodeName(*node)),
             Self::Start { node, n } => write!(f, "start {} {n}", NodeName(*node)),
-            Subject::Slot { n } => write!(f, "slot {n}"),
-            Subject::Joint { n } => write!(f, "joint {n}"),
+            // The run is divided into short time slots, each of which may get one fault.
+            Self::Slot { n } => write!(f, "slot {n}"),
+            // A membership change, named after Raft's joint consensus.
+            Self::Joint { n } => write!(f, "joint {n}"),
         }
     }
 }
@@ -111,7 +121,7 @@ impl FromStr for Subject {
         let invalid = || format!("{text:?} is not a fault target, such as `message n0>n2 17`");
         let node_index = |word: &str| parse_node(word).map_err(|_| invalid());
 
-        // The last word is a sequence number.
+        // The text names the event that a fault hits. Its last word is the event's sequence number.
         let mut words: Vec<_> = text.split_whitespace().collect();
         let n = words.pop().and_then(|word| word.parse().ok()).ok_or_else(invalid)?;
         match words[..] {
@@ -124,8 +134,10 @@ impl FromStr for Subject {
             }
             ["file", node] => Ok(Self::File { node: node_index(node)?, n }),
             ["start", node] => Ok(Self::Start { node: node_index(node)?, n }),
-            ["slot"] => Ok(Subject::Slot { n }),
-            ["joint"] => Ok(Subject::Joint { n }),
+            // The run is divided into short time slots, each of which may get one fault.
+            ["slot"] => Ok(Self::Slot { n }),
+            // A membership change, named after Raft's joint consensus.
+            ["joint"] => Ok(Self::Joint { n }),
             _ => Err(invalid()),
         }
     }
@@ -242,24 +254,21 @@ impl Choices {
     }
 
     /// Decides whether a fault hits a message, operation or time slot, and records the fault.
-    ///
-    /// A random run calls `draw`. A replay looks up the recorded fault instead.
     pub fn choose_fault(
         &mut self,
-        subject: Subject,
-        draw: impl FnOnce(&mut Rng) -> Option<Fault>,
+        target: Subject,
+        draw_random_fault: impl FnOnce(&mut Rng) -> Option<Fault>,
     ) -> Option<Fault> {
-        // The subject is the message, operation or time slot that the fault would hit.
+        // Decide whether a fault hits the target, such as a message or a disk operation. A random
+        // run draws the fault, while a replay looks it up. Most targets get no fault, and we return
+        // None.
         let fault = match &mut self.fault_mode {
-            FaultMode::Random { seed } => {
-                // Each subject has its own generator, so earlier draws do not affect this draw.
-                let hashed_seed = mix(*seed);
-                let mut rng = Rng::for_purpose(hashed_seed, subject.id());
-                draw(&mut rng)?
-            }
-            FaultMode::Replay { remaining } => remaining.remove(&subject)?,
+            FaultMode::Random { seed } => draw_random_fault(&mut fault_rng(*seed, target))?,
+            FaultMode::Replay { remaining } => remaining.remove(&target)?,
         };
-        self.faults.insert(subject, fault);
+
+        // Record the fault, so that this run can be replayed.
+        self.faults.insert(target, fault);
         Some(fault)
     }
 
@@ -287,31 +296,44 @@ impl Choices {
     }
 }
 
+/// Returns the generator that decides whether a fault hits `target`.
+///
+/// Each target has its own generator, so earlier draws do not affect its fault.
+const fn fault_rng(fault_seed: u64, target: Subject) -> Rng {
+    let hashed_seed = mix(fault_seed);
+    Rng::for_purpose(hashed_seed, target.id())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::faults::FaultKind;
     use crate::scenario::Scenario;
 
-    /// Time slot in which a node of the sample schedule crashes.
-    const CRASH_TIME_SLOT: Subject = Subject::Slot { n: 30 };
+    const fn time_slot(number: u32) -> Subject {
+        Subject::Slot { n: number }
+    }
 
     /// Returns a schedule with five arbitrary faults.
     fn sample_schedule() -> Schedule {
-        let seed = 7;
-        let plan = Scenario::named("elections").unwrap().plan(seed, None);
+        let plan = Scenario::named("elections").unwrap().plan_for_seed(7);
+
+        // The parameters are arbitrary. The negative amount tests that a sign is parsed.
         let sync_error = Fault { node: 1, ..Fault::new(FaultKind::SyncError) };
         let pause = Fault { for_ms: 5, ..Fault::new(FaultKind::Pause) };
-        // The values are arbitrary. The negative amount tests that the sign is parsed.
         let crash = Fault { node: 2, for_ms: 300, amount: -3, ..Fault::new(FaultKind::Crash) };
 
-        // Pair each fault with the place where it strikes, such as message number 17 from node 0.
+        // Each fault hits one event of the run. `n` is the sequence number of that event.
+        let message_17 = Subject::Message { from: 0, to: 2, n: 17 };
+        let client_operation_4 = Subject::Operation { client: 3, n: 4 };
+        let file_operation_9 = Subject::File { node: 1, n: 9 };
+        let node_start_2 = Subject::Start { node: 1, n: 2 };
         let faults = [
-            (Subject::Message { from: 0, to: 2, n: 17 }, Fault::new(FaultKind::Drop)),
-            (Subject::Operation { client: 3, n: 4 }, Fault::new(FaultKind::Drop)),
-            (Subject::File { node: 1, n: 9 }, sync_error),
-            (Subject::Start { node: 1, n: 2 }, pause),
-            (CRASH_TIME_SLOT, crash),
+            (message_17, Fault::new(FaultKind::Drop)),
+            (client_operation_4, Fault::new(FaultKind::Drop)),
+            (file_operation_9, sync_error),
+            (node_start_2, pause),
+            (time_slot(30), crash),
         ];
         Schedule::new(plan, faults.into())
     }
@@ -341,44 +363,48 @@ mod tests {
 
     #[test]
     fn recorded_fault_is_replayed_and_unused_ones_are_counted() {
+        // Replay a run that had five faults, including a crash in time slot 30 and none in slot 31.
         let schedule = sample_schedule();
-        let recorded_crash = schedule.faults()[&CRASH_TIME_SLOT];
-        let slot_without_fault = Subject::Slot { n: 31 };
+        assert_eq!(schedule.faults().len(), 5);
+        let recorded_crash = schedule.faults()[&time_slot(30)];
         let mut choices = Choices::replay(&schedule);
-        let never_draw = |_: &mut Rng| panic!("a replay draws no faults");
+        let never_draw = |_: &mut Rng| panic!("a replay draws no random faults");
 
-        // Replay one of the five recorded faults. The four unused faults count as skipped.
-        assert_eq!(choices.choose_fault(CRASH_TIME_SLOT, never_draw), Some(recorded_crash));
-        assert_eq!(choices.choose_fault(slot_without_fault, never_draw), None);
+        // Only the crash is replayed. The other four faults are never reached, and count as
+        // skipped.
+        assert_eq!(choices.choose_fault(time_slot(30), never_draw), Some(recorded_crash));
+        assert_eq!(choices.choose_fault(time_slot(31), never_draw), None);
         assert_eq!(choices.faults().len(), 1);
         assert_eq!(choices.skipped(), 4);
 
-        // Withdraw the crash, as if the node were already down.
-        choices.skip(CRASH_TIME_SLOT);
+        // Skip the crash too, as the simulator does if the node turns out to be down already.
+        choices.skip(time_slot(30));
         assert_eq!(choices.faults().len(), 0);
         assert_eq!(choices.skipped(), 5);
     }
 
     #[test]
     fn random_choices_do_not_depend_on_their_order() {
-        const SEED: u64 = 5;
-        const FAULT_SEED: u64 = 6;
-        let first_slot = Subject::Slot { n: 1 };
-        let second_slot = Subject::Slot { n: 2 };
+        // Faults have their own seed. All other choices, such as message delays, share a second
+        // one.
+        let (fault_seed, non_fault_seed) = (6, 5);
+        let mut forwards = Choices::random(non_fault_seed, fault_seed);
+        let mut backwards = Choices::random(non_fault_seed, fault_seed);
         let draw_pause = |rng: &mut Rng| {
             let random_ms = rng.between(1, 1_000_000);
             Some(Fault::new(FaultKind::Pause).lasting(random_ms))
         };
 
-        let mut forwards = Choices::random(SEED, FAULT_SEED);
-        let first_fault = forwards.choose_fault(first_slot, draw_pause);
-        let second_fault = forwards.choose_fault(second_slot, draw_pause);
+        // Two time slots get different faults.
+        let first_fault = forwards.choose_fault(time_slot(1), draw_pause);
+        let second_fault = forwards.choose_fault(time_slot(2), draw_pause);
         assert_ne!(first_fault, second_fault);
 
-        // In the opposite order, each time slot gets the same fault.
-        let mut backwards = Choices::random(SEED, FAULT_SEED);
-        assert_eq!(backwards.choose_fault(second_slot, draw_pause), second_fault);
-        assert_eq!(backwards.choose_fault(first_slot, draw_pause), first_fault);
-        assert_eq!(forwards.rng_for(first_slot), backwards.rng_for(first_slot));
+        // In the opposite order, each time slot gets the same fault as before.
+        assert_eq!(backwards.choose_fault(time_slot(2), draw_pause), second_fault);
+        assert_eq!(backwards.choose_fault(time_slot(1), draw_pause), first_fault);
+
+        // The order doesn't affect the random generator for a slot's non-fault choices either.
+        assert_eq!(forwards.rng_for(time_slot(1)), backwards.rng_for(time_slot(1)));
     }
 }

@@ -25,6 +25,7 @@ use crate::names::parse_node;
 use crate::runner::{self, Job, RunOptions};
 use crate::scenario::Scenario;
 use crate::trace::Filter;
+use mutants::search_for_deliberate_bugs;
 use totals::Totals;
 
 /// Number of seeds to run if the command line sets no limit.
@@ -87,7 +88,7 @@ pub(crate) struct Args {
     deliberate_bug: Option<String>,
     /// Enable one deliberate bug after the other, and print how many seeds it takes to find each.
     #[arg(long = "mutants", conflicts_with = "deliberate_bug")]
-    try_all_deliberate_bugs: bool,
+    search_for_deliberate_bugs: bool,
     /// Run each seed only once. By default, it runs twice, to check that both runs are equal.
     #[arg(long)]
     once: bool,
@@ -167,7 +168,7 @@ pub fn main() -> ExitCode {
     }
 
     // Deliberate bugs exist only in a build with the feature `mutants`.
-    let needs_deliberate_bugs = args.deliberate_bug.is_some() || args.try_all_deliberate_bugs;
+    let needs_deliberate_bugs = args.deliberate_bug.is_some() || args.search_for_deliberate_bugs;
     if needs_deliberate_bugs && !cfg!(feature = "mutants") {
         let extra_cargo_args = [];
         return mutants::rebuild_with_bugs_and_rerun("target/mutants", &extra_cargo_args);
@@ -182,16 +183,32 @@ pub fn main() -> ExitCode {
 
 /// Runs the simulations that the arguments select. Returns an error if the arguments are invalid.
 fn run(args: &Args) -> Result<ExitCode, String> {
+    // With `--replay`, we only repeat the run that is recorded in the given file.
     if let Some(path) = &args.replay {
-        let jobs = [Job::Schedule(Box::new(read_schedule(path)?))];
-        return Ok(run_jobs(args, |n| jobs.get(n as usize).cloned()));
+        let recorded_run = read_schedule(path)?;
+        return Ok(replay(args, recorded_run));
     }
 
+    // Otherwise, we simulate random runs. They usually test the engine, but they can also test the
+    // simulator itself, which must then find each bug that we planted in the engine on purpose.
     let scenarios = args.selected_scenarios()?;
-    if args.try_all_deliberate_bugs {
-        return Ok(mutants::search_for_all_bugs(args, &scenarios));
+    if args.search_for_deliberate_bugs {
+        return Ok(search_for_deliberate_bugs(args, &scenarios));
     }
-    Ok(run_jobs(args, |n| args.nth_job(&scenarios, n)))
+    Ok(run_seeds(args, &scenarios))
+}
+
+/// Repeats one recorded run.
+fn replay(args: &Args, recorded_run: Schedule) -> ExitCode {
+    let only_job = Job::Schedule(Box::new(recorded_run));
+    let nth_job = |n| (n == 0).then(|| only_job.clone());
+    run_jobs(args, nth_job)
+}
+
+/// Runs one simulation for each seed that the arguments select.
+fn run_seeds(args: &Args, scenarios: &[Scenario]) -> ExitCode {
+    let nth_job = |n| args.nth_job(scenarios, n);
+    run_jobs(args, nth_job)
 }
 
 fn read_schedule(path: &Path) -> Result<Schedule, String> {

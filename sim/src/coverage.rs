@@ -210,40 +210,60 @@ impl Coverage {
 
     /// Returns the coverage gaps: each fault, [`Situation`] and client operation with a count of 0.
     #[must_use]
-    pub fn never_occurred(&self) -> Vec<String> {
+    pub fn find_all_gaps(&self) -> Vec<String> {
         let expects_operations = true;
-        self.never_occurred_among(|_fault| true, |_situation| true, expects_operations)
+        self.find_gaps(|_fault| true, |_situation| true, expects_operations)
     }
 
     /// Returns the coverage gaps among the faults and situations that the predicates select.
     ///
     /// Gaps among the client operations are included only if `expects_operations` is true.
     #[must_use]
-    pub fn never_occurred_among(
+    pub fn find_gaps(
         &self,
         is_expected_fault: impl Fn(FaultKind) -> bool,
         is_expected_situation: impl Fn(Situation) -> bool,
         expects_operations: bool,
     ) -> Vec<String> {
-        let mut missing = Vec::new();
-        for kind in FaultKind::ALL {
-            if is_expected_fault(*kind) && self.fault_count(*kind) == 0 {
-                missing.push(format!("fault {}", kind.as_str()));
-            }
+        // A coverage gap is something that the caller expects the runs to test, but that never
+        // occurred: a kind of fault, a situation such as a change of leader, or a client operation.
+        let mut gaps = self.missing_faults(is_expected_fault);
+        gaps.extend(self.missing_situations(is_expected_situation));
+        if expects_operations {
+            gaps.extend(self.missing_operations());
         }
-        for situation in Situation::ALL {
-            if is_expected_situation(*situation) && self.situation_count(*situation) == 0 {
-                // The output calls a situation, such as a change of leader, a "mark".
-                missing.push(format!("mark: {}", situation.as_str()));
-            }
-        }
-        for operation in Cell::all() {
-            let is_possible = why_impossible(operation).is_none();
-            if expects_operations && is_possible && self.operation_count(operation) == 0 {
-                missing.push(format!("operation {operation}"));
-            }
-        }
-        missing
+        gaps
+    }
+
+    /// Describes each expected kind of fault that never occurred.
+    pub(crate) fn missing_faults(&self, is_expected: impl Fn(FaultKind) -> bool) -> Vec<String> {
+        FaultKind::ALL
+            .iter()
+            .filter(|&&kind| is_expected(kind) && self.fault_count(kind) == 0)
+            .map(|kind| format!("fault {}", kind.as_str()))
+            .collect()
+    }
+
+    /// Describes each expected situation that never occurred.
+    pub(crate) fn missing_situations(
+        &self,
+        is_expected: impl Fn(Situation) -> bool,
+    ) -> Vec<String> {
+        // The output calls a situation, such as a change of leader, a "mark".
+        Situation::ALL
+            .iter()
+            .filter(|&&situation| is_expected(situation) && self.situation_count(situation) == 0)
+            .map(|situation| format!("mark: {}", situation.as_str()))
+            .collect()
+    }
+
+    /// Describes each possible pair of a client operation and an outcome that never occurred.
+    fn missing_operations(&self) -> Vec<String> {
+        all_operations_with_outcomes()
+            .filter(|operation| operation.why_impossible().is_none())
+            .filter(|operation| self.operation_count(*operation) == 0)
+            .map(|operation| format!("operation {operation}"))
+            .collect()
     }
 
     /// Returns each pair of a fault and a [`Situation`] that never occurred in the same run.
@@ -270,20 +290,25 @@ impl Coverage {
     /// Returns a table of how often each fault, [`Situation`] and client operation occurred.
     #[must_use]
     pub fn report(&self) -> String {
+        // List how often each fault, situation (such as a change of leader) and operation occurred.
         let mut text = String::from("faults\n");
         for kind in FaultKind::ALL {
             text += &format!("  {:>9}  {}\n", self.fault_count(*kind), kind.as_str());
         }
+
         text += "situations\n";
         for situation in Situation::ALL {
             text += &format!("  {:>9}  {}\n", self.situation_count(*situation), situation.as_str());
         }
+
         text += "operations\n";
-        for operation in Cell::all() {
+        for operation in all_operations_with_outcomes() {
             let count = self.operation_count(operation);
-            text += &match why_impossible(operation) {
+            text += &match operation.why_impossible() {
                 None => format!("  {count:>9}  {operation}\n"),
+                // This outcome is impossible, so we show the reason instead of a count of 0.
                 Some(reason) if count == 0 => format!("          -  {operation}: {reason}\n"),
+                // This outcome should be impossible, yet it occurred. Show the contradiction.
                 Some(reason) => format!("  {count:>9}  {operation}, although: {reason}\n"),
             };
         }
@@ -291,9 +316,9 @@ impl Coverage {
     }
 }
 
-/// Returns the reason why a simulated operation cannot have this outcome, or None if it can.
-fn why_impossible(operation: Cell) -> Option<&'static str> {
-    operation.why_impossible()
+/// Returns each combination of a client operation and an outcome, including impossible ones.
+fn all_operations_with_outcomes() -> impl Iterator<Item = Cell> {
+    Cell::all()
 }
 
 fn add_counts(sums: &mut [u64], counts: &[u64]) {

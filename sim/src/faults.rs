@@ -178,21 +178,25 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Write a text such as `pause node=n2 for_ms=900`. Omit unused parameters, which are 0.
-        let Self { kind, node, set, for_ms, amount } = self;
+        // Write the kind of fault and its parameters, as in `pause node=n2 for_ms=900`. A parameter
+        // that this kind doesn't use is 0, and we omit it.
+        let Self { kind, node, set: bitmask_or_seed, for_ms, amount } = *self;
         write!(f, "{}", kind.as_str())?;
-        if kind.has_node_parameter() || *node != 0 {
-            write!(f, " node={}", NodeName(*node))?;
+
+        // 0 is also a valid node, so we always write the node if this kind of fault has one.
+        if kind.has_node_parameter() || node != 0 {
+            write!(f, " node={}", NodeName(node))?;
         }
-        // `set` is a bit set of the affected links or nodes, or the random seed of a crash.
-        if *set != 0 {
-            write!(f, " set={set:x}")?;
+        // Some faults have a bitmask of the affected links or nodes. A crash uses the same
+        // parameter for the random seed that decides which unsynced data survives.
+        if bitmask_or_seed != 0 {
+            write!(f, " set={bitmask_or_seed:x}")?;
         }
-        if *for_ms != 0 {
+        if for_ms != 0 {
             write!(f, " for_ms={for_ms}")?;
         }
-        // `amount` is the size of the fault, such as the milliseconds by which a clock jumps.
-        if *amount != 0 {
+        // The amount is the size of the fault, such as the milliseconds by which a clock jumps.
+        if amount != 0 {
             write!(f, " amount={amount}")?;
         }
         Ok(())
@@ -276,19 +280,28 @@ impl Rates {
 ///
 /// A random subset of the fault kinds is enabled, each at 30 % to 200 % of its usual rate.
 pub(crate) fn draw_rates<K: Copy>(usual_rates: &[(K, u32)], rng: &mut Rng) -> Vec<(K, u32)> {
-    // Enable a random subset, because some bugs appear only while other faults are absent.
+    // Each run enables only a random subset of the kinds of faults, and varies their rates. Some
+    // bugs appear only while other faults are absent.
     let mut rates = Vec::new();
-    for (kind, usual_rate) in usual_rates {
-        let percent = rng.between(RATE_PERCENT_MIN, RATE_PERCENT_MAX);
+    for &(kind, usual_rate) in usual_rates {
+        let rate = scale_rate_randomly(usual_rate, rng);
         let is_enabled = rng.chance(KIND_ENABLED_PER_MILLION);
         if is_enabled {
-            let scaled_rate = u64::from(*usual_rate) * percent / 100;
-            rates.push((*kind, u32::try_from(scaled_rate).unwrap_or(CERTAIN_PER_MILLION)));
+            rates.push((kind, rate));
         }
     }
 
-    // Never disable all faults.
+    // A run without faults would test little, so if we enabled no kind, we use the usual rates.
     if rates.is_empty() { usual_rates.to_vec() } else { rates }
+}
+
+/// Multiplies a probability, given in parts per million, by a random factor.
+fn scale_rate_randomly(rate: u32, rng: &mut Rng) -> u32 {
+    let factor_percent = rng.between(RATE_PERCENT_MIN, RATE_PERCENT_MAX);
+    let scaled_rate = u64::from(rate) * factor_percent / 100;
+
+    // A rate that overflows is far above 100 %, so the fault is certain.
+    u32::try_from(scaled_rate).unwrap_or(CERTAIN_PER_MILLION)
 }
 
 #[cfg(test)]

@@ -32,20 +32,27 @@ pub(crate) struct MemberName(pub u64);
 
 impl fmt::Display for MemberName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A simulated id has the node in its lowest byte, and the disk number in the higher bytes.
+        // A node that loses its disk rejoins the cluster as a new member, with a new id. A
+        // simulated id therefore encodes both the node and which of its disks it uses, counted from
+        // 1.
         let Self(id) = *self;
-        let node = host_of(RaftId(id));
-        let disk_number = id >> 8;
-        let is_simulated_id = node < NODES_MAX && (1..=DISK_NUMBER_MAX).contains(&disk_number);
-        if !is_simulated_id {
-            return write!(f, "{id:x}");
+        match decode_node_and_disk(id) {
+            Some((node, 1)) => write!(f, "{node}"),
+            Some((node, disk_number)) => write!(f, "{node} (disk {disk_number})"),
+            // Any other id, such as the random id of a production node, has no readable name.
+            None => write!(f, "{id:x}"),
         }
-        NodeName(node).fmt(f)?;
-        if disk_number > 1 {
-            write!(f, " (disk {disk_number})")?;
-        }
-        Ok(())
     }
+}
+
+/// Returns the node and the disk number in a simulated member id, or None for any other id.
+fn decode_node_and_disk(id: u64) -> Option<(NodeName, u64)> {
+    // The lowest byte identifies the simulated host, whose index is also that of its only node. The
+    // higher bytes count the disks that the node has had, because each new disk gets a new id.
+    let node_index = host_of(RaftId(id));
+    let disk_number = id >> 8;
+    let is_simulated_id = node_index < NODES_MAX && (1..=DISK_NUMBER_MAX).contains(&disk_number);
+    is_simulated_id.then_some((NodeName(node_index), disk_number))
 }
 
 /// Returns the names of several members, separated by commas.

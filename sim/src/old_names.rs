@@ -128,23 +128,23 @@ impl Coverage {
         self.situation_count(situation)
     }
 
-    /// Deprecated alias of [`Coverage::never_occurred`].
+    /// Deprecated alias of [`Coverage::find_all_gaps`].
     #[must_use]
-    #[deprecated(note = "renamed to `never_occurred`")]
+    #[deprecated(note = "renamed to `find_all_gaps`")]
     pub fn zeros(&self) -> Vec<String> {
-        self.never_occurred()
+        self.find_all_gaps()
     }
 
-    /// Deprecated alias of [`Coverage::never_occurred_among`].
+    /// Deprecated alias of [`Coverage::find_gaps`].
     #[must_use]
-    #[deprecated(note = "renamed to `never_occurred_among`")]
+    #[deprecated(note = "renamed to `find_gaps`")]
     pub fn zeros_among(
         &self,
         is_expected_fault: impl Fn(FaultKind) -> bool,
         is_expected_situation: impl Fn(Situation) -> bool,
         expects_operations: bool,
     ) -> Vec<String> {
-        self.never_occurred_among(is_expected_fault, is_expected_situation, expects_operations)
+        self.find_gaps(is_expected_fault, is_expected_situation, expects_operations)
     }
 
     /// Deprecated alias of [`Coverage::untested_pairs`].

@@ -33,15 +33,16 @@ thread_local! {
 
 /// Installs a panic hook that records each panic for the failure report instead of printing it.
 pub fn quiet_panics() {
-    // Replace the default hook, which prints the panic. Save the location and the backtrace,
-    // because `catch_unwind` returns only the message.
+    // Replace the default hook, which prints the panic. Instead, we save the panic's location and
+    // backtrace for the failure report, because `catch_unwind` returns only the message.
     panic::set_hook(Box::new(|info| {
         let location = info.location().map(ToString::to_string).unwrap_or_default();
         let frames = engine_stack_frames(&Backtrace::force_capture().to_string());
         LAST_PANIC.set(PanicSite {
-            // Only the simulated async runtime, madsim, runs several processes on one thread.
+            // The simulated async runtime, madsim, runs many simulated processes on this thread, so
+            // we also save which one panicked. If the location is in madsim itself, none did.
             #[cfg(madsim)]
-            process: current_process(&location),
+            process: panicking_process(&location),
             location,
             frames,
         });
@@ -50,7 +51,7 @@ pub fn quiet_panics() {
 
 /// Returns the running simulated process, or None if the panic is in the simulated runtime.
 #[cfg(madsim)]
-fn current_process(panic_location: &str) -> Option<madsim::task::NodeId> {
+fn panicking_process(panic_location: &str) -> Option<madsim::task::NodeId> {
     let has_runtime = madsim::runtime::Handle::try_current().is_ok();
     let has_runtime_panicked = panic_location.contains("/madsim-");
     if !has_runtime || has_runtime_panicked {

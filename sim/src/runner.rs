@@ -130,6 +130,45 @@ pub struct Report {
 }
 
 impl Report {
+    pub(crate) const fn simulated_time(&self) -> Duration {
+        self.simulated
+    }
+
+    pub(crate) const fn real_time(&self) -> Duration {
+        self.wall
+    }
+
+    /// Collects the results of a simulated cluster that has run to its end.
+    fn from_world(
+        world: &impl Simulated,
+        result: Result<Summary, Violation>,
+        failure: Option<Failure>,
+        real_time: Duration,
+    ) -> Self {
+        let run = world.state();
+        Self {
+            result,
+            failure,
+            steps: run.steps,
+            coverage: run.coverage.clone(),
+
+            // The duration of the run on the simulated clock, and on the real wall clock.
+            simulated: Duration::from_micros(run.now_us),
+            wall: real_time,
+
+            // A hash of all effects, such as sent messages. A repetition must have the same hash.
+            hash: run.hash,
+
+            // The settings and faults for a replay, and the number of faults that could not occur.
+            schedule: run.schedule(),
+            skipped: run.choices.skipped(),
+
+            // The newest events and the final state of each node, as text.
+            newest: run.trace.newest(),
+            overview: world.overview(),
+        }
+    }
+
     const fn end_time(&self) -> SimTime {
         SimTime { step: self.steps, at_us: self.simulated.as_micros() as u64 }
     }
@@ -164,6 +203,8 @@ pub fn run_with(
     new_workload: impl Fn(&Plan) -> Box<dyn Workload> + Sync,
     prepare: impl Fn(&mut World) + Sync,
 ) -> Report {
+    // Each run gets a new thread, so that it inherits no thread-local state. If the options name a
+    // deliberate bug (one that we planted to test the simulator), it is enabled on that thread.
     let run_once = |options: &RunOptions| {
         let simulate = || run_on_this_thread(job, options, &new_workload, &prepare);
         in_new_thread(options.deliberate_bug(), simulate)
@@ -173,18 +214,25 @@ pub fn run_with(
         return first;
     }
 
-    // Check determinism: a second, silent run must have the same effects.
+    // Check that the simulation is deterministic, by running it again without printing its events.
     let second = run_once(&options.without_trace());
+    fail_if_runs_differ(first, &second)
+}
+
+/// Returns the report of the first run, turned into a failure if its repetition had other effects.
+fn fail_if_runs_differ(first: Report, second: &Report) -> Report {
+    // The hash covers all effects of a run, such as sent messages.
     if (first.hash, first.steps) == (second.hash, second.steps) {
         return first;
     }
 
-    let details = format!(
+    // The runs differ, which breaks the invariant that each run is repeatable.
+    let violation = REPEATABLE.broken(format!(
         "hash {:016x} after {} steps, and {:016x} after {} steps",
         first.hash, first.steps, second.hash, second.steps
-    );
+    ));
     let failure = Failure { time: first.end_time(), ..Failure::default() };
-    Report { result: Err(REPEATABLE.broken(details)), failure: Some(failure), ..first }
+    Report { result: Err(violation), failure: Some(failure), ..first }
 }
 
 /// Calls `simulate` in a new thread, with a deliberate bug enabled if one is given.
@@ -230,33 +278,18 @@ fn run_on_this_thread(
 
 /// Runs a simulated cluster to its end. `started_at` is the real time at which its setup began.
 fn run_to_end(mut world: impl Simulated, started_at: Instant) -> Report {
-    // Replace timestamps such as 1700000012345 by the time since the start, such as 12.345 s.
-    let replacements = Replacements { clock_start_ms: WALL_START_MS, ..Replacements::default() };
-    let result = world.run().map_err(|violation| Violation {
-        details: replacements.apply(&violation.details),
-        ..violation
-    });
-    let real_duration = started_at.elapsed();
-    let failure = match &result {
-        Ok(_) => None,
-        Err(violation) => Some(Failure::from_world(&world, violation, &replacements)),
-    };
-    let state = world.state();
-    let skipped_fault_count = state.choices.skipped();
-    let last_events = state.trace.newest();
-    Report {
-        failure,
-        result,
-        hash: state.hash,
-        steps: state.steps,
-        simulated: Duration::from_micros(state.now_us),
-        wall: real_duration,
-        coverage: state.coverage.clone(),
-        schedule: state.schedule(),
-        skipped: skipped_fault_count,
-        newest: last_events,
-        overview: world.overview(),
+    let mut result = world.run();
+    let real_time = started_at.elapsed();
+
+    // If the run has violated an invariant, describe the failure. To make the text readable, we
+    // replace Unix timestamps such as 1700000012345 by the time since the start, such as 12.345 s.
+    let mut failure = None;
+    if let Err(violation) = &mut result {
+        let timestamp_replacements = Replacements::for_timestamps_since(WALL_START_MS);
+        violation.details = timestamp_replacements.apply(&violation.details);
+        failure = Some(Failure::from_world(&world, violation, &timestamp_replacements));
     }
+    Report::from_world(&world, result, failure, real_time)
 }
 
 /// Enables the named deliberate bug on this thread. None disables all deliberate bugs.

@@ -13,6 +13,7 @@ mod rates;
 
 use plimsoll::limits::RAFT_SNAPSHOT_KEPT_BYTES;
 
+use crate::coverage::Situation;
 use crate::faults::{FaultKind, Rates};
 use crate::rng::Rng;
 pub use plan::{HOSTS_MAX, Plan};
@@ -25,6 +26,8 @@ use rates::{
 const PLAN_SALT: u64 = 0x706c_616e;
 /// Smallest number of nodes that tolerates the failure of one node.
 const FAULT_TOLERANT_NODES_MIN: u64 = 3;
+/// Bytes in a kibibyte.
+const KIB: u64 = 1_024;
 
 /// Kind of simulation, such as one in which many disks fail.
 #[derive(Clone, Debug)]
@@ -43,30 +46,26 @@ impl Scenario {
     /// Returns all built-in scenarios.
     #[must_use]
     pub fn all() -> Vec<Self> {
-        let new = |name, about, fault_rates: &[(FaultKind, u32)], override_defaults| {
-            let mut rates = Rates::none();
-            for (kind, per_million) in fault_rates {
-                rates = rates.with(*kind, *per_million);
-            }
-            Self { name, about, rates, override_defaults }
-        };
         let all_raft_faults = [NETWORK, NON_NETWORK].concat();
+
+        // Each row defines one scenario: its name, its description, its fault rates, and a function
+        // that overrides some of the default settings of a run.
         vec![
-            new("elections", "leaders change often", ELECTIONS, overrides::none),
-            new("crash-recovery", "nodes crash and restart", CRASHES, overrides::none),
-            new("partitions", "the network is partitioned", NETWORK, overrides::none),
-            new("clocks", "clocks jump and drift", CLOCKS, overrides::frequent_ttls),
-            new("disks", "disks fail, fill up or corrupt data", DISKS, overrides::small_segments),
-            new("membership", "nodes join and leave", MEMBERSHIP, overrides::membership_changes),
-            new("laggards", "followers need snapshots", LAGGARDS, overrides::frequent_snapshots),
-            new("ttl", "entries expire while leaders change", TTL, overrides::frequent_ttls),
-            new("restarts", "nodes crash in quick succession", RESTARTS, overrides::none),
-            new("calm", "faults are rare", CALM, overrides::none),
-            new("races", "conditional writes race", RACES, overrides::contended_keys),
-            new("lost-majority", "one node survives", LOST_MAJORITY, overrides::add_spare_nodes),
-            new("founding", "nodes bootstrap a cluster", FOUNDING, overrides::bootstrap),
-            new("everything", "all faults at once", &all_raft_faults, overrides::mix_all_features),
-            new("crdt", "CRDT replicas instead of Raft", CRDT, overrides::switch_to_crdt),
+            row("elections", "leaders change often", ELECTIONS, overrides::none),
+            row("crash-recovery", "nodes crash and restart", CRASHES, overrides::none),
+            row("partitions", "the network is partitioned", NETWORK, overrides::none),
+            row("clocks", "clocks jump and drift", CLOCKS, overrides::frequent_ttls),
+            row("disks", "disks fail, fill up or corrupt data", DISKS, overrides::small_segments),
+            row("membership", "nodes join and leave", MEMBERSHIP, overrides::membership_changes),
+            row("laggards", "followers need snapshots", LAGGARDS, overrides::frequent_snapshots),
+            row("ttl", "entries expire while leaders change", TTL, overrides::frequent_ttls),
+            row("restarts", "nodes crash in quick succession", RESTARTS, overrides::none),
+            row("calm", "faults are rare", CALM, overrides::none),
+            row("races", "conditional writes race", RACES, overrides::contended_keys),
+            row("lost-majority", "one node survives", LOST_MAJORITY, overrides::add_spare_nodes),
+            row("founding", "nodes bootstrap a cluster", FOUNDING, overrides::bootstrap),
+            row("everything", "all faults at once", &all_raft_faults, overrides::mix_all_features),
+            row("crdt", "CRDT replicas instead of Raft", CRDT, overrides::switch_to_crdt),
         ]
     }
 
@@ -87,7 +86,23 @@ impl Scenario {
     pub fn is_crdt(&self) -> bool {
         // All seeds of a scenario simulate the same kind of node.
         let any_seed = 0;
-        self.plan(any_seed, None).is_crdt()
+        self.plan_for_seed(any_seed).is_crdt()
+    }
+
+    pub(crate) fn can_inject(&self, fault: FaultKind) -> bool {
+        self.rates.per_million(fault) > 0
+    }
+
+    /// Returns true if the scenario runs the kind of node that the situation needs.
+    pub(crate) fn can_reach(&self, situation: Situation) -> bool {
+        // A scenario runs either CRDT nodes or Raft nodes, and each situation needs one of the two.
+        self.is_crdt() == situation.is_crdt()
+    }
+
+    /// Picks random settings for one simulation, including the number of nodes.
+    pub(crate) fn plan_for_seed(&self, seed: u64) -> Plan {
+        let requested_nodes = None;
+        self.plan(seed, requested_nodes)
     }
 
     /// Picks random settings for one simulation, such as the number of clients and the timeouts.
@@ -95,39 +110,45 @@ impl Scenario {
     /// `requested_nodes` overrides the drawn number of nodes, unless the scenario needs more.
     #[must_use]
     pub fn plan(&self, seed: u64, requested_nodes: Option<u64>) -> Plan {
+        // A plan holds the settings of one run. We start from random defaults with the requested
+        // number of nodes, and then let the scenario override what it needs.
         let mut rng = Rng::for_purpose(seed, PLAN_SALT);
         let mut plan = self.draw_default_plan(requested_nodes, &mut rng);
         (self.override_defaults)(&mut plan, &mut rng);
 
-        // The requested number of nodes overrides the scenario's choice, unless too few nodes were
-        // requested to tolerate a failure.
+        // The scenario may have changed the number of nodes, so we restore the requested number.
+        // But if that is too small to tolerate a failure, we keep the scenario's number: it may
+        // need more.
         if let Some(nodes) = requested_nodes
             && nodes >= FAULT_TOLERANT_NODES_MIN
         {
             plan.nodes = nodes;
         }
 
-        // Spare nodes join during the run, and also need a host.
+        // Spare nodes may join during the run, and each needs a free host.
         let free_hosts = HOSTS_MAX - plan.nodes;
         plan.spares = plan.spares.min(free_hosts);
 
-        // Nodes keep snapshots up to this size in memory. A limit of 0 forces them to use the disk.
+        // A node keeps a snapshot in memory only up to a size limit. Half of the runs set that
+        // limit to 0, to test reading snapshots from disk.
         plan.snapshot_kept_bytes = rng.pick(&[0, RAFT_SNAPSHOT_KEPT_BYTES]);
         plan
     }
 
     /// Picks the random default settings of a simulation, which a scenario may then override.
-    fn draw_default_plan(&self, nodes: Option<u64>, rng: &mut Rng) -> Plan {
+    fn draw_default_plan(&self, requested_nodes: Option<u64>, rng: &mut Rng) -> Plan {
         // Keep the order of these draws: another order gives each seed different settings.
         let link_us_min = rng.pick(&[100, 300, 1_000]);
         let disk_us_min = rng.pick(&[100, 500, 2_000]);
-        Plan {
-            // The seed of the natural (fault-free) behavior, such as message delays and keys.
-            natural: rng.next(),
-            nodes: nodes.unwrap_or_else(|| rng.pick(&[3, 3, 3, 3, 5, 1])),
+
+        // This seed drives the run's random choices other than faults, such as message delays.
+        let fault_free_seed = rng.next();
+        let plan = Plan {
+            nodes: requested_nodes.unwrap_or_else(|| draw_node_count(rng)),
             duration_ms: 60_000,
+
+            // The workload. A client starts a burst of operations at once, and then pauses.
             clients: rng.between(5, 7),
-            // A client starts a burst of operations at once, and then pauses.
             burst_max: 12,
             burst_period_ms: 600,
             keys: rng.between(2, 8),
@@ -140,6 +161,8 @@ impl Scenario {
             list_percent: rng.pick(&[0, 10, 30]),
             condition_percent: rng.pick(&[10, 30, 60]),
             transact_percent: rng.pick(&[0, 10, 30]),
+
+            // The options of the Raft nodes and their storage.
             tick_ms: 100,
             heartbeat_ticks: 2,
             election_ticks: 10,
@@ -147,15 +170,39 @@ impl Scenario {
             snapshot_threshold: rng.pick(&[64, 256, 1_024]),
             chunk_bytes: rng.pick(&[512, 4_096]),
             snapshot_kept_bytes: RAFT_SNAPSHOT_KEPT_BYTES,
-            segment_bytes: rng.pick(&[16 << 10, 64 << 10]),
+            segment_bytes: rng.pick(&[16 * KIB, 64 * KIB]),
+
+            // The latencies of network links and disks, in microseconds.
             link_us_min,
             link_us_max: link_us_min * rng.between(2, 6),
             disk_us_min,
             disk_us_max: disk_us_min * rng.between(2, 4),
+
             // All other settings are 0, which turns off optional features such as CRDT nodes.
             ..Plan::zeroed(self.name.to_owned())
-        }
+        };
+        plan.with_fault_free_seed(fault_free_seed)
     }
+}
+
+/// Creates a scenario from one row of the table in [`Scenario::all`].
+fn row(
+    name: &'static str,
+    about: &'static str,
+    fault_rates: &[(FaultKind, u32)],
+    override_defaults: fn(&mut Plan, &mut Rng),
+) -> Scenario {
+    let mut rates = Rates::none();
+    for &(kind, per_million) in fault_rates {
+        rates = rates.with(kind, per_million);
+    }
+    Scenario { name, about, rates, override_defaults }
+}
+
+/// Picks the size of a cluster: usually 3 nodes, and in one of six runs each, 5 nodes or 1.
+fn draw_node_count(rng: &mut Rng) -> u64 {
+    // Listing a size several times makes it more likely.
+    rng.pick(&[3, 3, 3, 3, 5, 1])
 }
 
 #[cfg(test)]
@@ -174,17 +221,21 @@ mod tests {
     }
 
     #[test]
-    fn scenario_plans_have_the_minimum_size() {
+    fn every_plan_has_enough_load_and_fits_on_the_hosts() {
         for scenario in Scenario::all() {
             for seed in 0..100 {
-                let plan = scenario.plan(seed, None);
+                // A run lasts at least a minute, and has at least five clients.
+                let plan = scenario.plan_for_seed(seed);
                 assert!(plan.duration_ms >= 60_000 && plan.clients >= 5);
 
-                // An average burst has half of the maximum number of operations.
+                // Clients send their operations in bursts, which on average have half the maximum
+                // size.
                 let operations_per_burst = plan.burst_max / 2;
                 let operations_per_second =
                     plan.clients * operations_per_burst * 1_000 / plan.burst_period_ms;
                 assert!(operations_per_second >= 50, "{plan}");
+
+                // Each node needs a host, including the spare nodes that may join later.
                 assert!(plan.nodes + plan.spares <= HOSTS_MAX);
             }
         }

@@ -2,6 +2,7 @@
 //!
 //! A *mutant* is a deliberate bug that the feature `mutants` compiles into the engine.
 
+use std::fmt;
 use std::process::{Command, ExitCode};
 
 use super::known_bugs::{self, CRDT_SCENARIO, INVISIBLE_BUGS, InvisibleBug};
@@ -14,6 +15,30 @@ const DEFAULT_SEEDS_PER_BUG: u64 = 3_000;
 /// Header of the result table: the bug, the scenario, the seeds tried and the violated invariant.
 const TABLE_HEADER: &str =
     "| mutant | scenario | seeds to catch | broken promise |\n|---|---|---|---|";
+
+/// Row of the result table. A cell that does not apply is empty.
+#[derive(Default)]
+struct TableRow<'a> {
+    bug: &'a str,
+    scenario: &'a str,
+    /// Number of seeds that it took to find the bug, or the reason why it was not found.
+    result: String,
+    violated_invariant: &'a str,
+}
+
+impl fmt::Display for TableRow<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Write a row of a Markdown table, such as `| a | | c | d |`.
+        f.write_str("|")?;
+        for cell in [self.bug, self.scenario, &self.result, self.violated_invariant] {
+            if !cell.is_empty() {
+                write!(f, " {cell}")?;
+            }
+            f.write_str(" |")?;
+        }
+        Ok(())
+    }
+}
 
 /// How the simulator has found a deliberate bug.
 struct Detection {
@@ -48,38 +73,53 @@ pub(crate) fn rebuild_with_bugs_and_rerun(target_dir: &str, extra_cargo_args: &[
 }
 
 /// Prints a table of how many seeds it takes to find each deliberate bug. Fails if a bug is missed.
-pub(super) fn search_for_all_bugs(args: &Args, selected_scenarios: &[Scenario]) -> ExitCode {
+pub(super) fn search_for_deliberate_bugs(args: &Args, selected_scenarios: &[Scenario]) -> ExitCode {
     let seeds_max = args.seed_count.unwrap_or(DEFAULT_SEEDS_PER_BUG);
     let args = Args { seed_count: Some(seeds_max), ..args.clone() };
     let mut exit_code = ExitCode::SUCCESS;
 
-    // Print a Markdown table with one row for each deliberate bug.
+    // We test the simulator by enabling one deliberate bug at a time, and print a table of how many
+    // seeds it takes to find each bug.
     println!("{TABLE_HEADER}");
     for bug in known_bugs::all_bugs() {
         if !affects_selected_scenario(bug, &args) {
             continue;
         }
-        let invisible_bug = INVISIBLE_BUGS.iter().find(|invisible| invisible.name == bug);
-        if let Some(InvisibleBug { why_invisible, test, .. }) = invisible_bug {
-            println!(
-                "| {bug} | | no visible effect in a cluster: {why_invisible}; `{test}` finds it | |"
-            );
+
+        // Some bugs are invisible in a simulated cluster, so we only name the test that finds them.
+        if let Some(invisible_bug) = INVISIBLE_BUGS.iter().find(|invisible| invisible.name == bug) {
+            println!("{}", row_for_invisible_bug(invisible_bug));
             continue;
         }
 
+        // Search for the bug. If the simulator misses it, the whole command fails.
         let scenarios = scenarios_to_search(bug, &args, selected_scenarios);
-        let scenario_name = if scenarios.len() == 1 { scenarios[0].name } else { "all in turn" };
-        match search_for_bug(bug, &args, &scenarios, seeds_max) {
-            Some(Detection { seeds_tried, violated_invariant }) => {
-                println!("| {bug} | {scenario_name} | {seeds_tried} | {violated_invariant} |");
-            }
-            None => {
-                println!("| {bug} | {scenario_name} | not within {seeds_max} | |");
-                exit_code = ExitCode::FAILURE;
-            }
+        let mut row = TableRow { bug, scenario: scenario_label(&scenarios), ..TableRow::default() };
+        if let Some(detection) = search_for_bug(bug, &args, &scenarios, seeds_max) {
+            row.result = detection.seeds_tried.to_string();
+            row.violated_invariant = detection.violated_invariant;
+        } else {
+            row.result = format!("not within {seeds_max}");
+            exit_code = ExitCode::FAILURE;
         }
+        println!("{row}");
     }
     exit_code
+}
+
+fn row_for_invisible_bug(bug: &InvisibleBug) -> TableRow<'_> {
+    let InvisibleBug { name, why_invisible, test, .. } = bug;
+    let result = format!("no visible effect in a cluster: {why_invisible}; `{test}` finds it");
+    TableRow { bug: name, result, ..TableRow::default() }
+}
+
+/// Returns the text with which the result table names the searched scenarios.
+const fn scenario_label(scenarios: &[Scenario]) -> &'static str {
+    match scenarios {
+        [only_scenario] => only_scenario.name,
+        // With several scenarios, each seed runs the next one.
+        _ => "all in turn",
+    }
 }
 
 /// Returns false if `--scenario` selects Raft nodes for a CRDT bug, or CRDT nodes for a Raft bug.
@@ -91,16 +131,21 @@ fn affects_selected_scenario(bug: &str, args: &Args) -> bool {
 
 /// Returns the scenarios in which the simulator looks for a deliberate bug.
 fn scenarios_to_search(bug: &str, args: &Args, selected: &[Scenario]) -> Vec<Scenario> {
-    // An explicit `--scenario` wins.
+    // If the user has selected a scenario with `--scenario`, we search only there.
     if args.scenario.is_some() {
         return selected.to_vec();
     }
-    let best_scenario = known_bugs::scenario_that_finds_bug_fastest(bug).and_then(Scenario::named);
-    if let Some(scenario) = best_scenario {
+
+    // For many bugs, we know which scenario finds them fastest.
+    let fastest = known_bugs::scenario_that_finds_bug_fastest(bug).and_then(Scenario::named);
+    if let Some(scenario) = fastest {
         return vec![scenario];
     }
-    // Each CRDT bug has a best scenario, so this bug is in Raft nodes. Try all Raft scenarios.
-    selected.iter().filter(|scenario| scenario.name != CRDT_SCENARIO).cloned().collect()
+
+    // We know the fastest scenario of every CRDT bug, so only Raft bugs get here. The CRDT scenario
+    // runs no Raft nodes and can't find them, but any other scenario might.
+    let runs_raft_nodes = |scenario: &&Scenario| scenario.name != CRDT_SCENARIO;
+    selected.iter().filter(runs_raft_nodes).cloned().collect()
 }
 
 /// Simulates one seed after another with a deliberate bug enabled, until an invariant is violated.

@@ -60,18 +60,18 @@ fn print_failure_as_json(
     schedule_path: &str,
     reproduction_command: &str,
 ) {
-    let fields = [
+    let Violation { name: invariant_name, sentence: invariant_description, details } = violation;
+    let failure = json_object(&[
         ("failed", json_string(&run_name(job))),
         ("step", report.steps.to_string()),
-        // The next two fields are the name and the description of the violated invariant.
-        ("promise", json_string(violation.name)),
-        ("sentence", json_string(violation.sentence)),
-        ("details", json_string(&violation.details)),
+        // The next two keys keep their old names, so that scripts that read them still work.
+        ("promise", json_string(invariant_name)),
+        ("sentence", json_string(invariant_description)),
+        ("details", json_string(details)),
         ("schedule", json_string(schedule_path)),
         ("reproduce", json_string(reproduction_command)),
-    ];
-    let members = fields.map(|(key, value)| format!("\"{key}\":{value}"));
-    println!("{{{}}}", members.join(","));
+    ]);
+    println!("{failure}");
 }
 
 /// Returns the shell command that repeats a run.
@@ -140,31 +140,31 @@ pub(super) fn print_summary(args: &Args, totals: &Totals, elapsed: Duration) -> 
 
 /// Returns everything that the runs should have tested but did not, such as a kind of fault.
 fn coverage_gaps(args: &Args, coverage: &Coverage) -> Vec<String> {
-    let selected_scenario = args.scenario.as_deref().and_then(Scenario::named);
-    match selected_scenario {
-        // Only CRDT nodes ran, so expect nothing that needs Raft nodes.
-        Some(scenario) if scenario.is_crdt() => {
-            let is_possible_fault = |kind| scenario.rates.per_million(kind) > 0;
-            let expects_raft_operations = false;
-            coverage.never_occurred_among(
-                is_possible_fault,
-                Situation::is_crdt,
-                expects_raft_operations,
-            )
-        }
-        _ => coverage.never_occurred(),
+    // A gap is something that the runs should have tested, but that never occurred. If the user has
+    // selected a CRDT scenario, no Raft nodes ran, so we expect only what that scenario can cause:
+    // its faults, and the noteworthy situations of CRDT nodes, such as dropping a tombstone.
+    if let Some(scenario) = args.scenario.as_deref().and_then(Scenario::named)
+        && scenario.is_crdt()
+    {
+        let mut gaps = coverage.missing_faults(|fault| scenario.can_inject(fault));
+        gaps.extend(coverage.missing_situations(Situation::is_crdt));
+        return gaps;
     }
+
+    // Otherwise, we expect everything to have occurred.
+    coverage.find_all_gaps()
 }
 
 /// Returns each possible pair of a fault and a [`Situation`] that never occurred in the same run.
 fn untested_combinations(args: &Args, coverage: &Coverage) -> Vec<String> {
+    // `--scenario` can only be invalid here in a replay, which ignores that argument. We then
+    // ignore it too, and consider all scenarios.
     let scenarios = args.selected_scenarios().unwrap_or_else(|_| Scenario::all());
-    let is_possible = |fault, situation: Situation| {
-        scenarios.iter().any(|scenario| {
-            let injects_fault = scenario.rates.per_million(fault) > 0;
-            let can_reach_situation = scenario.is_crdt() == situation.is_crdt();
-            injects_fault && can_reach_situation
-        })
+
+    // Some bugs need a fault (such as a full disk) and a situation (such as taking a snapshot) in
+    // the same run. We report an untested pair only if one scenario could have produced both.
+    let is_possible = |fault, situation| {
+        scenarios.iter().any(|scenario| scenario.can_inject(fault) && scenario.can_reach(situation))
     };
     coverage.untested_pairs(is_possible)
 }
@@ -178,6 +178,12 @@ fn git_commit() -> String {
         }
         _ => "unknown".to_owned(),
     }
+}
+
+/// Returns a JSON object with the given keys and values. Each value must already be valid JSON.
+pub(super) fn json_object(fields: &[(&str, String)]) -> String {
+    let members: Vec<_> = fields.iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
+    format!("{{{}}}", members.join(","))
 }
 
 /// Returns the text as a JSON string.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::output::json_object;
 use super::run_name;
 use crate::coverage::Coverage;
 use crate::runner::{Job, Report};
@@ -24,7 +25,7 @@ pub(super) struct Totals {
     steps: u64,
     operations: u64,
     faults: u64,
-    simulated: Duration,
+    simulated_time: Duration,
     /// Real time of all runs, summed over all threads. Repeats that check determinism do not count.
     real_time: Duration,
     pub coverage: Coverage,
@@ -36,9 +37,13 @@ impl Totals {
     /// Adds the result of a run.
     pub fn add(&mut self, job: &Job, report: &Report) {
         self.runs += 1;
-        self.failed_runs += u64::from(report.result.is_err());
+        match &report.result {
+            Ok(summary) => self.operations += summary.operations,
+            Err(_) => self.failed_runs += 1,
+        }
 
-        // A weak run had no faults, or mostly unknown outcomes.
+        // A weak run passes but proves little: either no fault was injected, or the clients never
+        // learned whether most of their operations took effect. We name the first few such runs.
         if report.is_weak() {
             self.weak_runs += 1;
             if self.weak_run_examples.len() < WEAK_EXAMPLES_MAX {
@@ -47,10 +52,9 @@ impl Totals {
         }
 
         self.steps += report.steps;
-        self.operations += report.result.as_ref().map_or(0, |summary| summary.operations);
         self.faults += report.coverage.faults_fired();
-        self.simulated += report.simulated;
-        self.real_time += report.wall;
+        self.simulated_time += report.simulated_time();
+        self.real_time += report.real_time();
         self.coverage.add(&report.coverage);
     }
 
@@ -59,8 +63,8 @@ impl Totals {
     }
 
     /// Returns the simulated time divided by the real time that one processor needs for it.
-    fn speedup(&self) -> f64 {
-        self.simulated.as_secs_f64() / self.real_time.as_secs_f64().max(1e-9)
+    fn speedup_over_real_time(&self) -> f64 {
+        self.simulated_time.as_secs_f64() / self.real_time.as_secs_f64().max(1e-9)
     }
 
     /// Returns the totals as a line of text. `elapsed` is the real time since the program started.
@@ -74,27 +78,26 @@ impl Totals {
             self.steps,
             self.operations,
             self.faults,
-            self.simulated.as_secs(),
+            self.simulated_time.as_secs(),
             elapsed.as_secs_f64(),
-            self.speedup(),
+            self.speedup_over_real_time(),
         )
     }
 
     /// Returns the summary as a JSON object.
     pub fn to_json(&self, elapsed: Duration) -> String {
-        // A weak run had no faults, or mostly unknown outcomes. "ratio" is simulated to real time.
-        format!(
-            "{{\"seeds\":{},\"failed\":{},\"weak\":{},\"steps\":{},\"ops\":{},\"faults\":{},\
-             \"simulated_s\":{},\"wall_s\":{:.1},\"ratio\":{:.0}}}",
-            self.runs,
-            self.failed_runs,
-            self.weak_runs,
-            self.steps,
-            self.operations,
-            self.faults,
-            self.simulated.as_secs(),
-            elapsed.as_secs_f64(),
-            self.speedup(),
-        )
+        json_object(&[
+            // Each run simulates one seed.
+            ("seeds", self.runs.to_string()),
+            ("failed", self.failed_runs.to_string()),
+            // A weak run passes but proves little, for example because no fault was injected.
+            ("weak", self.weak_runs.to_string()),
+            ("steps", self.steps.to_string()),
+            ("ops", self.operations.to_string()),
+            ("faults", self.faults.to_string()),
+            ("simulated_s", self.simulated_time.as_secs().to_string()),
+            ("wall_s", format!("{:.1}", elapsed.as_secs_f64())),
+            ("ratio", format!("{:.0}", self.speedup_over_real_time())),
+        ])
     }
 }

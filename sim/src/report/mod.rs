@@ -36,49 +36,70 @@ impl Failure {
         violation: &Violation,
         replacements: &Replacements,
     ) -> Self {
+        // The report has room for only a few of the run's events. To select them, we need a summary
+        // of each event, and the numbers that the violation mentions, as in "request 17".
         let run = world.state();
-        // The trace has one note for each event of the run.
-        let recorded_events = run.trace.notes();
-        let events: Vec<_> = recorded_events.iter().map(Event::from).collect();
+        let events = run.trace.notes(); // One note for each event.
+        let event_summaries: Vec<_> = events.iter().map(Event::from).collect();
+        let mentioned_numbers = NumbersInViolation::in_text(&violation.details);
 
-        // Include the events that the violation refers to, such as those of "request 17".
-        let numbers_in_violation = NumbersInViolation::in_text(&violation.details);
-
+        // Each selected event becomes one line. The replacements make the line easier to read, for
+        // example by turning a Unix timestamp into the time since the start of the run.
         let format_event = |position: usize| {
-            let line = recorded_events[position].format_line(|payload| world.describe(payload));
-            // Replace raw timestamps by the time since the start, and shorten long values.
+            let line = events[position].format_line(|payload| world.describe(payload));
             replacements.apply(&line)
         };
 
         let node_states = world.overview().lines().map(str::to_owned).collect();
-        let is_final_check = run.is_over;
-        Self::new(
+
+        // The checks that follow the end of the run examine the whole run, not just one step.
+        let is_whole_run_check = run.is_over;
+        Self::with_relevant_events(
             run.time(),
-            &events,
-            &numbers_in_violation,
-            is_final_check,
+            &event_summaries,
+            &mentioned_numbers,
+            is_whole_run_check,
             format_event,
             node_states,
         )
     }
 
     /// Creates a failure report, keeping only the events that help to explain the violated invariant.
-    ///
-    /// `is_final_check` is true if the failed check examined the whole run at its end.
-    pub(crate) fn new(
+    pub(crate) fn with_relevant_events(
         time: SimTime,
         all_events: &[Event],
-        numbers_in_violation: &NumbersInViolation,
-        is_final_check: bool,
+        mentioned_numbers: &NumbersInViolation,
+        is_whole_run_check: bool,
         format_event: impl Fn(usize) -> String,
         node_states: Vec<String>,
     ) -> Self {
+        // An invariant check has failed, either after one step or when it examined the whole run at
+        // the end. The failure report shows only the events that explain this. We find them mainly
+        // through the numbers that the check's error message mentions, as in "request 17".
         let relevant_positions =
-            timeline::select_relevant_events(all_events, numbers_in_violation, is_final_check);
+            timeline::select_relevant_events(all_events, mentioned_numbers, is_whole_run_check);
         let events = relevant_positions.into_iter().map(format_event).collect();
+        Self { time, is_whole_run: is_whole_run_check, events, nodes: node_states }
+    }
 
-        // Only the final check examines the whole run. The other checks examine one step.
-        Self { time, is_whole_run: is_final_check, events, nodes: node_states }
+    #[cfg(madsim)]
+    #[deprecated(note = "renamed to `with_relevant_events`")] // TEMPORARY
+    pub(crate) fn new(
+        time: SimTime,
+        all_events: &[Event],
+        mentioned_numbers: &NumbersInViolation,
+        is_whole_run_check: bool,
+        format_event: impl Fn(usize) -> String,
+        node_states: Vec<String>,
+    ) -> Self {
+        Self::with_relevant_events(
+            time,
+            all_events,
+            mentioned_numbers,
+            is_whole_run_check,
+            format_event,
+            node_states,
+        )
     }
 
     /// Returns the text of the failure report: the violation, the relevant events and the node states.

@@ -24,6 +24,11 @@ pub(crate) struct Replacements {
 }
 
 impl Replacements {
+    /// Returns replacements that show timestamps as the time since `clock_start_ms`.
+    pub fn for_timestamps_since(clock_start_ms: u64) -> Self {
+        Self { clock_start_ms, names: BTreeMap::new() }
+    }
+
     /// Replaces member ids by names and timestamps by relative times, and shortens long values.
     pub fn apply(&self, text: &str) -> String {
         let readable_word =
@@ -122,16 +127,24 @@ const fn is_word_character(character: char) -> bool {
     character.is_ascii_alphanumeric()
 }
 
-/// Returns the numbers that follow a word, for example 3 and 7 after `requests` in `requests 3, 7`.
+/// Returns the numbers that follow a word anywhere in a text.
 pub(crate) fn numbers_after(text: &str, word: &str) -> Vec<u64> {
+    // For example, with the word "requests", we find 3 and 7 in "requests 3, 7 have failed".
     let mut numbers = Vec::new();
-    for (start, _) in text.match_indices(word) {
-        // Match whole words only: "request", but not "prerequest".
-        if text[..start].ends_with(is_word_character) {
+    for (word_start, _) in text.match_indices(word) {
+        let before_word = &text[..word_start];
+        let after_word = &text[word_start + word.len()..];
+
+        // Match whole words only: "requests", but not "subrequests".
+        if before_word.ends_with(is_word_character) {
             continue;
         }
-        if let Some(list) = text[start + word.len()..].strip_prefix(' ') {
-            numbers.extend(list.split(", ").map_while(leading_number));
+
+        // After a space comes a comma-separated list. It ends at the first item that doesn't start
+        // with a number.
+        if let Some(list) = after_word.strip_prefix(' ') {
+            let items = list.split(", ");
+            numbers.extend(items.map_while(leading_number));
         }
     }
     numbers

@@ -69,60 +69,74 @@ impl NumbersInViolation {
     }
 
     /// Returns true if the violation mentions the request, log index or step of an event.
-    fn refer_to(&self, event: &Event) -> bool {
-        // A violation names log indexes, requests and simulation steps. One step can apply hundreds
-        // of commands, so match a command only by its log index.
+    fn mentions(&self, event: &Event) -> bool {
+        // We hold the log indexes, requests and simulation steps that an error message mentions. An
+        // event that applies a command matches only by its log index. Its step would be too coarse,
+        // because one step can apply hundreds of commands.
         if let Some(index) = event.applied_index {
             return self.log_indexes.contains(&index);
         }
-        // If the violation names any requests, match a request only by its number.
+
+        // Likewise, a request matches only by its number, provided that the message mentions
+        // requests.
         if let Some(request) = event.request
             && !self.requests.is_empty()
         {
             return self.requests.contains(&request);
         }
-        // Match any other event by its step, but omit minor events such as ticks and messages.
+
+        // Any other event matches by its step, unless it is as unimportant as a timer tick.
         self.steps.contains(&event.time.step) && event.importance >= Importance::Normal
     }
 }
 
 /// Selects the events that explain a violation, and returns their positions in ascending order.
-///
-/// `is_final_check` is true if the failed check examined the whole run at its end.
 pub(crate) fn select_relevant_events(
     events: &[Event],
-    numbers_in_violation: &NumbersInViolation,
-    is_final_check: bool,
+    mentioned_numbers: &NumbersInViolation,
+    is_whole_run_check: bool,
 ) -> Vec<usize> {
-    // Select the events that the violation refers to, as in "request 17", and their direct effects.
-    let mentioned_positions = mentioned_positions(events, numbers_in_violation);
+    // A check has failed, and its report has room for only a few events. We start with the latest
+    // events that the error message mentions, as in "request 17", and their direct effects.
+    let mentioned = positions_of_mentioned_events(events, mentioned_numbers);
     let mut selected = BTreeSet::new();
-    for &position in mentioned_positions.iter().rev().take(MENTIONED_EVENTS_MAX) {
+    for &position in mentioned.iter().rev().take(MENTIONED_EVENTS_MAX) {
         selected.insert(position);
-        selected.extend(effect_positions(events, position));
+        selected.extend(positions_of_request_effects(events, position));
     }
 
-    // Add the events just before the failed check. The final check runs long after the cause, so
-    // for that check they are only a last resort.
-    let recent_count = if selected.is_empty() {
-        RECENT_EVENTS_MAX
-    } else if is_final_check {
-        0
-    } else {
-        RECENT_EVENTS_MAX / 2
-    };
+    // Add the most recent events, which show what happened just before the check failed.
+    let has_mentioned_events = !mentioned.is_empty();
+    let recent_count = recent_event_count(has_mentioned_events, is_whole_run_check);
     selected.extend(latest_positions(events, Importance::Minor).take(recent_count));
 
-    // Add earlier faults, restarts and leader changes, which can cause a failure much later.
-    let major_events_before =
-        |end: usize| latest_positions(&events[..end], Importance::Major).take(MAJOR_EVENTS_MAX);
-    if let Some(&last_selected) = selected.last() {
-        selected.extend(major_events_before(last_selected));
-    }
-    if let Some(&last_mentioned) = mentioned_positions.last() {
-        selected.extend(major_events_before(last_mentioned));
+    // Add earlier major events (faults, restarts and leader changes), which can cause a failure
+    // much later. The last mentioned event may be long before the last selected one, so we look
+    // back from both.
+    let last_selected = selected.last().copied();
+    let last_mentioned = mentioned.last().copied();
+    for position in [last_selected, last_mentioned].into_iter().flatten() {
+        let earlier_events = &events[..position];
+        selected.extend(latest_positions(earlier_events, Importance::Major).take(MAJOR_EVENTS_MAX));
     }
     selected.into_iter().collect()
+}
+
+/// Returns how many of the most recent events a failure report shows.
+const fn recent_event_count(has_mentioned_events: bool, is_whole_run_check: bool) -> usize {
+    // If the error message mentions no events, the recent ones are all that we can show.
+    if !has_mentioned_events {
+        return RECENT_EVENTS_MAX;
+    }
+
+    // A check of the whole run happens at its end, long after the cause of the failure, so the
+    // recent events would explain nothing.
+    if is_whole_run_check {
+        return 0;
+    }
+
+    // Otherwise, the recent events share the report with the mentioned ones.
+    RECENT_EVENTS_MAX / 2
 }
 
 /// Returns the positions of the events with at least the given importance, latest first.
@@ -131,19 +145,21 @@ fn latest_positions(events: &[Event], importance_min: Importance) -> impl Iterat
 }
 
 /// Returns the positions of the events whose request, step or log index the violation mentions.
-fn mentioned_positions(events: &[Event], numbers_in_violation: &NumbersInViolation) -> Vec<usize> {
+fn positions_of_mentioned_events(events: &[Event], violation: &NumbersInViolation) -> Vec<usize> {
+    // The text of a violated invariant mentions events by number, as in "request 17", "step 900" or
+    // "index 120". We find these events, so that the failure report can show them.
     let mut applied_commands = BTreeSet::new();
     let mut positions = Vec::new();
     for (position, event) in events.iter().enumerate() {
-        // A restarted node applies its log again. Keep only the first time for each command.
+        // A restarted node applies its log again. We keep only the first time that each node
+        // applies each command.
         if let Some(index) = event.applied_index {
             let is_first_time = applied_commands.insert((event.node, index));
             if !is_first_time {
                 continue;
             }
         }
-        // Keep an event if the text of the violation names its request, log index or step.
-        if numbers_in_violation.refer_to(event) {
+        if violation.mentions(event) {
             positions.push(position);
         }
     }
@@ -151,20 +167,22 @@ fn mentioned_positions(events: &[Event], numbers_in_violation: &NumbersInViolati
 }
 
 /// Returns the positions of the events that a request directly causes, such as sent messages.
-///
-/// The result is empty if the event at `cause_position` concerns no request.
-fn effect_positions(events: &[Event], cause_position: usize) -> Vec<usize> {
-    let cause = &events[cause_position];
-    if cause.request.is_none() {
+fn positions_of_request_effects(events: &[Event], request_position: usize) -> Vec<usize> {
+    // We look for the direct effects of a client request, such as sent messages. If the given event
+    // concerns no request, there is nothing to find.
+    let request_event = &events[request_position];
+    if request_event.request.is_none() {
         return Vec::new();
     }
 
-    // The simulator handles a request in one step, and records the effects right after the request.
+    // The simulator handles a request in one step, and records its effects right after it. They end
+    // with the step, or when the node turns to other work: another request, or applying a command.
+    let following_events = events.iter().enumerate().skip(request_position + 1);
     let mut positions = Vec::new();
-    for (position, event) in events.iter().enumerate().skip(cause_position + 1).take(EFFECTS_MAX) {
-        let is_in_later_step = event.time.step != cause.time.step;
-        let is_new_cause = event.request.is_some() || event.applied_index.is_some();
-        if is_in_later_step || is_new_cause {
+    for (position, event) in following_events.take(EFFECTS_MAX) {
+        let is_in_later_step = event.time.step != request_event.time.step;
+        let is_other_work = event.request.is_some() || event.applied_index.is_some();
+        if is_in_later_step || is_other_work {
             break;
         }
         positions.push(position);
@@ -199,16 +217,16 @@ mod tests {
     #[test]
     fn events_of_mentioned_requests_are_selected_with_earlier_faults() {
         let numbers = NumbersInViolation::in_text("request 7 of client 2 found nothing");
-        let is_final_check = true;
-        let selected = select_relevant_events(&sample_events(), &numbers, is_final_check);
+        let is_whole_run_check = true;
+        let selected = select_relevant_events(&sample_events(), &numbers, is_whole_run_check);
         assert_eq!(selected, [FAULT_STEP, REQUEST_STEP, RESPONSE_STEP]);
     }
 
     #[test]
     fn recent_events_are_added_if_a_check_fails_during_the_run() {
         let numbers = NumbersInViolation::in_text("request 7 of client 2 found nothing");
-        let is_final_check = false;
-        let selected = select_relevant_events(&sample_events(), &numbers, is_final_check);
+        let is_whole_run_check = false;
+        let selected = select_relevant_events(&sample_events(), &numbers, is_whole_run_check);
 
         let (earlier, recent) = selected.split_at(3);
         assert_eq!(earlier, [FAULT_STEP, REQUEST_STEP, RESPONSE_STEP]);
@@ -217,16 +235,19 @@ mod tests {
     }
 
     #[test]
-    fn recent_events_are_selected_if_the_violation_mentions_nothing() {
-        let is_final_check = true;
-        let selected = select_relevant_events(
-            &sample_events(),
-            &NumbersInViolation::default(),
-            is_final_check,
-        );
+    fn recent_events_and_earlier_fault_are_selected_if_the_violation_mentions_nothing() {
+        // The sample run has one event in each step, and a single fault long before its end.
+        let events = sample_events();
+        let nothing_mentioned = NumbersInViolation::in_text("the replicas differ");
 
-        let (earlier, recent) = selected.split_at(1);
-        assert_eq!(earlier, [FAULT_STEP]);
-        assert_eq!(recent.len(), RECENT_EVENTS_MAX);
+        // A check of the whole run usually gets no recent events in its report, because they are
+        // far from the cause. But here, the violation mentions no event that we could show instead.
+        let is_whole_run_check = true;
+        let selected = select_relevant_events(&events, &nothing_mentioned, is_whole_run_check);
+
+        // The selection is in the order of time: first the fault, and then the recent events.
+        let (first_event, recent_events) = selected.split_first().unwrap();
+        assert_eq!(*first_event, FAULT_STEP);
+        assert_eq!(recent_events.len(), RECENT_EVENTS_MAX);
     }
 }

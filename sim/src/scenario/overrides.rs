@@ -3,6 +3,7 @@
 //! The order of the random draws determines the settings of each seed.
 
 use super::plan::{BootstrapMode, Plan};
+use super::{FAULT_TOLERANT_NODES_MIN, KIB};
 use crate::rng::Rng;
 
 /// Probability that a CRDT run lasts four minutes instead of one, in parts per million.
@@ -11,6 +12,10 @@ const LONG_RUN_PER_MILLION: u32 = 40_000;
 const SPARE_NODES_PER_MILLION: u32 = 400_000;
 /// Probability that a CRDT run repartitions its network every few seconds, in parts per million.
 const SHIFTING_PARTITIONS_PER_MILLION: u32 = 500_000;
+/// Limit for the tombstones of a CRDT replica that is high enough to rarely reject a write.
+const AMPLE_TOMBSTONES_MAX: u64 = 1_000;
+/// Milliseconds in a minute.
+const MINUTE_MS: u64 = 60_000;
 
 /// Keeps the default settings of a run.
 pub(super) fn none(_: &mut Plan, _: &mut Rng) {}
@@ -22,7 +27,7 @@ pub(super) fn frequent_ttls(plan: &mut Plan, rng: &mut Rng) {
 }
 
 pub(super) fn small_segments(plan: &mut Plan, rng: &mut Rng) {
-    plan.segment_bytes = rng.pick(&[4 << 10, 16 << 10]);
+    plan.segment_bytes = rng.pick(&[4 * KIB, 16 * KIB]);
     plan.snapshot_threshold = rng.pick(&[32, 128]);
 }
 
@@ -52,11 +57,14 @@ pub(super) fn contended_keys(plan: &mut Plan, rng: &mut Rng) {
 }
 
 pub(super) fn mix_all_features(plan: &mut Plan, rng: &mut Rng) {
+    // Let nodes join during the run, let 30 % of the writes expire, and use small log segments, so
+    // that the log often starts a new one.
     add_spare_nodes(plan, rng);
     plan.ttl_percent = 30;
-    plan.segment_bytes = rng.pick(&[4 << 10, 16 << 10]);
+    plan.segment_bytes = rng.pick(&[4 * KIB, 16 * KIB]);
 
-    // In half of the runs, the cluster already exists, so that mode is listed twice.
+    // Half of the runs bootstrap the cluster before the run, and half during the run, where faults
+    // can disturb it. We list `BeforeRun` twice to get these odds.
     plan.set_bootstrap_mode(rng.pick(&[
         BootstrapMode::BeforeRun,
         BootstrapMode::BeforeRun,
@@ -74,43 +82,63 @@ pub(super) fn bootstrap(plan: &mut Plan, rng: &mut Rng) {
 /// Makes a simulation use CRDT nodes instead of Raft nodes, and picks random settings for them.
 pub(super) fn switch_to_crdt(plan: &mut Plan, rng: &mut Rng) {
     plan.use_crdt_nodes();
-    if plan.nodes < 3 {
+
+    // With only one or two nodes, there is little to replicate, so we test a larger cluster
+    // instead. Some runs also get spare nodes, which may join later.
+    if plan.nodes < FAULT_TOLERANT_NODES_MIN {
         plan.nodes = rng.pick(&[4, 7]);
     }
     plan.spares = if rng.chance(SPARE_NODES_PER_MILLION) { rng.between(1, 2) } else { 0 };
+
+    // Clients use few keys, so that their writes conflict, and TTLs that expire during the run.
     plan.keys = rng.pick(&[1, 2, 3, 8, 30]);
     plan.ttl_ms_max = rng.pick(&[300, 2_000, 8_000]);
-    plan.clock_bound_ms = rng.pick(&[3_000, 5_000]);
-    plan.tombstones_max = rng.pick(&[1, 1_000, 1_000, 1_000]);
-    plan.chunk_bytes = rng.pick(&[1, 256, 64 << 10]);
-    plan.record_bytes_max = rng.pick(&[1 << 10, 16 << 10, 256 << 10]);
-    plan.duration_ms = if rng.chance(LONG_RUN_PER_MILLION) { 240_000 } else { 60_000 };
     plan.delete_percent = 30;
 
-    // Some runs use shifting partitions to provoke the resurrection of deleted values.
+    draw_crdt_replica_limits(plan, rng);
+    plan.duration_ms = if rng.chance(LONG_RUN_PER_MILLION) { 4 * MINUTE_MS } else { MINUTE_MS };
+
+    // Some runs keep repartitioning the network, to try to make deleted values reappear.
     if rng.chance(SHIFTING_PARTITIONS_PER_MILLION) {
         provoke_resurrections(plan, rng);
     }
 }
 
+/// Picks the limits of the CRDT replicas, including tiny ones that a short run can reach.
+fn draw_crdt_replica_limits(plan: &mut Plan, rng: &mut Rng) {
+    // The largest difference between two clocks that replicas tolerate.
+    plan.clock_bound_ms = rng.pick(&[3_000, 5_000]);
+
+    // One run in four allows only a single tombstone, to test that replicas then reject writes.
+    let ample = AMPLE_TOMBSTONES_MAX;
+    plan.tombstones_max = rng.pick(&[1, ample, ample, ample]);
+
+    // Replicas send their entries in chunks. With a limit of 1 byte, each entry gets its own chunk.
+    plan.chunk_bytes = rng.pick(&[1, 256, 64 * KIB]);
+
+    // A replica saves a snapshot when the records in its log reach this size.
+    plan.record_bytes_max = rng.pick(&[KIB, 16 * KIB, 256 * KIB]);
+}
+
 /// Tunes a CRDT run to expose resurrections: deleted values that reappear.
-///
-/// A value reappears if one replica drops its tombstone while another replica has missed the delete.
 fn provoke_resurrections(plan: &mut Plan, rng: &mut Rng) {
-    // Use few nodes, so that all of them soon acknowledge a delete and its tombstone is dropped.
+    // A deleted value is resurrected if one replica drops its tombstone too early, while another
+    // replica has missed the delete. We use few nodes, so that they soon acknowledge a delete and
+    // drop its tombstone. Up to two spare nodes may join during the run.
     plan.nodes = rng.pick(&[3, 3, 3, 4]);
     plan.spares = rng.pick(&[0, 1, 1, 2]);
 
-    // Delete often, and read often to notice a deleted value that reappears.
+    // Delete often, and read often to notice a resurrected value. Each delete leaves a tombstone,
+    // so we allow many of them: a replica that reaches its tombstone limit rejects writes.
     plan.keys = rng.pick(&[4, 8]);
     plan.read_percent = 75;
     plan.ttl_percent = rng.pick(&[0, 0, 10]);
-    plan.tombstones_max = 1_000;
     plan.delete_percent = 50;
+    plan.tombstones_max = AMPLE_TOMBSTONES_MAX;
 
-    // Stop writing each key after a while, so that no later write hides a resurrected value.
-    plan.key_life_ms = rng.pick(&[1_000, 4_000]);
+    // Keep switching to new keys, so that no later write hides a resurrected value.
+    plan.switch_keys_every_ms(rng.pick(&[1_000, 4_000]));
 
-    // Repartition the network every few seconds, so that some replicas miss deletes.
-    plan.shift_ms = rng.pick(&[3_000, 4_000, 5_000]);
+    // Keep repartitioning the network, so that some replicas miss deletes.
+    plan.repartition_every_ms(rng.pick(&[3_000, 4_000, 5_000]));
 }

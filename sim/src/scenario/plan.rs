@@ -138,6 +138,11 @@ impl Plan {
         self.natural
     }
 
+    pub(super) const fn with_fault_free_seed(mut self, seed: u64) -> Self {
+        self.natural = seed;
+        self
+    }
+
     /// Parses the settings of a run from the lines of a schedule file.
     pub(crate) fn parse(lines: &[&str]) -> Result<Self, String> {
         let mut plan = Self::zeroed(String::new());
@@ -174,6 +179,16 @@ impl Plan {
     /// Sets whether the cluster is bootstrapped before or during the run.
     pub(super) const fn set_bootstrap_mode(&mut self, mode: BootstrapMode) {
         self.founding = mode as u64;
+    }
+
+    /// Makes CRDT clients move on to new keys at this interval.
+    pub(super) const fn switch_keys_every_ms(&mut self, interval_ms: u64) {
+        self.key_life_ms = interval_ms;
+    }
+
+    /// Makes a CRDT run repartition its network at this interval.
+    pub(super) const fn repartition_every_ms(&mut self, interval_ms: u64) {
+        self.shift_ms = interval_ms;
     }
 
     /// Returns the Raft options of every node.

@@ -149,33 +149,57 @@ impl EventKind {
     }
 
     pub(crate) fn importance(&self) -> Importance {
+        // A failure report has room for only a few events, so we rank how likely each is to explain
+        // a failure. Messages rank low, and routine ones such as heartbeats rank lowest.
+        if let Some(message) = self.sent_or_received_raft_message() {
+            return if message.is_routine() { Importance::Routine } else { Importance::Minor };
+        }
+        if let Some(message) = self.sent_or_received_crdt_message() {
+            return if message.is_routine() { Importance::Routine } else { Importance::Minor };
+        }
+
         match self {
             Self::Tick => Importance::Routine,
-            // A Raft node receives or sends a message.
-            Self::Receive(message) | Self::Send(message) | Self::SendLost(message) => {
-                if message.is_routine() { Importance::Routine } else { Importance::Minor }
-            }
-            // A CRDT node receives or sends a message.
-            Self::Hear(message) | Self::Say(message) | Self::SayLost(message) => {
-                if message.is_routine() { Importance::Routine } else { Importance::Minor }
-            }
-            // A network fault that affects no link has no effect.
-            Self::Fault(fault) if fault.kind.has_links() && Links(fault.links()).is_empty() => {
-                Importance::Routine
-            }
-            Self::FaultEnds { kind, links } if kind.has_links() && Links(*links).is_empty() => {
-                Importance::Routine
-            }
+            // A network fault that hits no link has no effect, so it explains nothing.
+            _ if self.is_network_fault_on_no_link() => Importance::Routine,
+            // Snapshot installs, new leaders, node starts, crashes and faults often cause a
+            // failure.
             Self::Install { .. }
             | Self::Lead { .. }
             | Self::Start { .. }
             | Self::Crash(_)
             | Self::Fault(_)
             | Self::FaultEnds { .. } => Importance::Major,
-            // Any other important event is recorded as free text.
+            // A major event without a variant of its own is recorded as free text.
             Self::Word(_text) => Importance::Major,
             _ => Importance::Normal,
         }
+    }
+
+    const fn sent_or_received_raft_message(&self) -> Option<&RaftMessage> {
+        match self {
+            Self::Receive(message) | Self::Send(message) | Self::SendLost(message) => Some(message),
+            _ => None,
+        }
+    }
+
+    const fn sent_or_received_crdt_message(&self) -> Option<&CrdtMessage> {
+        // For CRDT nodes, receiving a message is called `Hear`, and sending one `Say`.
+        match self {
+            Self::Hear(message) | Self::Say(message) | Self::SayLost(message) => Some(message),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the event begins or ends a network fault whose set of links is empty.
+    fn is_network_fault_on_no_link(&self) -> bool {
+        let (kind, link_bits) = match *self {
+            Self::Fault(fault) => (fault.kind, fault.links()),
+            Self::FaultEnds { kind, links } => (kind, links),
+            _ => return false,
+        };
+        let is_network_fault = kind.has_links();
+        is_network_fault && Links(link_bits).is_empty()
     }
 
     /// Returns the number of the client request that the event concerns.
@@ -253,21 +277,23 @@ impl fmt::Display for EventKind {
 /// Describes how much of the log the disk has kept and lost in the crash.
 impl fmt::Display for Crash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            is_power_lost,
-            written: last_written_index,
-            kept: last_kept_index,
-            in_memory: last_index_in_memory,
-        } = *self;
+        // We know the last log index at three stages: in the node's memory, written to disk, and
+        // kept by the disk after the crash. For example, with 10 in memory, 9 written and 7 kept,
+        // entries 8 to 9 were written but not synced, and entry 10 was never written.
+        let Self { is_power_lost, in_memory, written, kept } = *self;
         f.write_str(if is_power_lost { "loses power" } else { "is killed" })?;
-        write!(f, ": its disk kept the log up to index {last_kept_index}")?;
-        if last_written_index > last_kept_index {
-            let unsynced = IndexRange(last_kept_index + 1, last_written_index);
+        write!(f, ": its disk kept the log up to index {kept}")?;
+
+        if written > kept {
+            let unsynced = IndexRange { first: kept + 1, last: written };
             write!(f, " and lost {unsynced}, written but not synced")?;
         }
-        let first_unwritten_index = last_written_index.max(last_kept_index) + 1;
-        if last_index_in_memory >= first_unwritten_index {
-            let unwritten = IndexRange(first_unwritten_index, last_index_in_memory);
+
+        // The disk can keep a longer log than was last written, if the crash has undone a write
+        // that truncated the log. The unwritten entries start after the longer of the two.
+        let last_on_disk = written.max(kept);
+        if in_memory > last_on_disk {
+            let unwritten = IndexRange { first: last_on_disk + 1, last: in_memory };
             write!(f, "; {unwritten} had not been written")?;
         }
         Ok(())
@@ -275,11 +301,14 @@ impl fmt::Display for Crash {
 }
 
 /// Displays a range of log indexes.
-struct IndexRange(u64, u64);
+struct IndexRange {
+    first: u64,
+    last: u64,
+}
 
 impl fmt::Display for IndexRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(first, last) = self;
+        let Self { first, last } = self;
         if first == last { write!(f, "index {first}") } else { write!(f, "{first} to {last}") }
     }
 }

@@ -95,6 +95,17 @@ impl Links {
         (0..NODES_MAX).all(|from| self.receivers_of(from) == other.receivers_of(from))
     }
 
+    /// Guesses two groups of nodes between which the links run. Returns None if there is no link.
+    fn guess_two_groups(&self) -> Option<(u64, u64)> {
+        // If the links run from one group to another, all nodes of the first group send to the same
+        // receivers. So we take any sender, and group it with the nodes that share its receivers.
+        // For example, the links n0>n2 and n1>n2 give the senders n0, n1 and the receiver n2.
+        let any_sender = (0..NODES_MAX).find(|node| self.has_links_from(*node))?;
+        let receivers = self.receivers_of(any_sender);
+        let senders = node_set(|node| self.receivers_of(node) == receivers);
+        Some((senders, receivers))
+    }
+
     /// Writes each link: `n0-n2` for both directions, `n0>n2` for one.
     fn write_each_link(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = "on ";
@@ -122,25 +133,26 @@ impl Links {
 /// Displays the links as `between n0 and n1, n2` or `from n0 to n1` if possible, and otherwise one by one.
 impl fmt::Display for Links {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(first_sender) = (0..NODES_MAX).find(|node| self.has_links_from(*node)) else {
+        // Most faults, such as a partition, hit all links between two groups of nodes. Naming the
+        // two groups is shorter than listing the links, so we guess the groups and then check our
+        // guess.
+        let Some((group_a, group_b)) = self.guess_two_groups() else {
+            // There are no groups only if there are no links.
             return f.write_str("on no link");
         };
+        let a_to_b = links_between(group_a, group_b);
+        let b_to_a = links_between(group_b, group_a);
 
-        // Most faults separate two groups. One group is the receivers of the first sender.
-        let receivers = self.receivers_of(first_sender);
-        // The other group is all nodes that send to exactly these receivers.
-        let senders = node_set(|node| self.receivers_of(node) == receivers);
-
-        // Name only the groups if the links run exactly between them.
-        let one_direction = links_between(senders, receivers);
-        let both_directions = one_direction | links_between(receivers, senders);
-        if self.has_same_links(&Self(both_directions)) {
-            return write!(f, "between {} and {}", node_names(senders), node_names(receivers));
+        let both_directions = Self(a_to_b | b_to_a);
+        if self.has_same_links(&both_directions) {
+            return write!(f, "between {} and {}", node_names(group_a), node_names(group_b));
         }
-        if self.has_same_links(&Self(one_direction)) {
-            return write!(f, "from {} to {}", node_names(senders), node_names(receivers));
+        let one_direction = Self(a_to_b);
+        if self.has_same_links(&one_direction) {
+            return write!(f, "from {} to {}", node_names(group_a), node_names(group_b));
         }
 
+        // The guess was wrong, so we list the links one by one.
         self.write_each_link(f)
     }
 }
@@ -162,22 +174,25 @@ mod tests {
 
     #[test]
     fn links_show_their_direction() {
-        // A group of nodes has one bit for each node.
-        let n0 = 0b001;
-        let n1_and_n2 = 0b110;
-        let outbound = links_between(n0, n1_and_n2);
-        let inbound = links_between(n1_and_n2, n0);
-        let loopback = link(1, 1);
+        // `link(from, to)` is the one-way link between two nodes, and `|` combines links into a
+        // set.
+        let from_n0 = link(0, 1) | link(0, 2);
+        let to_n0 = link(1, 0) | link(2, 0);
 
-        assert_eq!(Links(outbound | inbound).to_string(), "between n0 and n1, n2");
-        assert_eq!(Links(outbound | inbound | loopback).to_string(), "between n0 and n1, n2");
-        assert_eq!(Links(inbound).to_string(), "from n1, n2 to n0");
+        // Links between two groups of nodes are shown as these groups.
+        assert_eq!(Links(from_n0 | to_n0).to_string(), "between n0 and n1, n2");
+        assert_eq!(Links(to_n0).to_string(), "from n1, n2 to n0");
+
+        // A link from a node to itself doesn't count.
+        let loopback = link(1, 1);
+        assert_eq!(Links(from_n0 | to_n0 | loopback).to_string(), "between n0 and n1, n2");
         assert_eq!(Links(loopback).to_string(), "on no link");
         assert!(Links(loopback).is_empty());
         assert!(!Links(link(1, 2)).is_empty());
 
-        // Irregular links are listed one by one: `>` is a one-way link, `-` a two-way link.
-        let n2_to_n0 = link(2, 0);
-        assert_eq!(Links(outbound | n2_to_n0).to_string(), "on n0>n1, n0-n2");
+        // Other links are listed one by one, with `>` for one direction and `-` for both.
+        let one_way_n0_n1 = link(0, 1);
+        let two_way_n0_n2 = link(0, 2) | link(2, 0);
+        assert_eq!(Links(one_way_n0_n1 | two_way_n0_n2).to_string(), "on n0>n1, n0-n2");
     }
 }

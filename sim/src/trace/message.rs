@@ -34,16 +34,17 @@ enum Contents {
 impl Contents {
     /// Returns a cheap hash of the fields.
     const fn fingerprint(&self) -> u64 {
-        // Shift the fields by different amounts, so that they rarely cancel out.
+        // We XOR the message's fields into a cheap hash, with which we check that two runs are
+        // equal. Each field gets a different shift, so that equal values rarely cancel out.
         match *self {
             Self::Raft { term, log_index, commit_index, entry_count, is_rejection } => {
-                term << 40
-                    ^ (entry_count as u64) << 32
-                    ^ log_index << 16
+                (term << 40)
+                    ^ ((entry_count as u64) << 32)
+                    ^ (log_index << 16)
                     ^ commit_index
-                    ^ is_rejection as u64
+                    ^ (is_rejection as u64)
             }
-            Self::SnapshotChunk { log_index, byte_offset } => log_index << 16 ^ byte_offset,
+            Self::SnapshotChunk { log_index, byte_offset } => (log_index << 16) ^ byte_offset,
             Self::NotMember { log_index } => log_index << 16,
             Self::BootstrapHello { hash } => hash << 16,
             Self::Omitted => 0,
@@ -168,49 +169,80 @@ pub struct CrdtMessage {
     pub bytes: usize,
 }
 
+/// Header fields of a [`CrdtMessage`].
+struct CrdtHeader {
+    /// Identifies one life of the sender's replica.
+    sender_incarnation: u64,
+    member_list_version: u64,
+    /// Id of the anti-entropy exchange, or 0 outside of an exchange.
+    exchange_id: u64,
+    /// Position of the message in its exchange.
+    exchange_part: u64,
+}
+
+impl CrdtHeader {
+    const fn is_part_of_exchange(&self) -> bool {
+        self.exchange_id > 0
+    }
+
+    /// Returns a cheap hash of the fields.
+    const fn fingerprint(&self) -> u64 {
+        // Each field is shifted by a different amount, so that equal values rarely cancel out.
+        (self.sender_incarnation << 40)
+            ^ (self.member_list_version << 32)
+            ^ (self.exchange_id << 24)
+            ^ (self.exchange_part << 20)
+    }
+}
+
 impl CrdtMessage {
-    /// Returns the header fields in the order that [`Self::numbers`] describes.
-    const fn header_fields(&self) -> [u64; 4] {
-        self.numbers
+    const fn header(&self) -> CrdtHeader {
+        let [sender_incarnation, member_list_version, exchange_id, exchange_part] = self.numbers;
+        CrdtHeader { sender_incarnation, member_list_version, exchange_id, exchange_part }
+    }
+
+    fn is_failure_detection(&self) -> bool {
+        // SWIM is the protocol with which nodes detect failed peers.
+        self.kind == "swim"
     }
 
     /// Returns a cheap hash of the message, which serves to check that two runs are equal.
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
+        // This hash only serves to check that two runs are equal, so it can be cheap. We put the
+        // sender and the receiver in the top bits, and the message's size in the bottom bits.
         let (from, to) = self.link;
-        let [sender_incarnation, member_list_version, sync_id, position_in_sync] =
-            self.header_fields();
-        // The length of the kind's name is a cheap substitute for a hash of that name.
-        let kind_hash = self.kind.len() as u64;
+        let link_and_size = ((from as u64) << 60) | ((to as u64) << 56) | (self.bytes as u64);
 
-        // Shift the fields by different amounts, so that they rarely cancel out.
-        let header = (from as u64) << 60 | (to as u64) << 56 | self.bytes as u64;
-        header
-            ^ kind_hash << 50
-            ^ sender_incarnation << 40
-            ^ member_list_version << 32
-            ^ sync_id << 24
-            ^ position_in_sync << 20
+        // The kind of message is a name. Its length stands in for a hash, and goes below the
+        // receiver.
+        let kind_hash = (self.kind.len() as u64) << 50;
+        link_and_size ^ kind_hash ^ self.header().fingerprint()
     }
 
     /// Returns true for messages that nodes exchange all the time and that rarely explain a failure.
     pub(crate) fn is_routine(&self) -> bool {
-        self.kind == "swim"
+        self.is_failure_detection()
     }
 
     /// Appends the header fields and the size of the message to its name, after a colon.
     fn write_contents(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The incarnation identifies one life of the sender's replica.
-        let [incarnation, member_list_version, sync_id, position_in_sync] = self.header_fields();
+        // For example: "durable, incarnation 2, member list 3, exchange 7, part 1, 90 bytes".
+        let header = self.header();
         f.write_str(": ")?;
-        // SWIM (failure detection) messages concern the node, not one of its replicas.
-        if self.kind != "swim" {
-            let replica = replica_name(self.is_durable);
-            write!(f, "{replica}, incarnation {incarnation}, member list {member_list_version}, ")?;
+
+        // A node has a durable and a volatile replica. Failure detection concerns the whole node,
+        // but every other message comes from one replica, which we describe. Its incarnation number
+        // changes when it restarts after losing data.
+        if !self.is_failure_detection() {
+            write!(f, "{}, ", replica_name(self.is_durable))?;
+            write!(f, "incarnation {}, ", header.sender_incarnation)?;
+            write!(f, "member list {}, ", header.member_list_version)?;
         }
-        // Two replicas sync their data in an exchange of numbered messages. Other messages have id 0.
-        if sync_id > 0 {
-            write!(f, "exchange {sync_id}, part {position_in_sync}, ")?;
+
+        // Two replicas sync their data in an exchange, which consists of numbered parts.
+        if header.is_part_of_exchange() {
+            write!(f, "exchange {}, part {}, ", header.exchange_id, header.exchange_part)?;
         }
         write!(f, "{} bytes", self.bytes)
     }

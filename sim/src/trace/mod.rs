@@ -21,7 +21,7 @@ pub use crate::old_names::{Said, Saying, What};
 /// Maximum number of events in a trace; the oldest are dropped first.
 ///
 /// A run of one simulated minute has about 100,000 events.
-const EVENTS_MAX: usize = 500_000;
+const NOTES_MAX: usize = 500_000;
 /// Maximum number of events that [`Trace::newest`] returns.
 const NEWEST_MAX: usize = 40;
 
@@ -132,7 +132,7 @@ impl Filter {
 /// Record of the last events of a run, oldest first.
 #[derive(Debug)]
 pub struct Trace {
-    events: VecDeque<Note>,
+    notes: VecDeque<Note>,
     print_filter: Option<Filter>,
 }
 
@@ -140,36 +140,37 @@ impl Trace {
     /// Creates an empty trace. Events that match `print_filter` are also printed as they occur.
     #[must_use]
     pub fn new(print_filter: Option<Filter>) -> Self {
-        Self { events: VecDeque::new(), print_filter }
+        Self { notes: VecDeque::new(), print_filter }
     }
 
     /// Records an event, and prints it if the filter selects it.
-    ///
-    /// Only a printed event needs `look_up_contents`, which describes its request or command.
     pub(crate) fn record(
         &mut self,
-        event: Note,
-        look_up_contents: impl FnOnce(Payload) -> Option<String>,
+        note: Note,
+        describe_payload: impl FnOnce(Payload) -> Option<String>,
     ) {
-        if self.events.len() == EVENTS_MAX {
-            self.events.pop_front();
+        // A note is the record of one simulated event. If the trace is full, we drop the oldest
+        // note.
+        if self.notes.len() == NOTES_MAX {
+            self.notes.pop_front();
         }
-        self.events.push_back(event);
+        self.notes.push_back(note);
 
-        if self.print_filter.is_some_and(|filter| filter.selects(event.step, event.node)) {
-            // An event stores only the number of its request or command, so look up the contents.
-            println!("{}", event.format_line(look_up_contents));
+        // Print the note if the user has asked for it. To stay small, a note doesn't contain the
+        // event's payload, such as the key and value of a request, so the caller must describe it.
+        if self.print_filter.is_some_and(|filter| filter.selects(note.step, note.node)) {
+            println!("{}", note.format_line(describe_payload));
         }
     }
 
     pub(crate) const fn notes(&self) -> &VecDeque<Note> {
-        &self.events
+        &self.notes
     }
 
     /// Returns the latest events as text, oldest first.
     #[must_use]
     pub fn newest(&self) -> Vec<String> {
-        let first = self.events.len().saturating_sub(NEWEST_MAX);
-        self.events.range(first..).map(Note::to_string).collect()
+        let first = self.notes.len().saturating_sub(NEWEST_MAX);
+        self.notes.range(first..).map(Note::to_string).collect()
     }
 }
