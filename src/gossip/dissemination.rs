@@ -54,14 +54,18 @@ pub(super) struct Disseminator {
 
 impl Disseminator {
     pub fn new(replica: Replica, now: Now) -> Self {
-        let own_id = replica.author().member;
+        let own_id = own_member_id(&replica);
         Self {
             replica,
             pusher: Pusher::new(now.monotonic_ms),
             fetcher: Fetcher::new(),
             lag_trackers: BTreeMap::new(),
-            // The round-robin order starts with the member after this one.
+
+            // We send a summary (a hash of our writes) to one member after the other, in the order
+            // of their ids. Starting from our own id makes the member after us the first receiver.
             last_summary_receiver: own_id,
+
+            // All periodic tasks are due at once, so the first tick runs them.
             gossip_round_due_ms: now.monotonic_ms,
             summary_due_ms: now.monotonic_ms,
             tombstone_gc_due_ms: now.monotonic_ms,
@@ -83,30 +87,37 @@ impl Disseminator {
 
     /// Passes a message to the replica, sends the reply, and forwards any new writes.
     fn handle_envelope(&mut self, envelope: Envelope, context: &mut CallContext<'_>) {
+        // Let our replica process the message, and send its reply if it has one.
         let sender = envelope.from;
         let now_ms = context.now.monotonic_ms;
-        let result = self.replica.handle(envelope, context.now);
-
-        if let Some(reply) = result.reply {
-            // If the reply asks for more missing entries, the message was a response to a fetch.
-            let was_fetch_response = matches!(reply.body, Body::Ask(_));
-            if was_fetch_response {
-                self.fetcher.record_response(now_ms);
-            }
-            context.send(reply);
+        let mut result = self.replica.handle(envelope, context.now);
+        if let Some(reply) = result.reply.take() {
+            self.send_reply(reply, context);
         }
 
-        // The sender may have told this replica which writes it has.
-        if let Some(sender_writes) = result.told {
+        // Some messages list all writes that their sender has. We use the list to measure the
+        // replication lag, and schedule a fetch if the sender has writes that we lack.
+        let is_behind_sender = result.is_behind;
+        if let Some(sender_writes) = result.into_sender_writes() {
             self.track_lag(sender, &sender_writes, now_ms);
-            let is_behind_sender = result.is_behind;
             if is_behind_sender {
                 self.fetcher.schedule_fetch(sender.member, sender_writes, now_ms);
             }
         }
 
+        // The message may have completed a running fetch, or brought new writes to pass on.
         self.finish_fetch_if_complete(context);
         self.push_new_writes(context);
+    }
+
+    fn send_reply(&mut self, reply: Envelope, context: &mut CallContext<'_>) {
+        // A replica fetches missing writes in chunks, and replies to each response by asking for
+        // the next chunk. The fetcher must hear of that progress, or its timeout would expire.
+        let asks_for_next_chunk = matches!(reply.body, Body::Ask(_));
+        if asks_for_next_chunk {
+            self.fetcher.record_response(context.now.monotonic_ms);
+        }
+        context.send(reply);
     }
 
     /// Finishes the fetch of missing writes from another member, if all data has arrived.
@@ -133,6 +144,7 @@ impl Disseminator {
             self.gossip_round_due_ms = now_ms + GOSSIP_ROUND_MS;
             self.replica.handle_tick(context.now);
             self.pusher.announce_recent_writes(context);
+            self.pusher.end_round();
             self.fetcher.fetch_missing_writes(&mut self.replica, context);
         }
 
@@ -185,17 +197,19 @@ impl Disseminator {
 
     /// Updates the replication lag of a peer that has reported which writes it has.
     fn track_lag(&mut self, peer: Author, peer_writes: &WriteIdSet, now_ms: u64) {
+        // A peer is identified by its member id and an incarnation number, which changes when it
+        // restarts after losing data. Its earlier reports are only valid in the same incarnation.
         let own_writes = self.replica.received_writes();
-        if let Some(tracker) = self.lag_trackers.get_mut(&peer.member)
-            && tracker.peer == peer
-        {
-            tracker.handle_report(peer_writes, own_writes, now_ms);
-            return;
+        match self.lag_trackers.get_mut(&peer.member) {
+            Some(tracker) if tracker.peer.incarnation == peer.incarnation => {
+                tracker.handle_report(peer_writes, own_writes, now_ms);
+            }
+            // This is the first report of the peer's incarnation, so we start to measure afresh.
+            _ => {
+                let tracker = LagTracker::new(peer, peer_writes.clone(), own_writes, now_ms);
+                self.lag_trackers.insert(peer.member, tracker);
+            }
         }
-
-        // The peer is new, or has lost its data and restarted as a new incarnation.
-        let tracker = LagTracker::new(peer, peer_writes.clone(), own_writes, now_ms);
-        self.lag_trackers.insert(peer.member, tracker);
     }
 
     /// Sends a hash of all received writes to the next member in round-robin order.
@@ -210,4 +224,9 @@ impl Disseminator {
             context.send(summary);
         }
     }
+}
+
+/// Returns the id of the member that runs the replica.
+fn own_member_id(replica: &Replica) -> MemberId {
+    replica.author().member
 }

@@ -57,8 +57,7 @@ pub(super) struct FailureDetector {
     /// Addresses that this node contacts to discover other nodes.
     seed_addresses: Vec<Arc<str>>,
     seed_contact_due_ms: u64,
-    /// Number of invalid packets received.
-    malformed: u64,
+    invalid_packet_count: u64,
 }
 
 /// Collects the output of the failure detection library `foca`: timers, packets and node states.
@@ -76,6 +75,8 @@ struct SwimRuntime {
 
 impl FailureDetector {
     pub fn new(me: Peer, random_seed: u64) -> Self {
+        // We detect failed nodes with the SWIM protocol, which the `foca` crate implements. It does
+        // no IO itself: it leaves packets to send and timers to run in our `SwimRuntime`.
         let mut random = Random::new(random_seed);
         let codec = PeerCodec { own_id: me.id };
         Self {
@@ -84,7 +85,7 @@ impl FailureDetector {
             random,
             seed_addresses: Vec::new(),
             seed_contact_due_ms: 0,
-            malformed: 0,
+            invalid_packet_count: 0,
         }
     }
 
@@ -106,7 +107,7 @@ impl FailureDetector {
     pub fn handle(&mut self, packet: &[u8], now_ms: u64) {
         self.runtime.now_ms = now_ms;
         if self.swim_protocol.handle_data(packet, &mut self.runtime).is_err() {
-            self.malformed += 1;
+            self.invalid_packet_count += 1;
         }
         // If the packet gave this node a new identity, the library stops pinging until the next
         // membership update. Apply an empty update, so that the pings resume.
@@ -117,18 +118,23 @@ impl FailureDetector {
             .expect("an empty update cannot fail");
     }
 
-    /// Runs all timers that are due, and periodically contacts seed addresses to discover nodes.
+    /// Runs all timers that are due.
     pub fn tick(&mut self, now_ms: u64) {
+        // The SWIM protocol detects failed nodes by pinging them. It sets timers for its steps,
+        // such as sending the next ping or giving up on a response. Run the timers that are due.
         self.runtime.now_ms = now_ms;
         while let Some(timer) = self.runtime.pop_due_timer() {
-            // Forget a node that has been down for a long time.
+            // When SWIM removes a peer that has long been down, we forget our record of it too.
             if let Timer::RemoveDown(peer) = &timer {
                 self.runtime.forget(peer);
             }
-            // An error means that the timer was too late for a ping. The next ping follows anyway.
+            // An error only means that one ping was not completed in time. SWIM carries on with
+            // the next ping regardless, so we ignore the error.
             _ = self.swim_protocol.handle_timer(timer, &mut self.runtime);
         }
 
+        // Seeds are addresses at which we expect other nodes. We contact them regularly, to
+        // discover nodes that we don't know yet.
         if now_ms >= self.seed_contact_due_ms {
             self.contact_seeds();
         }
@@ -163,9 +169,8 @@ impl FailureDetector {
         self.peers().filter(|node| !node.is_up).map(|node| node.peer.id).collect()
     }
 
-    /// Returns the number of invalid packets received.
-    pub const fn malformed(&self) -> u64 {
-        self.malformed
+    pub const fn invalid_packet_count(&self) -> u64 {
+        self.invalid_packet_count
     }
 
     /// Asks one random seed address for its list of nodes.
@@ -249,23 +254,39 @@ impl Runtime<Peer> for SwimRuntime {
 /// Returns the settings of SWIM, as described in `docs/design/gossip.md`.
 fn swim_config() -> Config {
     let non_zero = |count| NonZeroUsize::new(count).expect("the count is not 0");
-    let periodic =
-        |frequency, receivers| Some(PeriodicParams { frequency, num_members: non_zero(receivers) });
     Config {
+        // A node regularly probes (pings) another one. If no response comes within the round-trip
+        // time (rtt), it asks a few other nodes to probe indirectly on its behalf.
         probe_period: Duration::from_millis(PING_INTERVAL_MS),
         probe_rtt: Duration::from_millis(PING_INTERVAL_MS / 3),
         num_indirect_probes: non_zero(3),
-        max_transmissions: NonZeroU8::new(10).expect("not 0"),
+
+        // A node that still doesn't respond is first suspected, then declared down, and finally
+        // forgotten. If a node is running although declared down, we notify it so it can rejoin.
         suspect_to_down_after: Duration::from_millis(SUSPICION_TIMEOUT_MS),
         remove_down_after: Some(FORGET_AFTER),
-        max_packet_size: non_zero(GOSSIP_PACKET_BYTES_MAX),
         notify_down_members: true,
-        // Nodes regularly ask others for their list of nodes, also those that are considered down.
-        // After a partition, both sides therefore find each other again.
-        periodic_announce: periodic(Duration::from_secs(20), 1),
-        periodic_announce_to_down_members: periodic(Duration::from_secs(5), 2),
-        // News about other nodes spread faster if they are also sent between the pings.
-        periodic_gossip: periodic(Duration::from_millis(500), 2),
+
+        // A node regularly announces itself to a running node, and gets a list of nodes in return.
+        periodic_announce: Some(PeriodicParams {
+            frequency: Duration::from_secs(20),
+            num_members: non_zero(1),
+        }),
+        // It also announces itself to nodes that it considers down. That is how the two sides of
+        // a network partition find each other again.
+        periodic_announce_to_down_members: Some(PeriodicParams {
+            frequency: Duration::from_secs(5),
+            num_members: non_zero(2),
+        }),
+
+        // News such as "node 3 is down" travels with the probes, and in extra gossip packets to
+        // spread faster. A node transmits each piece of news a limited number of times.
+        periodic_gossip: Some(PeriodicParams {
+            frequency: Duration::from_millis(500),
+            num_members: non_zero(2),
+        }),
+        max_transmissions: NonZeroU8::new(10).expect("not 0"),
+        max_packet_size: non_zero(GOSSIP_PACKET_BYTES_MAX),
     }
 }
 
@@ -335,6 +356,10 @@ mod tests {
                     self.in_transit.push_back((*id, receiver_id, packet));
                 }
             }
+        }
+
+        fn identity_of(&self, id: u64) -> Peer {
+            self.nodes[&id].me().clone()
         }
 
         fn crash(&mut self, id: u64) {
@@ -421,18 +446,22 @@ mod tests {
         cluster.run_for_ms(5_000);
         assert_eq!(cluster.live_nodes_seen_by(1), [2, 3]);
 
-        // Node 2 wrongly declares node 1 down. Then nodes 2 and 3 crash.
-        let old_identity = cluster.nodes[&1].me().clone();
-        let packet = declared_down_packet(cluster.nodes[&2].me(), &old_identity);
+        // Node 2 wrongly declares node 1 down, and sends it a packet with that news.
+        let old_identity = cluster.identity_of(1);
+        let packet = declared_down_packet(&cluster.identity_of(2), &old_identity);
+
+        // Nodes 2 and 3 crash while the packet is in transit. This makes it the last packet that
+        // node 1 ever receives, so no later packet can prompt node 1 to resume its pings.
         cluster.crash(2);
         cluster.crash(3);
 
-        // Node 1 receives the packet, and renews its identity in order to rejoin.
-        let node = cluster.nodes.get_mut(&1).expect("node 1 is running");
-        node.handle(&packet, cluster.now_ms);
-        assert!(node.me().renewal > old_identity.renewal, "the node has a new identity");
+        // Node 1 receives the packet. To rejoin the cluster, it renews its identity.
+        let node_1 = cluster.nodes.get_mut(&1).expect("node 1 is running");
+        node_1.handle(&packet, cluster.now_ms);
+        let new_identity = cluster.identity_of(1);
+        assert!(new_identity.renewal > old_identity.renewal, "the node has a new identity");
 
-        // Node 1 still detects both crashes.
+        // Node 1 must keep pinging under its new identity, and so detect both crashes.
         cluster.run_for_ms(30_000);
         assert!(cluster.live_nodes_seen_by(1).is_empty());
     }
@@ -444,7 +473,7 @@ mod tests {
         for packet in [&b""[..], b"x", &[0; 100]] {
             node.handle(packet, now_ms);
         }
-        assert_eq!(node.malformed(), 3);
+        assert_eq!(node.invalid_packet_count(), 3);
         assert_eq!(node.peers().count(), 0);
         assert!(node.poll_transmit().is_none());
     }

@@ -76,28 +76,35 @@ impl Fetcher {
 
     /// Retries a request for missing writes that has timed out, or starts a new fetch if needed.
     pub fn fetch_missing_writes(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
-        let now_ms = context.now.monotonic_ms;
-        if let Some(fetch) = &mut self.pending
-            && context.is_live(fetch.source)
-            && is_awaiting_data(replica)
-        {
-            if !fetch.has_timed_out(now_ms) {
-                return;
+        // A replica fetches missing writes from one other member at a time, the source. The pending
+        // fetch is over once all of its data has arrived, or if its source has gone down.
+        if let Some(fetch) = &self.pending {
+            let has_all_data = !is_awaiting_data(replica);
+            let is_source_down = !context.is_live(fetch.source);
+            if has_all_data || is_source_down {
+                self.pending = None;
             }
-            if fetch.may_retry() {
+        }
+
+        let now_ms = context.now.monotonic_ms;
+        match &mut self.pending {
+            None => self.start_fetch_if_needed(replica, context),
+            // The source still has time to respond, so we keep waiting.
+            Some(fetch) if !fetch.has_timed_out(now_ms) => {}
+            // The request or its response may have been lost, so we repeat the request.
+            Some(fetch) if fetch.may_retry() => {
                 fetch.record_retry(now_ms);
                 if let Some(request) = replica.repeat_request(context.now) {
                     context.send(request);
                 }
-                return;
             }
-            // All retries have timed out, so give up and prefer other members for a while.
-            self.avoided_until_ms.insert(fetch.source, now_ms + AVOID_MEMBER_MS);
+            // All retries have timed out. We give up, and avoid this source for a while.
+            Some(fetch) => {
+                self.avoided_until_ms.insert(fetch.source, now_ms + AVOID_MEMBER_MS);
+                self.pending = None;
+                self.start_fetch_if_needed(replica, context);
+            }
         }
-
-        // The previous fetch, if any, has finished or failed.
-        self.pending = None;
-        self.start_fetch_if_needed(replica, context);
     }
 
     fn start_fetch_if_needed(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
@@ -115,24 +122,45 @@ impl Fetcher {
         replica: &Replica,
         context: &mut CallContext<'_>,
     ) -> Option<MemberId> {
-        // A replica that has just started does not know what it has missed, so any member will do.
+        // There are three reasons to fetch writes from another member. First, a replica that has
+        // just started or is still joining the cluster doesn't know what it lacks, so any member
+        // will do. If no member is live, we still need that initial fetch on the next call.
         if self.needs_initial_fetch || !replica.has_joined() {
             let source = self.choose_any_live_member(context);
-            // If no member is live, try again on the next call.
             self.needs_initial_fetch = source.is_none();
             return source;
         }
 
-        // After a start without its data, a replica must fetch from every other member once.
-        // Once it has done so, no members remain.
-        let remaining_members = replica.members_to_ask();
-        let candidates = remaining_members.filter(|id| self.is_responsive(*id, context)).collect();
-        if let Some(source) = context.random.choose(candidates) {
+        // Second, each member may have writes that no other has, so we fetch from each one once.
+        if let Some(source) = self.choose_member_not_yet_fetched_from(replica, context) {
             return Some(source);
         }
 
-        // Otherwise, run the scheduled fetch if it is due and writes are still missing.
+        // Third, we may have scheduled a fetch because a member reported writes that we lack.
+        self.take_source_of_scheduled_fetch(replica, context)
+    }
+
+    /// Chooses a random responsive member whose data the replica has not copied yet.
+    fn choose_member_not_yet_fetched_from(
+        &self,
+        replica: &Replica,
+        context: &mut CallContext<'_>,
+    ) -> Option<MemberId> {
+        let remaining_members = replica.members_to_ask();
+        let candidates = remaining_members.filter(|id| self.is_responsive(*id, context)).collect();
+        context.random.choose(candidates)
+    }
+
+    /// Removes the scheduled fetch if it is due, and returns its source if it is worth running.
+    fn take_source_of_scheduled_fetch(
+        &mut self,
+        replica: &Replica,
+        context: &CallContext<'_>,
+    ) -> Option<MemberId> {
+        // We scheduled a fetch when a member (the source) reported writes that we lacked.
         let fetch = self.scheduled.take_if(|fetch| fetch.due_ms <= context.now.monotonic_ms)?;
+
+        // By now, the writes may have arrived anyway, or the source may have stopped responding.
         let have_all_arrived = fetch.source_writes.is_subset(replica.received_writes());
         if have_all_arrived || !self.is_responsive(fetch.source, context) {
             return None;

@@ -5,8 +5,8 @@
 //! it.
 //!
 //! While clients keep writing, two replicas never have the same writes at the same moment. The
-//! tracker therefore sets a *goal*: the ids of all writes that either side has. Once both sides
-//! have received these writes, they count as *in sync* as of the time at which the goal was set.
+//! tracker therefore takes a *checkpoint*: the ids of all writes that either side has. Once both
+//! sides have received these writes, they count as *in sync* as of the time of the checkpoint.
 
 use crate::crdt::{Author, WriteIdSet};
 
@@ -31,13 +31,16 @@ pub(super) struct LagTracker {
     /// Ids of the writes that the peer has received, according to its reports.
     peer_writes: WriteIdSet,
     last_report_ms: u64,
-    /// Ids of the writes that both replicas must receive to count as in sync at the time `goal_set_ms`.
-    ///
-    /// They are all writes that either replica had at that time.
-    goal_writes: WriteIdSet,
-    goal_set_ms: u64,
+    checkpoint: Checkpoint,
     /// Latest time for which the local replica and the peer have all of each other's writes.
     last_in_sync_ms: u64,
+}
+
+/// All writes that the local replica or the peer had at one moment.
+#[derive(Debug)]
+struct Checkpoint {
+    writes: WriteIdSet,
+    time_ms: u64,
 }
 
 impl LagTracker {
@@ -48,15 +51,15 @@ impl LagTracker {
         own_writes: &WriteIdSet,
         now_ms: u64,
     ) -> Self {
-        // The lag is the time that both sides take to receive all writes that exist now.
-        let goal_writes = union(&peer_writes, own_writes);
+        // The checkpoint lists all writes that we or the peer have now. Once both sides have
+        // received all of these writes, we'll know that they are in sync up to the present moment.
+        let checkpoint = Checkpoint::new(own_writes, &peer_writes, now_ms);
         Self {
             peer,
             peer_writes,
             last_report_ms: now_ms,
-            goal_writes,
-            goal_set_ms: now_ms,
-            // Nothing is known about the peer's past, so the lag starts at zero.
+            checkpoint,
+            // We know nothing about the peer's past, so we count any time out of sync from now.
             last_in_sync_ms: now_ms,
         }
     }
@@ -76,22 +79,22 @@ impl LagTracker {
 
     /// Updates the time at which the local replica and the peer were last in sync.
     pub fn update_in_sync_time(&mut self, own_writes: &WriteIdSet, now_ms: u64) {
-        // While clients keep writing, the two sides are never equal. So also check whether both have
-        // reached the goal: all writes that existed when the goal was set.
-        let have_both_reached_goal =
-            self.goal_writes.is_subset(&self.peer_writes) && self.goal_writes.is_subset(own_writes);
+        // If we and the peer have the same writes, we're in sync right now.
         if self.peer_writes == *own_writes {
             self.last_in_sync_ms = now_ms;
-        } else if have_both_reached_goal {
-            // The two sides differ only in writes that are newer than the goal.
-            self.last_in_sync_ms = self.goal_set_ms;
-        } else {
+            self.checkpoint = Checkpoint::new(own_writes, &self.peer_writes, now_ms);
             return;
         }
 
-        // Make all existing writes the next goal.
-        self.goal_writes = union(&self.peer_writes, own_writes);
-        self.goal_set_ms = now_ms;
+        // While clients keep writing, that may never happen. So we keep a checkpoint: all writes
+        // that either side had at an earlier time. For example, once both sides have all writes
+        // that existed at 10:00, they are in sync up to 10:00, and we take the next checkpoint.
+        let have_both_reached_checkpoint = self.checkpoint.writes.is_subset(&self.peer_writes)
+            && self.checkpoint.writes.is_subset(own_writes);
+        if have_both_reached_checkpoint {
+            self.last_in_sync_ms = self.checkpoint.time_ms;
+            self.checkpoint = Checkpoint::new(own_writes, &self.peer_writes, now_ms);
+        }
     }
 
     /// Returns the current replication lag between the local replica and the peer.
@@ -107,10 +110,12 @@ impl LagTracker {
     }
 }
 
-fn union(one: &WriteIdSet, other: &WriteIdSet) -> WriteIdSet {
-    let mut union = one.clone();
-    union.insert_all(other);
-    union
+impl Checkpoint {
+    fn new(own_writes: &WriteIdSet, peer_writes: &WriteIdSet, now_ms: u64) -> Self {
+        let mut writes = peer_writes.clone();
+        writes.insert_all(own_writes);
+        Self { writes, time_ms: now_ms }
+    }
 }
 
 #[cfg(test)]
@@ -118,128 +123,151 @@ mod tests {
     use super::*;
     use crate::crdt::{Incarnation, MemberId, WriteId};
 
-    const LOCAL: Author = Author { member: MemberId(1), incarnation: Incarnation(1) };
-    const PEER: Author = Author { member: MemberId(2), incarnation: Incarnation(1) };
+    const A: Author = Author { member: MemberId(1), incarnation: Incarnation(1) };
+    const B: Author = Author { member: MemberId(2), incarnation: Incarnation(1) };
 
-    /// Number of writes that a replica has received from each of the two authors.
+    /// Writes that one replica has: how many were made by replica A, and how many by replica B.
     #[derive(Clone, Copy)]
     struct Writes {
-        written_locally: u64,
-        written_on_peer: u64,
+        made_by_a: u64,
+        made_by_b: u64,
     }
 
     impl Writes {
         fn ids(self) -> WriteIdSet {
             let ids_by =
                 |author, count| (1..=count).map(move |counter| WriteId { author, counter });
-            ids_by(LOCAL, self.written_locally).chain(ids_by(PEER, self.written_on_peer)).collect()
+            ids_by(A, self.made_by_a).chain(ids_by(B, self.made_by_b)).collect()
         }
     }
 
-    /// Returns a tracker whose local replica and peer have the same writes.
-    fn tracker_in_sync(writes: Writes, now_ms: u64) -> LagTracker {
-        LagTracker::new(PEER, writes.ids(), &writes.ids(), now_ms)
+    /// Replica A, which tracks the lag between itself and replica B.
+    struct ReplicaA {
+        writes: Writes,
+        tracker: LagTracker,
     }
 
     /// A [`Lag`] with the field names that the tests use.
     #[derive(Debug, PartialEq)]
     struct Measured {
-        local_lacks: u64,
-        peer_lacks: u64,
+        a_lacks: u64,
+        b_lacks: u64,
         out_of_sync_ms: u64,
         report_age_ms: u64,
     }
 
-    fn measure(tracker: &LagTracker, local: Writes, now_ms: u64) -> Measured {
-        let lag = tracker.lag(&local.ids(), now_ms);
-        Measured {
-            local_lacks: lag.missing,
-            peer_lacks: lag.unconfirmed,
-            out_of_sync_ms: lag.apart_ms,
-            report_age_ms: lag.told_ms,
+    impl ReplicaA {
+        /// Returns replica A just after B has reported the same writes as A has.
+        fn in_sync_with_b(writes: Writes, now_ms: u64) -> Self {
+            Self { writes, tracker: LagTracker::new(B, writes.ids(), &writes.ids(), now_ms) }
+        }
+
+        fn receive_report_from_b(&mut self, writes_on_b: Writes, now_ms: u64) {
+            self.tracker.handle_report(&writes_on_b.ids(), &self.writes.ids(), now_ms);
+        }
+
+        fn run_periodic_check_at(&mut self, now_ms: u64) {
+            self.tracker.update_in_sync_time(&self.writes.ids(), now_ms);
+        }
+
+        fn lag_at(&self, now_ms: u64) -> Measured {
+            let lag = self.tracker.lag(&self.writes.ids(), now_ms);
+            Measured {
+                a_lacks: lag.missing,
+                b_lacks: lag.unconfirmed,
+                out_of_sync_ms: lag.apart_ms,
+                report_age_ms: lag.told_ms,
+            }
         }
     }
 
     #[test]
     fn lag_counts_missing_writes_of_both_sides_and_time_since_equality() {
-        // At 1.0 s, the peer reports the same writes as the local replica. Nothing changes until 9.0 s.
-        let mut local = Writes { written_locally: 3, written_on_peer: 5 };
-        let mut peer = local;
-        let mut tracker = tracker_in_sync(local, 1_000);
+        // Replica A measures the lag between itself and replica B. At 1.0 s, B reports that it has
+        // the same writes as A.
+        let mut writes_on_b = Writes { made_by_a: 3, made_by_b: 5 };
+        let mut a = ReplicaA::in_sync_with_b(writes_on_b, 1_000);
         assert_eq!(
-            measure(&tracker, local, 2_000),
-            Measured { local_lacks: 0, peer_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
-        );
-        tracker.update_in_sync_time(&local.ids(), 9_000);
-
-        // At 9.1 s, the local replica has made another write.
-        local.written_locally += 1;
-        assert_eq!(
-            measure(&tracker, local, 9_100),
-            Measured { local_lacks: 0, peer_lacks: 1, out_of_sync_ms: 100, report_age_ms: 8_100 }
+            a.lag_at(2_000),
+            Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
         );
 
-        // At 9.5 s, the peer reports two new writes of its own.
-        peer.written_on_peer += 2;
-        tracker.handle_report(&peer.ids(), &local.ids(), 9_500);
+        // At 9.0 s, A finds the two in sync for the last time, so `out_of_sync_ms` counts from
+        // 9.0 s below. Then A makes a new write.
+        a.run_periodic_check_at(9_000);
+        a.writes.made_by_a += 1;
         assert_eq!(
-            measure(&tracker, local, 10_000),
-            Measured { local_lacks: 2, peer_lacks: 1, out_of_sync_ms: 1_000, report_age_ms: 500 }
+            a.lag_at(9_100),
+            Measured { a_lacks: 0, b_lacks: 1, out_of_sync_ms: 100, report_age_ms: 8_100 }
         );
 
-        // At 11.0 s, the peer confirms the local write.
-        peer.written_locally += 1;
-        tracker.handle_report(&peer.ids(), &local.ids(), 11_000);
+        // B makes two writes, and reports them at 9.5 s.
+        writes_on_b.made_by_b += 2;
+        a.receive_report_from_b(writes_on_b, 9_500);
         assert_eq!(
-            measure(&tracker, local, 11_000),
-            Measured { local_lacks: 2, peer_lacks: 0, out_of_sync_ms: 2_000, report_age_ms: 0 }
+            a.lag_at(10_000),
+            Measured { a_lacks: 2, b_lacks: 1, out_of_sync_ms: 1_000, report_age_ms: 500 }
         );
 
-        // At 12.0 s, the local replica has received the peer's two writes.
-        local.written_on_peer += 2;
+        // B receives A's new write, and reports that at 11.0 s.
+        writes_on_b.made_by_a += 1;
+        a.receive_report_from_b(writes_on_b, 11_000);
         assert_eq!(
-            measure(&tracker, local, 12_000),
-            Measured { local_lacks: 0, peer_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
+            a.lag_at(11_000),
+            Measured { a_lacks: 2, b_lacks: 0, out_of_sync_ms: 2_000, report_age_ms: 0 }
+        );
+
+        // A receives B's two writes, so the replicas are in sync again.
+        a.writes.made_by_b += 2;
+        assert_eq!(
+            a.lag_at(12_000),
+            Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 1_000 }
         );
     }
 
     #[test]
-    fn member_that_keeps_up_with_continuous_writes_has_no_growing_lag() {
-        // Both sides make ten writes per second, and each always lacks the other's newest write.
-        let mut tracker = tracker_in_sync(Writes { written_locally: 0, written_on_peer: 0 }, 0);
+    fn lag_under_continuous_writes_grows_only_if_the_peer_falls_behind() {
+        // Replica A measures the lag between itself and replica B, which reports once a second.
+        let (start_ms, report_interval_ms) = (0, 1_000);
+        let mut a = ReplicaA::in_sync_with_b(Writes { made_by_a: 0, made_by_b: 0 }, start_ms);
+
+        // Both make ten writes per second, and each always lacks the other's newest write. That
+        // write arrives before the next report, so the lag stays near one report interval.
         for second in 1..100 {
+            let now_ms = second * report_interval_ms;
             let count = 10 * second;
-            let now_ms = 1_000 * second;
-            let local = Writes { written_locally: count, written_on_peer: count - 1 };
-            let peer = Writes { written_locally: count - 1, written_on_peer: count };
-            tracker.handle_report(&peer.ids(), &local.ids(), now_ms);
-            let out_of_sync_ms = measure(&tracker, local, now_ms).out_of_sync_ms;
-            assert!(out_of_sync_ms <= 2_000, "{second}");
+            a.writes = Writes { made_by_a: count, made_by_b: count - 1 };
+            let writes_on_b = Writes { made_by_a: count - 1, made_by_b: count };
+            a.receive_report_from_b(writes_on_b, now_ms);
+            assert!(a.lag_at(now_ms).out_of_sync_ms <= 2 * report_interval_ms, "{second}");
         }
 
-        // The local replica keeps writing, but the peer receives nothing for 100 s: the lag grows.
-        let local = Writes { written_locally: 5_000, written_on_peer: 990 };
-        let peer = Writes { written_locally: 989, written_on_peer: 990 };
+        // Now B falls behind. A makes many more writes, but for 100 s, B keeps reporting the writes
+        // that it had in second 99. The lag grows by that whole time.
+        a.writes = Writes { made_by_a: 5_000, made_by_b: 990 };
+        let writes_on_b = Writes { made_by_a: 989, made_by_b: 990 };
         for second in 100..200 {
-            tracker.handle_report(&peer.ids(), &local.ids(), 1_000 * second);
+            a.receive_report_from_b(writes_on_b, second * report_interval_ms);
         }
-        let lag = measure(&tracker, local, 200_000);
-        assert_eq!(lag.peer_lacks, local.written_locally - peer.written_locally);
+        let lag = a.lag_at(200_000);
+        assert_eq!(lag.b_lacks, a.writes.made_by_a - writes_on_b.made_by_a);
         assert!(lag.out_of_sync_ms >= 100_000);
     }
 
     #[test]
     fn outdated_report_causes_no_lag() {
-        let current = Writes { written_locally: 2, written_on_peer: 2 };
-        let outdated = Writes { written_locally: 1, written_on_peer: 1 };
-        let mut tracker = tracker_in_sync(current, 0);
+        // Replica A knows that replica B has the same writes as A.
+        let start_ms = 0;
+        let mut a = ReplicaA::in_sync_with_b(Writes { made_by_a: 2, made_by_b: 2 }, start_ms);
 
-        let now_ms = 10;
-        tracker.handle_report(&outdated.ids(), &current.ids(), now_ms);
+        // A delayed report arrives, from a time when B had fewer writes.
+        let now_ms = start_ms + 10;
+        a.receive_report_from_b(Writes { made_by_a: 1, made_by_b: 1 }, now_ms);
 
+        // A must not conclude that B lacks any writes.
         assert_eq!(
-            measure(&tracker, current, now_ms),
-            Measured { local_lacks: 0, peer_lacks: 0, out_of_sync_ms: 0, report_age_ms: 0 }
+            a.lag_at(now_ms),
+            Measured { a_lacks: 0, b_lacks: 0, out_of_sync_ms: 0, report_age_ms: 0 }
         );
     }
 }

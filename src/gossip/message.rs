@@ -14,7 +14,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::crdt::{Envelope, MemberId, WriteIdSet};
 
 // Types of messages.
-const SWIM_PACKET: u8 = 0;
+const FAILURE_DETECTOR_PACKET: u8 = 0;
 const ENVELOPE: u8 = 1;
 const HINT: u8 = 2;
 const PULL: u8 = 3;
@@ -74,13 +74,17 @@ pub(super) enum Outgoing {
 
 impl Message {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        // Each read names what it expects, for the error message in case the bytes are invalid.
         let mut reader = Reader::new(bytes);
         let message_type = reader.byte("a kind of message")?;
-        if message_type == SWIM_PACKET {
+
+        // The failure detector decodes its packets itself, so it gets all remaining bytes.
+        if message_type == FAILURE_DETECTOR_PACKET {
             let packet = reader.raw(reader.remaining(), "a packet")?;
             return Ok(Self::FailureDetector(packet));
         }
 
+        // All other messages are for one of the node's two replicas. The next byte selects it.
         let replica_kind = match reader.byte("a kind of replica")? {
             VOLATILE => ReplicaKind::Volatile,
             DURABLE => ReplicaKind::Durable,
@@ -144,7 +148,7 @@ impl Outgoing {
 /// Encodes a packet of the failure detector as a gossip message.
 pub(super) fn encode_swim_packet(packet: &[u8]) -> Bytes {
     let mut writer = Writer::with_capacity(packet.len() + 1);
-    writer.byte(SWIM_PACKET);
+    writer.byte(FAILURE_DETECTOR_PACKET);
     writer.raw(packet);
     writer.finish()
 }

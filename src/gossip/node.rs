@@ -200,23 +200,23 @@ impl Node {
     /// the current limit is sufficient, or if the local clock is wrong.
     #[must_use]
     pub fn wanted_reservation(&self, now: Now) -> Option<UnixMillis> {
-        // Writes may use only timestamps below a limit that was reserved on disk. A wrong clock would
-        // set that limit too high, so prefer replicas that can compare the clock with other nodes.
-        let can_any_replica_check_clock = self.can_check_clock(now);
-        let mut highest_limit = None;
-        for Disseminator { replica, .. } in self.disseminators.values() {
-            if can_any_replica_check_clock && !replica.can_check_clock(now) {
-                continue;
-            }
-            highest_limit = highest_limit.max(replica.wanted_reservation(now));
-        }
-        highest_limit
+        // So that a restart never repeats a timestamp, writes only use timestamps below a limit
+        // that is saved on disk. A "reservation" is a new, higher limit. Our replicas share the
+        // limit, so we return the highest reservation that any of them wants.
+        //
+        // If our clock is wrong, that may be far in the future. A replica can notice this by
+        // checking the clock against other nodes. If any replica can, we only ask those that can.
+        let none_can_check_clock = !self.replicas().any(|replica| replica.can_check_clock(now));
+        self.replicas()
+            .filter(|replica| none_can_check_clock || replica.can_check_clock(now))
+            .filter_map(|replica| replica.wanted_reservation(now))
+            .max()
     }
 
     /// Returns true if this node can compare its clock with another member's, or is the only member.
     #[must_use]
     pub fn can_check_clock(&self, now: Now) -> bool {
-        self.disseminators.values().any(|disseminator| disseminator.replica.can_check_clock(now))
+        self.replicas().any(|replica| replica.can_check_clock(now))
     }
 
     /// Returns a time later than every write of this node, or None if no replica has started.
@@ -225,10 +225,7 @@ impl Node {
     /// [`StartOptions::reserved`](crate::crdt::StartOptions::reserved).
     #[must_use]
     pub fn first_unused_time(&self) -> Option<UnixMillis> {
-        self.disseminators
-            .values()
-            .map(|disseminator| disseminator.replica.timestamp_upper_bound())
-            .max()
+        self.replicas().map(Replica::timestamp_upper_bound).max()
     }
 
     /// Reserves the timestamps before `until` for writes. The caller must have saved `until` on
@@ -273,7 +270,11 @@ impl Node {
     /// Returns the number of invalid messages received.
     #[must_use]
     pub const fn malformed(&self) -> u64 {
-        self.malformed_messages + self.failure_detector.malformed()
+        self.malformed_messages + self.failure_detector.invalid_packet_count()
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.disseminators.values().map(|disseminator| &disseminator.replica)
     }
 
     fn replica_mut(&mut self, kind: ReplicaKind) -> &mut Replica {
@@ -282,19 +283,22 @@ impl Node {
     }
 
     /// Calls `action` on a replica's [`Disseminator`], and queues the resulting messages.
-    ///
-    /// Does nothing if the replica has not started.
     fn with_disseminator(
         &mut self,
         kind: ReplicaKind,
         now: Now,
         action: impl FnOnce(&mut Disseminator, &mut CallContext<'_>),
     ) {
+        // Each running replica has a disseminator, which spreads its writes to the other members.
+        // If this replica hasn't started yet, there is nothing to do.
         let Some(disseminator) = self.disseminators.get_mut(&kind) else { return };
 
-        // Members that are down get no messages. They fetch missing writes when they return.
+        // We only gossip with live members. The others fetch missing writes when they return.
         let down_nodes = self.failure_detector.down_nodes();
         let live_members: Vec<_> = self.other_members.difference(&down_nodes).copied().collect();
+
+        // The disseminator does no IO. The context gives it the inputs for this one call, and
+        // collects the messages that it wants to send.
         let mut context = CallContext {
             now,
             live_members: &live_members,
@@ -302,7 +306,6 @@ impl Node {
             outgoing: Vec::new(),
         };
         action(disseminator, &mut context);
-
         for message in context.outgoing {
             self.queue_replica_message(kind, &message);
         }

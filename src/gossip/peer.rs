@@ -31,10 +31,10 @@ const INDIRECT_PING_TAG: u8 = 3;
 const INDIRECT_ACK_TAG: u8 = 4;
 const FORWARDED_ACK_TAG: u8 = 5;
 const ANNOUNCE_TAG: u8 = 6;
-const FEED_TAG: u8 = 7;
+const MEMBER_LIST_TAG: u8 = 7;
 const GOSSIP_TAG: u8 = 8;
 const BROADCAST_TAG: u8 = 9;
-const TURN_UNDEAD_TAG: u8 = 10;
+const DECLARED_DOWN_TAG: u8 = 10;
 
 /// Error for data that does not fit into a packet.
 ///
@@ -70,7 +70,25 @@ impl Peer {
         assert_ne!(id, UNKNOWN_ID, "a node has an id greater than 0");
         assert!(address.len() <= GOSSIP_ADDRESS_BYTES_MAX, "the address is within its limit");
         assert!(metadata.len() <= GOSSIP_METADATA_BYTES_MAX, "the metadata is within its limit");
-        Self { id, start: start_number, renewal: 0, address: address.into(), about: metadata }
+        let renewal_count = 0;
+        Self::from_parts(id, start_number, renewal_count, address, metadata)
+    }
+
+    fn from_parts(
+        id: MemberId,
+        restart_counter: u64,
+        renewal_count: u64,
+        address: &str,
+        metadata: Bytes,
+    ) -> Self {
+        // The fields are public API, so they keep their older names.
+        let address = address.into();
+        Self { id, start: restart_counter, renewal: renewal_count, address, about: metadata }
+    }
+
+    /// Returns the metadata that the node publishes about itself.
+    pub(crate) const fn metadata(&self) -> &Bytes {
+        &self.about
     }
 
     /// Returns a placeholder identity for a node that is known only by its address.
@@ -83,14 +101,15 @@ impl Peer {
         writer.unsigned(self.start);
         writer.unsigned(self.renewal);
         writer.bytes(self.address.as_bytes());
-        writer.bytes(&self.about);
+        writer.bytes(self.metadata());
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        // Each read names what it expects, for the error message in case the bytes are invalid.
         let id = MemberId(reader.fixed("a peer's id")?);
-        let start = reader.unsigned("a restart counter")?;
-        // A node renews its identity each time it is wrongly declared down.
-        let renewal = reader.unsigned("the number of identity renewals")?;
+        let restart_counter = reader.unsigned("a restart counter")?;
+        // A peer renews its identity each time that other nodes wrongly declare it down.
+        let renewal_count = reader.unsigned("the number of identity renewals")?;
 
         let address = reader.bytes("an address")?;
         let metadata = reader.bytes("the metadata of a node")?;
@@ -99,8 +118,7 @@ impl Peer {
         }
         let address = std::str::from_utf8(&address).map_err(|_| reader.expected("an address"))?;
 
-        // `about` is the metadata that the node publishes about itself.
-        Ok(Self { id, start, renewal, address: address.into(), about: metadata })
+        Ok(Self::from_parts(id, restart_counter, renewal_count, address, metadata))
     }
 }
 
@@ -129,18 +147,24 @@ pub(super) struct PeerCodec {
 
 impl PeerCodec {
     fn read_header(&self, reader: &mut Reader) -> Result<Header<Peer>, DecodeError> {
-        let src = Peer::read(reader)?;
-        let src_incarnation = read_incarnation(reader)?;
-        let mut dst = Peer::read(reader)?;
-        if src.id == UNKNOWN_ID {
+        // The sender's incarnation is a counter that it raises to refute a rumor that it's down.
+        let sender = Peer::read(reader)?;
+        let sender_incarnation = read_incarnation(reader)?;
+        let mut receiver = Peer::read(reader)?;
+
+        // A sender always knows its own id, so we fail with the error "expected a sender" if not.
+        if sender.id == UNKNOWN_ID {
             return Err(reader.expected("a sender"));
         }
-        // The sender knew only the address of this node.
-        if dst.id == UNKNOWN_ID {
-            dst.id = self.own_id;
+
+        // On first contact, though, a sender may know only the receiver's address and not its id.
+        // Since the packet has reached us, we are that receiver, and fill in our own id.
+        if receiver.id == UNKNOWN_ID {
+            receiver.id = self.own_id;
         }
+
         let message = read_message(reader)?;
-        Ok(Header { src, src_incarnation, dst, message })
+        Ok(Header { src: sender, src_incarnation: sender_incarnation, dst: receiver, message })
     }
 }
 
@@ -150,14 +174,19 @@ impl Codec<Peer> for PeerCodec {
     fn encode_header(
         &mut self,
         header: &Header<Peer>,
-        buf: impl BufMut,
-    ) -> Result<(), DecodeError> {
+        packet: impl BufMut,
+    ) -> Result<(), Self::Error> {
+        // The sender's incarnation is a counter that it raises to refute a rumor that it's down.
+        let Header { src: sender, src_incarnation: sender_incarnation, dst: receiver, message } =
+            header;
         let mut writer = Writer::with_capacity(128);
-        header.src.write(&mut writer);
-        writer.unsigned(u64::from(header.src_incarnation));
-        header.dst.write(&mut writer);
-        write_message(&mut writer, &header.message);
-        append_to_packet(writer, buf)
+        sender.write(&mut writer);
+        writer.unsigned(u64::from(*sender_incarnation));
+        receiver.write(&mut writer);
+        write_message(&mut writer, message);
+
+        // This only fails if the packet has no room for the header.
+        append_to_packet(writer, packet)
     }
 
     fn decode_header(&mut self, buf: impl Buf) -> Result<Header<Peer>, DecodeError> {
@@ -167,17 +196,20 @@ impl Codec<Peer> for PeerCodec {
     fn encode_member(
         &mut self,
         member: &Member<Peer>,
-        buf: impl BufMut,
-    ) -> Result<(), DecodeError> {
+        packet: impl BufMut,
+    ) -> Result<(), Self::Error> {
         let mut writer = Writer::with_capacity(64);
         member.id().write(&mut writer);
+        // The incarnation is a counter that a member raises to refute a rumor that it's down.
         writer.unsigned(u64::from(member.incarnation()));
         writer.byte(match member.state() {
             State::Alive => 0,
             State::Suspect => 1,
             State::Down => 2,
         });
-        append_to_packet(writer, buf)
+
+        // This only fails if the packet has no room for another member.
+        append_to_packet(writer, packet)
     }
 
     fn decode_member(&mut self, buf: impl Buf) -> Result<Member<Peer>, DecodeError> {
@@ -200,65 +232,82 @@ impl Codec<Peer> for PeerCodec {
 }
 
 fn write_message(writer: &mut Writer, message: &Message<Peer>) {
-    // A node that does not answer is also pinged through other nodes. Such an indirect ping
-    // contains the number of the ping and the node for which it is sent.
-    let mut write_indirect = |tag, number: &u8, peer: &Peer| {
+    // These are the messages of the SWIM failure detector, as the `foca` crate names them. Each
+    // starts with a tag for its type.
+    let mut write_indirect = |tag, probe_number: &u8, peer: &Peer| {
         writer.byte(tag);
-        writer.byte(*number);
+        writer.byte(*probe_number);
         peer.write(writer);
     };
     match message {
-        Message::Ping(number) => writer.raw(&[PING_TAG, *number]),
-        Message::Ack(number) => writer.raw(&[ACK_TAG, *number]),
-        Message::PingReq { target, probe_number } => {
-            write_indirect(PING_REQUEST_TAG, probe_number, target);
+        // Node A probes node B with a ping, and B acknowledges it with the same probe number.
+        Message::Ping(probe_number) => writer.raw(&[PING_TAG, *probe_number]),
+        Message::Ack(probe_number) => writer.raw(&[ACK_TAG, *probe_number]),
+
+        // If B doesn't respond, A probes it indirectly through a helper node. Each of the four
+        // steps also names the peer (A or B) that neither sends nor receives in that step.
+        Message::PingReq { target: node_b, probe_number } => {
+            write_indirect(PING_REQUEST_TAG, probe_number, node_b); // A to helper
         }
-        Message::IndirectPing { origin, probe_number } => {
-            write_indirect(INDIRECT_PING_TAG, probe_number, origin);
+        Message::IndirectPing { origin: node_a, probe_number } => {
+            write_indirect(INDIRECT_PING_TAG, probe_number, node_a); // helper to B
         }
-        Message::IndirectAck { target, probe_number } => {
-            write_indirect(INDIRECT_ACK_TAG, probe_number, target);
+        Message::IndirectAck { target: node_a, probe_number } => {
+            write_indirect(INDIRECT_ACK_TAG, probe_number, node_a); // B to helper
         }
-        Message::ForwardedAck { origin, probe_number } => {
-            write_indirect(FORWARDED_ACK_TAG, probe_number, origin);
+        Message::ForwardedAck { origin: node_b, probe_number } => {
+            write_indirect(FORWARDED_ACK_TAG, probe_number, node_b); // helper to A
         }
+
+        // A node announces itself, and in response is "fed" a list of members.
         Message::Announce => writer.byte(ANNOUNCE_TAG),
-        // The response to an announcement, with a list of members.
-        Message::Feed => writer.byte(FEED_TAG),
+        Message::Feed => writer.byte(MEMBER_LIST_TAG),
+
         Message::Gossip => writer.byte(GOSSIP_TAG),
         Message::Broadcast => writer.byte(BROADCAST_TAG),
-        // Informs the receiver that it was declared down, so that it can renew its identity.
-        Message::TurnUndead => writer.byte(TURN_UNDEAD_TAG),
+
+        // The receiver was declared down but is still sending packets, so it is "undead".
+        Message::TurnUndead => writer.byte(DECLARED_DOWN_TAG),
     }
 }
 
 fn read_message(reader: &mut Reader) -> Result<Message<Peer>, DecodeError> {
-    let read_number = |reader: &mut Reader| reader.byte("the number of a probe");
+    // These are the messages of the SWIM failure detector, as the `foca` crate names them. Each
+    // starts with a tag for its type.
+    let read_probe_number = |reader: &mut Reader| reader.byte("the number of a probe");
     Ok(match reader.byte("a kind of message")? {
-        PING_TAG => Message::Ping(read_number(reader)?),
-        ACK_TAG => Message::Ack(read_number(reader)?),
-        // A node that does not answer is also pinged through other nodes.
-        PING_REQUEST_TAG => {
-            Message::PingReq { probe_number: read_number(reader)?, target: Peer::read(reader)? }
-        }
+        // Node A probes node B with a ping, and B acknowledges it with the same probe number.
+        PING_TAG => Message::Ping(read_probe_number(reader)?),
+        ACK_TAG => Message::Ack(read_probe_number(reader)?),
+
+        // If B doesn't respond, A probes it indirectly through a helper node. The next four
+        // messages are the steps: A to helper, helper to B, B to helper, and helper to A.
+        PING_REQUEST_TAG => Message::PingReq {
+            probe_number: read_probe_number(reader)?,
+            target: Peer::read(reader)?,
+        },
         INDIRECT_PING_TAG => Message::IndirectPing {
-            probe_number: read_number(reader)?,
+            probe_number: read_probe_number(reader)?,
             origin: Peer::read(reader)?,
         },
-        INDIRECT_ACK_TAG => {
-            Message::IndirectAck { probe_number: read_number(reader)?, target: Peer::read(reader)? }
-        }
+        INDIRECT_ACK_TAG => Message::IndirectAck {
+            probe_number: read_probe_number(reader)?,
+            target: Peer::read(reader)?,
+        },
         FORWARDED_ACK_TAG => Message::ForwardedAck {
-            probe_number: read_number(reader)?,
+            probe_number: read_probe_number(reader)?,
             origin: Peer::read(reader)?,
         },
+
+        // A node announces itself, and in response is "fed" a list of members.
         ANNOUNCE_TAG => Message::Announce,
-        // The response to an announcement, with a list of members.
-        FEED_TAG => Message::Feed,
+        MEMBER_LIST_TAG => Message::Feed,
+
         GOSSIP_TAG => Message::Gossip,
         BROADCAST_TAG => Message::Broadcast,
-        // Informs the receiver that it was declared down, so that it can renew its identity.
-        TURN_UNDEAD_TAG => Message::TurnUndead,
+
+        // The receiver was declared down but is still sending packets, so it is "undead".
+        DECLARED_DOWN_TAG => Message::TurnUndead,
         _ => return Err(reader.expected("a kind of message")),
     })
 }

@@ -47,7 +47,8 @@ impl PendingFetch {
 
     /// Adapts the timeout to the round-trip time of a response, and restarts the timer.
     pub fn record_response(&mut self, now_ms: u64) {
-        // After a retry, the round-trip time is unknown: the response may belong to any attempt.
+        // Adapt the timeout to the measured round-trip time. If we had to retry the request, we
+        // can't measure it, because the response may belong to any of the attempts.
         if self.retries == 0 {
             let round_trip_ms = now_ms - self.sent_ms;
             self.timeout_ms =
@@ -55,7 +56,8 @@ impl PendingFetch {
         }
         self.has_responded = true;
 
-        // The next request is sent now.
+        // A fetch is a series of requests, and our caller sends the next one right after each
+        // response. So we restart the timer and the retry count for that next request.
         self.sent_ms = now_ms;
         self.retries = 0;
     }

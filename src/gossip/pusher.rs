@@ -31,8 +31,8 @@ pub(super) struct Pusher {
     must_send_digest: bool,
     /// Earliest time at which the next batch of writes may be sent.
     next_push_ms: u64,
-    /// True if the rate limit is holding back new writes.
-    has_delayed_writes: bool,
+    /// True if the rate limit is holding back new writes, which a timer must send later.
+    needs_timer_for_next_push: bool,
 }
 
 impl Pusher {
@@ -43,26 +43,29 @@ impl Pusher {
             next_receivers: Vec::new(),
             must_send_digest: false,
             next_push_ms: now_ms,
-            has_delayed_writes: false,
+            needs_timer_for_next_push: false,
         }
     }
 
     /// Sends the replica's new writes to a few random members, at most once per
     /// [`PUSH_INTERVAL_MS`].
     pub fn push_new_writes(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
-        // Limit the rate, so that writes in quick succession share a message.
+        // We limit the rate of pushes, so that writes in quick succession share a message. If it's
+        // too early to push and writes are queued, we need a timer to call us again.
         let now_ms = context.now.monotonic_ms;
         if now_ms < self.next_push_ms {
-            self.has_delayed_writes = replica.has_queued_pushes();
+            self.needs_timer_for_next_push = replica.has_queued_pushes();
             return;
         }
-        self.has_delayed_writes = false;
+        self.needs_timer_for_next_push = false;
 
         while let Some(writes) = replica.poll_push() {
             self.next_push_ms = now_ms + PUSH_INTERVAL_MS;
             self.push_to_random_members(writes, replica, context);
         }
 
+        // Some writes are not pushed, such as those with large values. In their place we send a
+        // digest, which lists the ids of all our writes, so that members can fetch what they lack.
         if self.must_send_digest {
             self.must_send_digest = false;
             self.next_push_ms = now_ms + PUSH_INTERVAL_MS;
@@ -77,20 +80,30 @@ impl Pusher {
 
     /// Returns the time at which rate-limited writes may be sent, or None if no writes are waiting.
     pub fn delayed_push_due_ms(&self) -> Option<u64> {
-        self.has_delayed_writes.then_some(self.next_push_ms)
+        self.needs_timer_for_next_push.then_some(self.next_push_ms)
     }
 
-    /// Sends the ids of recent writes to a few random members, and ends the gossip round.
+    /// Sends the ids of recent writes to a few random members.
     pub fn announce_recent_writes(&mut self, context: &mut CallContext<'_>) {
         let write_ids = self.recent_writes.ids_to_announce();
-        if !write_ids.is_empty() {
-            for to in self.choose_receivers(context) {
-                context.outgoing.push(Outgoing::Hint { to, write_ids: write_ids.clone() });
-            }
+        if write_ids.is_empty() {
+            return;
         }
+
+        // We announce writes with a hint: a small message that has only their ids. A receiver that
+        // lacks one of the writes can then request it from us.
+        for receiver in self.choose_receivers(context) {
+            context.outgoing.push(Outgoing::Hint { to: receiver, write_ids: write_ids.clone() });
+        }
+    }
+
+    /// Ends a gossip round.
+    pub fn end_round(&mut self) {
+        // Recent writes are cached for a limited number of gossip rounds, so age them by one.
         self.recent_writes.end_round();
 
-        // Requests can be lost, so the next round may request the same writes again.
+        // Within a round, we request a missing write only once. That request may have been lost,
+        // so we forget what we've requested, and may request it again in the next round.
         self.requested_writes = WriteIdSet::default();
     }
 
@@ -133,14 +146,16 @@ impl Pusher {
         replica: &Replica,
         context: &mut CallContext<'_>,
     ) {
-        // In a small cluster, the author of a write reaches every member, so forwarding is useless.
-        if context.live_members.len() <= FANOUT {
+        // A push goes to FANOUT members. In a small cluster that is every member, so the author of
+        // a write has already reached them all. We then keep only the writes that we authored.
+        let is_small_cluster = context.live_members.len() <= FANOUT;
+        if is_small_cluster {
             let this_replica = replica.author();
             writes.retain(|write| write.entry.write_id().author == this_replica);
         }
 
-        // Do not push large values, because members would receive them several times. Instead, send
-        // a digest (the ids of all received writes), from which members learn what to fetch.
+        // We don't push large writes, because members would receive them several times. Instead, we
+        // schedule a digest (the ids of all our writes), from which members learn what to fetch.
         let is_small = |write: &PushedWrite| write.entry.size() <= GOSSIP_PUSHED_BYTES_MAX;
         let (small_writes, large_writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(is_small);
         if !large_writes.is_empty() {
@@ -153,7 +168,11 @@ impl Pusher {
         for member in self.choose_receivers(context) {
             send_writes(member, &small_writes, replica, context);
         }
-        self.recent_writes.add(small_writes, announcement_rounds(context.live_members.len()));
+
+        // The pushes may miss some members. So we remember the writes, and announce their ids in
+        // the next few gossip rounds. The larger the cluster, the more rounds that takes.
+        let rounds_to_announce = announcement_rounds(context.live_members.len());
+        self.recent_writes.add(small_writes, rounds_to_announce);
     }
 
     /// Sends the ids of all received writes to a few random members.

@@ -64,7 +64,7 @@ async fn execute(
         ReplicaRequest::Page(keyspace, query) => {
             let is_first_page = query.after.is_empty();
             let filter = None::<fn(&str) -> bool>;
-            let page = page(replicas, kind, keyspace.clone(), query, filter).await?;
+            let page = read_page(replicas, kind, keyspace.clone(), query, filter).await?;
             if is_first_page && page.items.is_empty() {
                 replicas.check_durability(kind, keyspace.as_str())?;
             }
@@ -107,6 +107,40 @@ pub(crate) fn has(replicas: &CrdtHandle, kind: ReplicaKind, key: &QualifiedKey) 
 }
 
 /// Returns one page of a keyspace. It contains only keys for which `filter` returns true.
+pub(crate) async fn read_page(
+    replicas: &CrdtHandle,
+    kind: ReplicaKind,
+    keyspace: Keyspace,
+    query: ListQuery,
+    filter: Option<impl Fn(&str) -> bool + Send + 'static>,
+) -> Result<KeyPage<VisibleValue>> {
+    // We scan a copy of the replica. Values expire by the wall clock, so we also need its time.
+    let replica = replicas.replica(kind).await?;
+    let wall_clock_time = replicas.wall();
+
+    // To fill the page, the scan must skip tombstones. With a filter, it may have to skip any key.
+    let map = replica.map();
+    let worst_case_skipped_keys = if filter.is_some() { map.len() } else { map.tombstones_len() };
+    let is_scan_short = worst_case_skipped_keys <= INLINE_SKIPPED_KEYS_MAX;
+
+    let passes_filter = move |key: &str| match &filter {
+        Some(accepts_key) => accepts_key(key),
+        None => true,
+    };
+    let scan = move || {
+        let query = PageQuery { keyspace: keyspace.as_str(), query: &query };
+        replica.page(query, wall_clock_time, passes_filter).map_err(rejection_error)
+    };
+
+    // Run a short scan right here. A long one would stall the async runtime, so it gets a thread.
+    if is_scan_short {
+        return scan();
+    }
+    let task_result = spawn_blocking(scan).await;
+    task_result.map_err(|error| Error::internal(format!("the listing failed: {error}")))?
+}
+
+#[deprecated(note = "renamed to `read_page`")] // TEMPORARY
 pub(crate) async fn page(
     replicas: &CrdtHandle,
     kind: ReplicaKind,
@@ -114,27 +148,7 @@ pub(crate) async fn page(
     query: ListQuery,
     filter: Option<impl Fn(&str) -> bool + Send + 'static>,
 ) -> Result<KeyPage<VisibleValue>> {
-    let replica = replicas.replica(kind).await?;
-    let wall_clock_time = replicas.wall();
-
-    // The scan steps over tombstones. With a filter, it may have to step over every key.
-    let map = replica.map();
-    let worst_case_skipped_keys = if filter.is_some() { map.len() } else { map.tombstones_len() };
-    let may_take_long = worst_case_skipped_keys > INLINE_SKIPPED_KEYS_MAX;
-
-    let passes_filter = move |key: &str| filter.as_ref().is_none_or(|filter| filter(key));
-    // Read one page of the values that have not expired by the wall clock.
-    let scan = move || {
-        let query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-        replica.page(query, wall_clock_time, passes_filter).map_err(rejection_error)
-    };
-    if !may_take_long {
-        return scan();
-    }
-
-    // A long scan would stall the async runtime, so run it on a blocking thread.
-    let task_result = spawn_blocking(scan).await;
-    task_result.map_err(|error| Error::internal(format!("the listing failed: {error}")))?
+    read_page(replicas, kind, keyspace, query, filter).await
 }
 
 /// Converts the result of a write to the form that is sent to clients.
@@ -150,10 +164,11 @@ fn error_response(error: Error) -> ClientResponse {
         return ClientResponse::Error(error);
     }
 
-    // Only a `Failed` response can report that the outcome of a write is unknown.
+    // The client must learn that its write may have been executed, which only a `Failed` response
+    // can express. This happens in two cases: the write timed out, or this node stopped midway.
     let reason = match error.kind() {
         ErrorKind::Timeout => FailureReason::Timeout,
-        // The client reports `NoNode` as a general "unavailable" error with this message.
+        // To the client, a node that has stopped is the same as having no node to talk to.
         _ => FailureReason::NoNode(error.message().to_owned()),
     };
     ClientResponse::Failed(Failure { reason, outcome: Outcome::Unknown })

@@ -106,6 +106,12 @@ impl MessageResult {
     pub(super) const fn for_report(sender_writes: WriteIdSet, is_behind_sender: bool) -> Self {
         Self { reply: None, is_behind: is_behind_sender, told: Some(sender_writes) }
     }
+
+    /// Returns the ids of all writes that the sender has, or None if the message did not list them.
+    #[cfg(feature = "gossip")]
+    pub(crate) fn into_sender_writes(self) -> Option<WriteIdSet> {
+        self.told
+    }
 }
 
 impl Default for Options {

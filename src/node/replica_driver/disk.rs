@@ -19,11 +19,14 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::replica_metadata::{ReplicaMetadata, mark_failed};
-use crate::crdt::Replica;
+use crate::crdt::{Incarnation, Replica};
 use crate::limits::CRDT_BATCH_BYTES;
 use crate::node::async_storage::{AsyncStorage, run_blocking};
 use crate::node::options::{NodeObserver, NodeOptions};
-use crate::storage::{Batch, SharedDisk, SnapshotMeta, Storage, StorageOptions, StoredEntry};
+use crate::storage::{
+    Batch, SharedDisk, SnapshotMeta, SnapshotSaver, Storage, StorageError, StorageOptions,
+    StoredEntry,
+};
 
 /// Command for the background task that writes the CRDT replicas to disk.
 pub(super) enum DiskCommand {
@@ -47,6 +50,21 @@ pub(super) struct SnapshotSource {
 }
 
 impl SnapshotSource {
+    /// Encodes the replica with all of its changes, even those that are not in the log yet.
+    fn encode_newest_state(&self) -> (SnapshotMeta, Bytes) {
+        // The replica numbers its batches of changes, called records. The last record in the
+        // snapshot determines the snapshot's position in the log.
+        let snapshot = self.replica.snapshot_for_record();
+        let (last_record, content) = snapshot.expect("only a durable replica has a log");
+        (self.snapshot_meta(last_record), content)
+    }
+
+    /// Encodes the replica with only those changes that are already on disk in the log.
+    fn encode_logged_state(&self) -> (SnapshotMeta, Bytes) {
+        let (last_record, content) = self.replica.snapshot();
+        (self.snapshot_meta(last_record), content)
+    }
+
     /// Returns the log position (index and term) of a snapshot that ends with the given log record.
     fn snapshot_meta(&self, last_record: u64) -> SnapshotMeta {
         // The log has Raft's format, and stores the replica's incarnation as the term.
@@ -140,51 +158,62 @@ struct DiskWorker<D> {
 
 impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
     async fn run(mut self, mut queue: mpsc::UnboundedReceiver<DiskCommand>) {
-        let result = self.process(&mut queue).await;
+        let result = self.execute_commands(&mut queue).await;
 
-        // The directory must not change after the task has ended, so wait for the last snapshot.
+        // A background job may still be saving a snapshot. We wait for it, because our owner
+        // relies on all disk writes being over when this function returns.
         if let Some(job) = self.snapshot_job.take() {
             _ = job.await;
         }
 
-        if let Err(why) = result {
-            let events = self.events.clone();
-            self.mark_failed().await;
-            _ = events.send(DiskEvent::Failed(why));
+        if let Err(reason) = result {
+            self.record_and_report_failure(reason).await;
         }
     }
 
     /// Executes commands until the queue is closed or a disk operation fails.
-    async fn process(
+    async fn execute_commands(
         &mut self,
         queue: &mut mpsc::UnboundedReceiver<DiskCommand>,
     ) -> Result<(), String> {
+        // The backlog holds commands that we've taken from the queue, but not executed yet.
         let mut backlog = VecDeque::new();
         loop {
             if backlog.is_empty() {
-                tokio::select! {
-                    biased;
-                    saved = wait_for_snapshot_job(&mut self.snapshot_job) => {
-                        self.finish_snapshot(saved?).await?;
-                        continue;
-                    }
-                    command = queue.recv() => match command {
-                        Some(command) => backlog.push_back(command),
-                        None => return Ok(()),
-                    }
+                match self.wait_for_command(queue).await? {
+                    Some(command) => backlog.push_back(command),
+                    None => return Ok(()), // The queue is closed.
                 }
             }
 
-            // A simulation adds the latency of a real disk.
+            // In a simulation, add the latency of a real disk.
             if let Some(simulation) = &self.simulation {
                 sleep(simulation.disk_wait()).await;
             }
 
-            // Collect all commands that have arrived, so that they can be batched.
+            // Collect all commands that have arrived, so that they can share a disk write.
             while let Ok(command) = queue.try_recv() {
                 backlog.push_back(command);
             }
             self.execute_next(&mut backlog).await?;
+        }
+    }
+
+    /// Returns the next command, or None if the queue is closed.
+    async fn wait_for_command(
+        &mut self,
+        queue: &mut mpsc::UnboundedReceiver<DiskCommand>,
+    ) -> Result<Option<DiskCommand>, String> {
+        // While we're idle, we also finish any snapshot that a background job has saved. `biased`
+        // checks the job first, so that new commands can't keep a saved snapshot waiting.
+        loop {
+            tokio::select! {
+                biased;
+                saved = wait_for_snapshot_job(&mut self.snapshot_job) => {
+                    self.finish_snapshot(saved?).await?;
+                }
+                command = queue.recv() => return Ok(command),
+            }
         }
     }
 
@@ -250,33 +279,30 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         source: Box<SnapshotSource>,
     ) -> Result<SavedSnapshot, String> {
         let save_and_reset = move |storage: &mut Storage<D>| {
-            // Snapshot the newest state. It stands in for all records, including the unsaved ones.
-            let snapshot = source.replica.snapshot_for_record();
-            let (last_record, bytes) = snapshot.expect("only a durable replica has a log");
-            let meta = source.snapshot_meta(last_record);
-            storage.save_snapshot(meta, &bytes)?;
+            // Save a snapshot of the replica's newest state, which makes all log entries obsolete.
+            let (meta, content) = source.encode_newest_state();
+            storage.save_snapshot(meta, &content)?;
 
-            // Make the log continue after the snapshot.
+            // Reset the log, so that its next entry follows the snapshot's index and term.
             let reset = Some((meta.index, meta.term));
             storage.write(&Batch { reset, ..Batch::default() })?;
             storage.sync()?;
 
-            // Free the disk space of the old entries.
+            // Free the disk space of the obsolete entries.
             storage.compact(meta.index)?;
-            Ok(SavedSnapshot { meta, bytes: bytes.len() as u64 })
+            Ok(SavedSnapshot { meta, bytes: content.len() as u64 })
         };
         self.storage.run(save_and_reset).await
     }
 
-    /// Starts saving a snapshot in the background, so that appends to the log can continue.
+    /// Starts saving a snapshot in the background.
     fn start_snapshot_job(&mut self, source: Box<SnapshotSource>) {
-        let mut saver = self.storage.get().snapshot_saver();
+        // Encoding and saving a snapshot is slow, so we do both on a blocking thread. The saver has
+        // its own handle to the disk, which lets us keep appending to the log in the meantime.
+        let saver = self.storage.get().snapshot_saver();
         let save_snapshot = move || {
-            let (last_record, content) = source.replica.snapshot();
-            let meta = source.snapshot_meta(last_record);
-            let size = content.len() as u64;
-            saver.save(meta, size, |write_to_file| write_to_file(&content))?;
-            Ok(SavedSnapshot { meta, bytes: size })
+            let (meta, content) = source.encode_logged_state();
+            write_snapshot_file(saver, meta, &content)
         };
         self.snapshot_job = Some(tokio::spawn(run_blocking(save_snapshot)));
     }
@@ -290,19 +316,35 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         Ok(())
     }
 
-    /// Records on disk that a disk operation has failed, if the disk still accepts writes.
-    ///
-    /// The next start then knows that records may be missing.
-    async fn mark_failed(self) {
-        let Some(storage) = self.storage.into_inner() else { return };
-        _ = run_blocking(move || mark_failed(storage.into_disk(), self.options, &self.metadata))
-            .await;
+    /// Ends the worker after a disk operation has failed.
+    async fn record_and_report_failure(self, reason: String) {
+        // Try to mark the disk as failed, so that the next start knows that data may be missing.
+        // The disk may reject this write too, and then there is nothing more we can do.
+        if let Some(storage) = self.storage.into_inner() {
+            let mark = move || mark_failed(storage.into_disk(), self.options, &self.metadata);
+            _ = run_blocking(mark).await;
+        }
+
+        // The receiver may have ended already.
+        _ = self.events.send(DiskEvent::Failed(reason));
     }
 
     fn report(&self, event: DiskEvent) {
         // The receiver may have ended. The task still finishes its queue.
         _ = self.events.send(event);
     }
+}
+
+fn write_snapshot_file<D: SharedDisk>(
+    mut saver: SnapshotSaver<D>,
+    meta: SnapshotMeta,
+    content: &[u8],
+) -> Result<SavedSnapshot, StorageError> {
+    // The saver can stream a snapshot in pieces, so it lends us a function that appends one piece
+    // to the file. We already have the whole content, and append it as a single piece.
+    let size = content.len() as u64;
+    saver.save(meta, size, |append_to_file| append_to_file(content))?;
+    Ok(SavedSnapshot { meta, bytes: size })
 }
 
 /// Waits until the running job has saved its snapshot. Never returns if there is no job.
@@ -314,9 +356,10 @@ async fn wait_for_snapshot_job(running: &mut Option<SnapshotJob>) -> Result<Save
 }
 
 /// Wraps an encoded batch of the replica's changes in a log entry.
-pub(super) fn log_entry(index: u64, incarnation: u64, data: Bytes) -> StoredEntry {
+pub(super) fn log_entry(index: u64, replica: &Replica, data: Bytes) -> StoredEntry {
     // The log has Raft's format. The term holds the replica's incarnation; kind and context are
     // unused.
+    let Incarnation(incarnation) = replica.author().incarnation;
     StoredEntry { index, term: incarnation, kind: 0, context: Bytes::new(), data }
 }
 

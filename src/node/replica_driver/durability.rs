@@ -60,11 +60,10 @@ pub(in crate::node) struct DurabilityDecisions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Decision {
     votes: Votes,
-    durability: ReplicaKind,
-    /// True if this node must save the decision to disk.
-    ///
-    /// False if the decision is provisional, or if this node has not configured the namespace.
-    must_survive_restart: bool,
+    /// The replica that stores the namespace.
+    chosen_kind: ReplicaKind,
+    /// True if this node saves the decision to disk, so that it still applies after a restart.
+    is_persistent: bool,
 }
 
 /// The durability (durable or volatile) that each member has configured for one CRDT namespace.
@@ -86,23 +85,24 @@ impl MemberSettings<'_> {
 
     /// Groups the durability settings of all members by namespace.
     fn votes_by_namespace(&self) -> BTreeMap<NameHash, Votes> {
-        let own_settings = published_settings(self.own_settings);
-        let mut all_settings = self.other_settings.clone();
-        all_settings.insert(self.own_id, &own_settings);
+        // Each member publishes one setting per namespace: its vote on whether the durable or the
+        // volatile replica should store the namespace. Add our settings to those of the others.
+        let published_by_us = published_settings(self.own_settings);
+        let mut settings_by_member = self.other_settings.clone();
+        settings_by_member.insert(self.own_id, &published_by_us);
 
-        // Each setting is a member's vote on whether a namespace is durable or volatile.
         let mut votes: BTreeMap<NameHash, Votes> = BTreeMap::new();
-        for (member, settings) in all_settings {
+        for (member, settings) in settings_by_member {
             for setting in settings {
-                let (name_hash, durability) = unpack(*setting);
-                votes.entry(name_hash).or_default().insert(member, durability);
+                let (name_hash, replica_kind) = unpack(*setting);
+                votes.entry(name_hash).or_default().insert(member, replica_kind);
             }
         }
 
-        // This node publishes only its first namespaces, in key order. It cannot vote on the rest, so
-        // it leaves them undecided and discards the other members' votes on them.
-        let published_count = own_settings.len();
-        for unpublished in self.own_settings.keys().skip(published_count) {
+        // Gossip has room for a limited number of settings, so we may have published only those of
+        // our first namespaces. We have no vote on the rest, so we leave them undecided.
+        let configured_namespaces = self.own_settings.keys();
+        for unpublished in configured_namespaces.skip(published_by_us.len()) {
             votes.remove(&hash_name(unpublished.as_str()));
         }
         votes
@@ -112,29 +112,31 @@ impl MemberSettings<'_> {
     ///
     /// Returns None if there is no clear majority for a namespace that only other members use.
     fn decide_namespace(&self, name_hash: NameHash, votes: Votes) -> Option<Decision> {
-        // The members vote on whether the namespace is durable or volatile. A majority counts only
-        // if the members that have not voted yet could not overturn it.
+        // Each member that has the namespace in its configuration votes on which kind of replica
+        // stores it: the durable or the volatile one. There is only a winner if the members that
+        // we haven't heard from yet could not overturn the majority.
         let winner = majority(&votes, self.unheard_members);
 
-        // A node that has not configured the namespace only follows the majority.
-        let is_configured_here = votes.contains_key(&self.own_id);
-        if !is_configured_here {
-            return winner.map(|durability| Decision {
-                votes,
-                durability,
-                must_survive_restart: false,
-            });
+        // If we have no vote, the namespace isn't in our configuration, and we just follow the
+        // winner. A provisional decision is not saved to disk, while a persistent one is.
+        let have_we_voted = votes.contains_key(&self.own_id);
+        if !have_we_voted {
+            return winner.map(|kind| Decision::provisional(kind, votes));
         }
 
-        // Without a majority, keep the earlier decision, because the namespace may have data.
-        if let Some(durability) = winner.or_else(|| self.earlier_decision(name_hash)) {
-            return Some(Decision { votes, durability, must_survive_restart: true });
+        // Without a winner, we keep our earlier decision, since that replica may already have data.
+        if let Some(kind) = winner.or_else(|| self.earlier_decision(name_hash)) {
+            return Some(Decision::persistent(kind, votes));
         }
 
-        // The namespace is new on this node. The decision is provisional until all votes are in.
-        let durability = self.initial_durability(&votes);
-        let are_all_votes_in = self.unheard_members == 0;
-        Some(Decision { votes, durability, must_survive_restart: are_all_votes_in })
+        // The namespace is new to us. We choose by the votes so far, but only save our choice once
+        // we've heard from all members.
+        let kind = self.replica_kind_for_new_namespace(&votes);
+        if self.unheard_members == 0 {
+            Some(Decision::persistent(kind, votes))
+        } else {
+            Some(Decision::provisional(kind, votes))
+        }
     }
 
     /// Returns whether this node last decided to keep a namespace on disk or in memory, or None if it is new.
@@ -145,18 +147,20 @@ impl MemberSettings<'_> {
         [ReplicaKind::Durable, ReplicaKind::Volatile].into_iter().find(is_saved)
     }
 
-    /// Decides whether a new CRDT namespace is stored on disk, from the members' settings known so far.
-    fn initial_durability(&self, votes: &Votes) -> ReplicaKind {
-        // The other members may already have data in the namespace, so a newcomer follows them.
+    /// Chooses the replica that stores a new namespace, from the votes known so far.
+    fn replica_kind_for_new_namespace(&self, votes: &Votes) -> ReplicaKind {
+        // The members vote on whether the durable or the volatile replica stores the namespace. If
+        // we're a newcomer to the cluster, the others may already have data in the namespace, so
+        // we follow their majority and leave out our own vote.
         if self.is_newcomer {
             let mut other_votes = votes.clone();
             other_votes.remove(&self.own_id);
-            if let Some(durability) = majority_so_far(&other_votes) {
-                return durability;
+            if let Some(kind) = majority_so_far(&other_votes) {
+                return kind;
             }
         }
 
-        // In case of a tie, the namespace is durable.
+        // Otherwise, all votes count. In a tie we choose the durable replica, as the safer one.
         majority_so_far(votes).unwrap_or(ReplicaKind::Durable)
     }
 }
@@ -182,12 +186,28 @@ fn majority(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind> {
     }
 }
 
+impl Decision {
+    /// Creates a decision that this node saves to disk.
+    const fn persistent(chosen_kind: ReplicaKind, votes: Votes) -> Self {
+        Self { votes, chosen_kind, is_persistent: true }
+    }
+
+    /// Creates a decision that this node forgets when it restarts.
+    const fn provisional(chosen_kind: ReplicaKind, votes: Votes) -> Self {
+        Self { votes, chosen_kind, is_persistent: false }
+    }
+
+    fn members_voting_against(&self, kind: ReplicaKind) -> BTreeSet<MemberId> {
+        let opposing_votes = self.votes.iter().filter(|(_, vote)| **vote != kind);
+        opposing_votes.map(|(member, _)| *member).collect()
+    }
+}
+
 impl DurabilityDecisions {
     /// Returns the durability decisions that must survive a restart, encoded for the disk.
     pub fn decisions_to_save(&self) -> BTreeSet<PackedSetting> {
-        let decisions =
-            self.by_namespace.iter().filter(|(_, decision)| decision.must_survive_restart);
-        decisions.map(|(name_hash, decision)| pack(*name_hash, decision.durability)).collect()
+        let decisions = self.by_namespace.iter().filter(|(_, decision)| decision.is_persistent);
+        decisions.map(|(name_hash, decision)| pack(*name_hash, decision.chosen_kind)).collect()
     }
 
     /// Checks that a request uses a namespace with the durability that the cluster has decided on.
@@ -195,9 +215,9 @@ impl DurabilityDecisions {
     /// # Errors
     /// `INVALID` if the request uses a durable namespace as volatile, or vice versa.
     pub fn check(&self, requested: ReplicaKind, namespace: &str) -> Result<(), Error> {
-        match self.by_namespace.get(&hash_name(namespace)) {
-            Some(decision) if decision.durability != requested => {
-                Err(wrong_durability(decision.durability, namespace))
+        match self.decision_for(namespace) {
+            Some(decision) if decision.chosen_kind != requested => {
+                Err(wrong_durability_error(decision.chosen_kind, namespace))
             }
             _ => Ok(()),
         }
@@ -207,45 +227,54 @@ impl DurabilityDecisions {
     /// memory, or vice versa.
     pub fn conflicts(
         &self,
-        own_settings: &BTreeMap<Keyspace, ReplicaKind>,
+        own_votes: &BTreeMap<Keyspace, ReplicaKind>,
     ) -> Vec<DurabilityConflict> {
-        // Each member assigns a namespace (keyspace) to its durable or its volatile replica.
+        // For each keyspace, the members vote on which kind of replica stores it: the durable or
+        // the volatile one. We list the keyspaces for which our own vote is contested.
         let mut conflicts = Vec::new();
-        for (keyspace, own_durability) in own_settings {
-            let Some(decision) = self.by_namespace.get(&hash_name(keyspace.as_str())) else {
-                continue;
-            };
-            let opposing_votes = decision.votes.iter().filter(|(_, vote)| *vote != own_durability);
-            let disagreeing_members: BTreeSet<_> =
-                opposing_votes.map(|(member, _)| *member).collect();
+        for (keyspace, &own_vote) in own_votes {
+            let Some(decision) = self.decision_for(keyspace.as_str()) else { continue };
 
-            // If the cluster has decided otherwise, this node refuses requests on the namespace.
-            let is_refused = decision.durability != *own_durability;
-            if is_refused || !disagreeing_members.is_empty() {
+            // It's a conflict if any member has voted differently. If the decision also went
+            // against us, we refuse requests on the keyspace.
+            let disagreeing_members = decision.members_voting_against(own_vote);
+            let is_decided_against_us = decision.chosen_kind != own_vote;
+            if is_decided_against_us || !disagreeing_members.is_empty() {
                 conflicts.push(DurabilityConflict {
                     keyspace: keyspace.clone(),
-                    durable: *own_durability == ReplicaKind::Durable,
+                    durable: own_vote == ReplicaKind::Durable,
                     others: disagreeing_members,
-                    is_refused,
+                    is_refused: is_decided_against_us,
                 });
             }
         }
         conflicts
     }
+
+    fn decision_for(&self, namespace: &str) -> Option<&Decision> {
+        self.by_namespace.get(&hash_name(namespace))
+    }
 }
 
 /// Returns the error for a call that uses a volatile namespace as durable, or the other way round.
-fn wrong_durability(cluster_durability: ReplicaKind, namespace: &str) -> Error {
-    let is_durable_in_cluster = cluster_durability == ReplicaKind::Durable;
-    let is_durable_here = !is_durable_in_cluster;
-    // Configuration files select the durability with the key `durable`, the CLI with a name prefix.
-    let cli_prefix = if is_durable_in_cluster { "crdt-durable" } else { "crdt" };
+fn wrong_durability_error(kind_in_cluster: ReplicaKind, namespace: &str) -> Error {
+    // The caller treats a namespace as durable although the cluster keeps it volatile, or vice
+    // versa. We quote both settings as a configuration file spells them.
+    let (cluster_setting, caller_setting) = match kind_in_cluster {
+        ReplicaKind::Durable => ("durable: true", "durable: false"),
+        ReplicaKind::Volatile => ("durable: false", "durable: true"),
+    };
     let problem = format!(
-        "the namespace {namespace} has durable: {is_durable_in_cluster} in this cluster, and \
-         durable: {is_durable_here} here"
+        "the namespace {namespace} has {cluster_setting} in this cluster, and {caller_setting} here"
     );
-    let fix = format!(
-        "write the same in all configurations, and {cli_prefix}:{namespace} on the command line"
-    );
+
+    // The fix is to use the same setting everywhere. On the command line, the setting is a prefix
+    // of the namespace's name, so we show the name with the correct prefix.
+    let prefixed_name = match kind_in_cluster {
+        ReplicaKind::Durable => format!("crdt-durable:{namespace}"),
+        ReplicaKind::Volatile => format!("crdt:{namespace}"),
+    };
+    let fix =
+        format!("write the same in all configurations, and {prefixed_name} on the command line");
     Error::invalid(format!("{problem}; {fix}")).with_detail("reason", "durable")
 }

@@ -9,7 +9,7 @@ use tracing::{error, info, warn};
 
 use super::REPLICA_KINDS;
 use crate::clock::Now;
-use crate::crdt::{MemberId, Status};
+use crate::crdt::{Incarnation, MemberId, Status};
 use crate::gossip::{KnownPeer, Node, ReplicaKind};
 use crate::node::events::{CLOCK, CRDT, DISK, GOSSIP};
 use crate::protocol::DurabilityConflict;
@@ -36,14 +36,25 @@ pub(super) struct EventLogger {
 }
 
 /// Last observed status of one replica, with its error counters.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct ObservedReplica {
     has_joined: bool,
     divergences: u64,
     /// Number of times that two different writes had the same version.
-    faults: u64,
+    version_collisions: u64,
     /// Number of timestamps rejected as too far in the future.
-    from_future: u64,
+    writes_from_future: u64,
+}
+
+impl ObservedReplica {
+    const fn from_status(status: &Status) -> Self {
+        Self {
+            has_joined: status.has_joined,
+            divergences: status.divergences,
+            version_collisions: status.faults,
+            writes_from_future: status.from_future,
+        }
+    }
 }
 
 impl EventLogger {
@@ -83,28 +94,55 @@ impl EventLogger {
     /// Logs when a replica becomes ready to serve requests, and when one of its error counters
     /// grows.
     fn log_replica_changes(&mut self, kind: ReplicaKind, status: &Status) {
-        let Status { has_joined, registers, divergences, faults, from_future, .. } = *status;
-        let previous = self.replicas.entry(kind).or_default();
+        // We detect changes by comparing the replica's status with the one from the previous call.
+        let current = ObservedReplica::from_status(status);
+        let previous = self.replicas.insert(kind, current).unwrap_or_default();
+
+        if current.has_joined && !previous.has_joined {
+            self.log_replica_joined(kind, status);
+        }
+        self.log_new_errors(kind, previous, current);
+    }
+
+    fn log_replica_joined(&self, kind: ReplicaKind, status: &Status) {
+        // The incarnation is a number that grows each time the replica starts after losing data.
+        let Incarnation(incarnation) = status.author.incarnation;
+        let key_count = status.registers;
+
+        // Users rely on the names of log fields, so `space` and `registers` keep their old names.
+        info!(
+            target: CRDT, node = self.name, space = kind.as_str(), incarnation,
+            registers = key_count, "the replica has joined and serves requests"
+        );
+    }
+
+    /// Logs each error counter of a replica that has grown.
+    fn log_new_errors(
+        &self,
+        kind: ReplicaKind,
+        previous: ObservedReplica,
+        current: ObservedReplica,
+    ) {
+        // Users rely on the names of log fields, so `space` and `faults` keep their old names.
         let node = &self.name;
-        // The log calls the kind of replica (durable or volatile) its space, and its keys registers.
-        let space = kind.as_str();
-
-        if has_joined && !previous.has_joined {
-            let incarnation = status.author.incarnation.0;
-            info!(target: CRDT, node, space, incarnation, registers, "the replica has joined and serves requests");
+        if current.divergences > previous.divergences {
+            error!(
+                target: CRDT, node, space = kind.as_str(), divergences = current.divergences,
+                "another replica has seen the same writes but has different content"
+            );
         }
-
-        // Log each error counter that has grown.
-        if divergences > previous.divergences {
-            error!(target: CRDT, node, space, divergences, "another replica has seen the same writes but has different content");
+        if current.version_collisions > previous.version_collisions {
+            error!(
+                target: CRDT, node, space = kind.as_str(), faults = current.version_collisions,
+                "two different writes have the same version"
+            );
         }
-        if faults > previous.faults {
-            error!(target: CRDT, node, space, faults, "two different writes have the same version");
+        if current.writes_from_future > previous.writes_from_future {
+            warn!(
+                target: CRDT, node, space = kind.as_str(), from_future = current.writes_from_future,
+                "ignored a write from the future: clocks differ too much"
+            );
         }
-        if from_future > previous.from_future {
-            warn!(target: CRDT, node, space, from_future, "ignored a write from the future: clocks differ too much");
-        }
-        *previous = ObservedReplica { has_joined, divergences, faults, from_future };
     }
 
     /// Logs which other nodes have started or stopped to respond to gossip.
@@ -128,16 +166,22 @@ impl EventLogger {
 
     /// Logs each new disagreement between nodes about whether a namespace is durable.
     pub fn log_new_conflicts(&mut self, conflicts: Vec<DurabilityConflict>) {
-        let node = &self.name;
+        // In a conflict, some nodes have configured a namespace as durable and others have not. We
+        // get all current conflicts on each call, so we skip those that we've already logged.
         for conflict in &conflicts {
             if self.logged_conflicts.contains(conflict) {
                 continue;
             }
-            // Log this node's `durable` setting, how many members have configured the opposite, and
-            // whether this node therefore refuses requests on the namespace.
+            let is_durable_on_this_node = conflict.durable;
+            let disagreeing_node_count = conflict.others.len();
+            let are_requests_refused = conflict.is_refused;
             warn!(
-                target: CRDT, node, namespace = conflict.keyspace.as_str(),
-                durable = conflict.durable, others = conflict.others.len(), refused = conflict.is_refused,
+                target: CRDT,
+                node = self.name,
+                namespace = conflict.keyspace.as_str(),
+                durable = is_durable_on_this_node,
+                others = disagreeing_node_count,
+                refused = are_requests_refused,
                 "nodes have different values of durable for a namespace"
             );
         }

@@ -151,15 +151,22 @@ impl CrdtHandle {
         kind: ReplicaKind,
         read: impl FnOnce(&Replica) -> T,
     ) -> Result<T> {
+        // A node without a disk has no replicas.
         self.check_disk()?;
 
-        // An aborted replica driver publishes no stop reason, but its request queue closes.
-        let published = self.published.borrow();
-        if published.stop_reason.is_some() || self.requests.is_closed() {
-            return Err(stopped_error(&published));
+        // A background task owns the replicas, and publishes copies of them after each change. We
+        // read from the latest copies, so that we don't have to wait for the task.
+        let latest_copies = self.published.borrow();
+
+        // The copies are stale once the task has stopped. It normally leaves a stop reason. If it
+        // was aborted before it could, we can still tell, because its request queue is closed.
+        let has_task_stopped = latest_copies.stop_reason.is_some() || self.requests.is_closed();
+        if has_task_stopped {
+            return Err(stopped_error(&latest_copies));
         }
 
-        published.readable_replica(kind).map(read).map_err(rejection_error)
+        let replica = latest_copies.readable_replica(kind).map_err(rejection_error)?;
+        Ok(read(replica))
     }
 
     /// Checks that the cluster stores a namespace in the given kind of replica (durable or
@@ -178,11 +185,15 @@ impl CrdtHandle {
             return;
         }
 
-        let is_readable_or_stopped = |published: &PublishedReplicas| {
-            published.readable_replica(kind).is_ok() || published.stop_reason.is_some()
+        // A background task owns the replicas, and publishes copies of them on a watch channel
+        // after each change. Waiting on that channel takes a receiver of our own.
+        let mut receiver = self.published.clone();
+        let is_readable_or_stopped = |copies: &PublishedReplicas| {
+            copies.readable_replica(kind).is_ok() || copies.stop_reason.is_some()
         };
-        // An error means that the task has ended.
-        _ = self.published.clone().wait_for(is_readable_or_stopped).await;
+
+        // The wait fails if the background task is gone. We then have nothing to wait for either.
+        _ = receiver.wait_for(is_readable_or_stopped).await;
     }
 
     /// Returns the current wall-clock time of this node, which is used to expire keys.

@@ -24,22 +24,17 @@ use crate::raft::FIRST_INDEX;
 /// At this limit, further changes of the replica accumulate in one larger record.
 const RECORDS_IN_FLIGHT_MAX: u64 = 2;
 
-/// Placeholder incarnation (generation number) for a replica that starts with no saved data.
-pub(super) const NO_PREVIOUS_INCARNATION: Incarnation = Incarnation(0);
-
 /// Sends changes of the CRDT replicas to the disk task, and keeps track of what is durable.
 pub(super) struct Persister {
     pub disk_task: DiskTask,
     /// Metadata of the replicas that is on disk.
-    pub durable_metadata: ReplicaMetadata,
+    pub metadata_on_disk: ReplicaMetadata,
     /// Newest metadata of the replicas. It was sent to the disk task, and may not be durable yet.
     newest_metadata: ReplicaMetadata,
     /// Replica state that was read from disk at startup. None once the replica has taken it over.
     recovered: Option<RecoveredLog>,
     /// CRDT replica that cannot start until its new log file has been written to disk.
     starting_replica: Option<Replica>,
-    /// Generation number of the on-disk CRDT replica. It grows whenever the replica may have lost data.
-    incarnation: u64,
     /// Offset between the numbers of the replica's change records and their indexes in the on-disk log.
     log_base_index: u64,
     /// Number of the last record that was sent to the disk task.
@@ -59,18 +54,19 @@ pub(super) struct Persister {
 impl Persister {
     pub fn new(
         disk_task: DiskTask,
-        metadata: ReplicaMetadata,
+        metadata_on_disk: ReplicaMetadata,
         recovered: RecoveredLog,
         snapshot_threshold_bytes_min: u64,
     ) -> Self {
         Self {
             disk_task,
-            // The metadata was just read from the disk, so the newest is durable.
-            newest_metadata: metadata.clone(),
-            durable_metadata: metadata,
 
-            // The log consists of numbered records. `start_replica` sets the position in it.
-            incarnation: 0,
+            // We haven't changed the metadata yet, so the newest version is the one on disk.
+            newest_metadata: metadata_on_disk.clone(),
+            metadata_on_disk,
+
+            // The replica's changes are saved in a log of numbered records. Our position in that
+            // log stays at 0 until `start_replica` is called.
             log_base_index: 0,
             last_record_sent_to_disk: 0,
             last_durable_record: 0,
@@ -80,29 +76,28 @@ impl Persister {
             log_bytes: recovered.record_bytes,
             log_bytes_being_compacted: None,
             snapshot_threshold_bytes_min,
+
+            // `start_replica` will create the replica from what was recovered from disk.
             recovered: Some(recovered),
             starting_replica: None,
         }
     }
 
-    /// Starts the on-disk CRDT replica, and returns it if it can continue its existing log.
-    ///
-    /// Returns None if the replica needs a new log first. [`Persister::handle_log_started`] then
-    /// returns the replica.
+    /// Starts the durable replica. Returns None if it must wait for a new log, in which case
+    /// [`Persister::take_starting_replica`] returns it later.
     pub fn start_replica(&mut self, options: StartOptions) -> Option<Replica> {
         let recovered = self.recovered.take().expect("the replica starts once");
-        let RecoveredLog { saved_state, last_index, .. } = recovered;
-        match saved_state {
-            Some(saved_state) if !self.durable_metadata.has_disk_failed => {
-                Some(self.resume_log(options, saved_state, last_index))
-            }
-            // The directory is new, or a disk failure may have left the log incomplete.
-            saved_state => {
-                self.start_new_log(options, saved_state, last_index);
-                // The replica is usable only when `handle_log_started` reports the new log on disk.
-                None
-            }
+
+        // If we've recovered the replica's state from an intact log, the replica is ready at once.
+        let is_log_intact = !self.metadata_on_disk.has_disk_failed;
+        if is_log_intact && let Some(saved_state) = recovered.saved_state {
+            return Some(self.resume_log(options, saved_state, recovered.last_index));
         }
+
+        // Otherwise, this is the first start, or a disk failure may have left the log incomplete.
+        // The replica isn't ready until a new log is on disk, so we can't return it yet.
+        self.start_new_log(options, recovered.saved_state, recovered.last_index);
+        None
     }
 
     /// Restores the replica from an intact log, and continues that log.
@@ -110,15 +105,18 @@ impl Persister {
         &mut self,
         options: StartOptions,
         saved_state: SavedState,
-        last_index: u64,
+        last_log_index: u64,
     ) -> Replica {
-        // Each log entry holds one record of changes. Record numbers restart with each new log, but
-        // log indexes never do, so the two differ by a constant. Derive it from the last entry.
+        // The replica numbers its batches of changes, called records. We store each record at the
+        // log index `log_base_index + record number`, so the last record reveals the base. For
+        // example, if record 3 is at index 103, the base is 100.
         let last_record = saved_state.last_record_number();
-        self.log_base_index = last_index - last_record;
+        self.log_base_index = last_log_index - last_record;
+
+        // All records so far were read from disk, so none is waiting to be written.
         self.last_record_sent_to_disk = last_record;
         self.last_durable_record = last_record;
-        self.incarnation = saved_state.author().incarnation.0;
+
         Replica::resume(options, saved_state)
     }
 
@@ -126,43 +124,42 @@ impl Persister {
     fn start_new_log(
         &mut self,
         options: StartOptions,
-        saved_state: Option<SavedState>,
+        incomplete_state: Option<SavedState>,
         old_last_index: u64,
     ) {
-        // The snapshot takes the first index after the old log, and the new records follow it.
-        self.log_base_index = old_last_index + 1;
-
-        // The replica may have lost data, so it becomes a new incarnation. The node's restart
-        // counter serves as the number of that incarnation.
-        let restart_counter = options.number;
-        self.incarnation = restart_counter;
-        let previous_incarnation = match &saved_state {
-            Some(saved_state) => saved_state.author().incarnation,
-            None => NO_PREVIOUS_INCARNATION,
+        // The replica is new or may have lost data, so it begins afresh and will copy what it lacks
+        // from other members. Any state that we could still recover gives it a head start.
+        let replica = match incomplete_state {
+            Some(state) => begin_replica_with_incomplete_state(options, state),
+            None => begin_empty_replica(options),
         };
-        let replica = Replica::begin(options, saved_state, previous_incarnation);
 
-        // The replica cannot be used until the snapshot is on disk.
+        // A new log begins with a snapshot of the replica. We never reuse a log index, so the
+        // snapshot gets the first index after the old log.
+        self.log_base_index = old_last_index + 1;
         self.disk_task.send(DiskCommand::StartLog(self.snapshot_source(&replica)));
+
+        // We hold the replica back until the disk task reports that the new log is on disk.
         self.starting_replica = Some(replica);
     }
 
-    /// Records that a new log is on disk, and returns the replica that was waiting for this log.
-    ///
-    /// `snapshot_bytes` is the size of the snapshot with which the log begins.
-    pub fn handle_log_started(&mut self, snapshot_bytes: u64) -> Replica {
+    /// Handles the report that a new log is on disk.
+    pub fn handle_log_started(&mut self, snapshot_bytes: u64) {
+        // So far, the new log consists only of the snapshot with which it begins.
         self.snapshot_bytes = snapshot_bytes;
         self.log_bytes = 0;
 
         // The new log replaces any log that a disk failure has damaged.
         self.clear_disk_failure_flag();
+    }
 
+    /// Returns the replica that was held back until its new log was on disk.
+    pub fn take_starting_replica(&mut self) -> Replica {
         let mut replica = self.starting_replica.take().expect("a replica waits for its new log");
 
-        // Timestamps of writes stay below a limit that is saved on disk, so a restart reuses none.
-        // Give the replica the current limit, which may have risen while the replica was waiting.
-        let timestamp_limit = self.durable_metadata.reserved_until;
-        replica.reserve(timestamp_limit);
+        // A replica may only use timestamps that are reserved on disk, so that a restart never
+        // repeats one. We may have reserved more while the replica was waiting, so we let it know.
+        replica.reserve(self.metadata_on_disk.reserved_until);
         replica
     }
 
@@ -179,28 +176,27 @@ impl Persister {
     }
 
     /// Returns the member list that is on disk, or None if no list has been saved yet.
-    pub fn durable_member_list(&self) -> Option<&MemberList> {
-        let list = &self.durable_metadata.member_list;
+    pub fn member_list_on_disk(&self) -> Option<&MemberList> {
+        let list = &self.metadata_on_disk.member_list;
         // The empty initial list has epoch 0.
         (list.epoch > 0).then_some(list)
     }
 
     /// Saves a member list if it is newer than the last one.
-    ///
-    /// A node that joins an existing cluster becomes a *newcomer*: it follows the other members in
-    /// deciding which namespaces are durable.
     pub fn save_member_list(&mut self, member_list: &MemberList) {
+        // A list's epoch is its version number.
         let is_newer = member_list.epoch > self.newest_metadata.member_list.epoch;
         if !is_newer {
             return;
         }
 
-        // A list's epoch is the index of its Raft log entry. The first entry creates the cluster.
-        let is_bootstrap_list = member_list.epoch <= FIRST_INDEX;
-        let is_joining_existing_cluster = !self.has_ever_been_member() && !is_bootstrap_list;
-        if is_joining_existing_cluster {
+        // If our first list is not the cluster's first list, we're joining an existing cluster. We
+        // remember that we're a newcomer, so that we follow the namespace settings of the others.
+        let is_our_first_list = !self.has_ever_been_member();
+        if is_our_first_list && !is_first_list_of_cluster(member_list) {
             self.newest_metadata.is_newcomer = true;
         }
+
         self.newest_metadata.member_list = member_list.clone();
         self.save_metadata();
     }
@@ -216,24 +212,28 @@ impl Persister {
         self.newest_metadata.is_newcomer
     }
 
-    /// Saves which CRDT namespaces are stored on disk and which only in memory, if that has changed.
-    ///
-    /// Once the settings of all members have arrived, also records that this node is no longer new.
+    /// Saves the decisions on which namespaces are durable, and whether this node is a newcomer.
     pub fn save_durability_decisions(
         &mut self,
         decisions: BTreeSet<PackedSetting>,
         has_heard_all_members: bool,
     ) {
-        // A node that is new to the cluster follows the other members in deciding which namespaces
-        // are durable. It stops being a newcomer once it has heard the settings of all members.
-        let is_newcomer = self.is_newcomer() && !has_heard_all_members;
+        // Each decision is a namespace with its setting (durable or volatile), packed into a
+        // number. We save the decisions in the metadata, so that they still apply after a restart.
         let metadata = &mut self.newest_metadata;
-        if decisions == metadata.durability_decisions && is_newcomer == metadata.is_newcomer {
-            return;
-        }
+        let have_decisions_changed = decisions != metadata.durability_decisions;
         metadata.durability_decisions = decisions;
-        metadata.is_newcomer = is_newcomer;
-        self.save_metadata();
+
+        // A node that joins a cluster is a newcomer until it has heard every member's settings.
+        let stops_being_newcomer = metadata.is_newcomer && has_heard_all_members;
+        if stops_being_newcomer {
+            metadata.is_newcomer = false;
+        }
+
+        // We're called often, so we only write to disk if something has changed.
+        if have_decisions_changed || stops_being_newcomer {
+            self.save_metadata();
+        }
     }
 
     /// Reserves timestamps up to `limit` for future writes, by saving the limit to disk.
@@ -257,7 +257,7 @@ impl Persister {
 
     /// Returns true while a changed upper limit for write timestamps is being saved to disk.
     pub fn is_saving_timestamp_limit(&self) -> bool {
-        self.newest_metadata.reserved_until != self.durable_metadata.reserved_until
+        self.newest_metadata.reserved_until != self.metadata_on_disk.reserved_until
     }
 
     /// Returns true if another log record may be queued for the disk, because few enough are in flight.
@@ -267,22 +267,30 @@ impl Persister {
 
     /// Appends a record of changes to the log, or saves a snapshot instead if the record is very
     /// large.
-    pub fn save_record(&mut self, record_number: u64, bytes: Bytes, replica: &Replica) {
+    pub fn save_record(&mut self, record_number: u64, record: Bytes, replica: &Replica) {
         self.last_record_sent_to_disk = record_number;
 
-        // A very large record would trigger a snapshot anyway, so save only the snapshot.
-        let record_bytes = bytes.len() as u64;
-        let is_very_large = record_bytes >= self.snapshot_threshold().min(CRDT_RECORD_BYTES_MAX);
-        if is_very_large {
-            // Remember how much of the log the snapshot replaces, to subtract it once it is saved.
-            self.log_bytes_being_compacted = Some(self.log_bytes);
-            self.disk_task.send(DiskCommand::ReplaceLog(self.snapshot_source(replica)));
+        // A record holds changes that the replica has already applied, so a snapshot of the replica
+        // contains them too. We save a snapshot instead if the record is too large for the log, or
+        // so large that appending it would trigger a snapshot anyway.
+        let record_bytes = record.len() as u64;
+        let is_too_large_for_log = record_bytes >= CRDT_RECORD_BYTES_MAX;
+        let would_trigger_snapshot = record_bytes >= self.snapshot_threshold();
+        if is_too_large_for_log || would_trigger_snapshot {
+            self.replace_log_with_snapshot(replica);
             return;
         }
 
+        // Otherwise, append the record to the log.
         let index = self.log_base_index + record_number;
         self.log_bytes += record_bytes;
-        self.disk_task.send(DiskCommand::AppendRecord(log_entry(index, self.incarnation, bytes)));
+        self.disk_task.send(DiskCommand::AppendRecord(log_entry(index, replica, record)));
+    }
+
+    fn replace_log_with_snapshot(&mut self, replica: &Replica) {
+        // Remember how much of the log the snapshot replaces, to subtract it once it is saved.
+        self.log_bytes_being_compacted = Some(self.log_bytes);
+        self.disk_task.send(DiskCommand::ReplaceLog(self.snapshot_source(replica)));
     }
 
     /// Notes that the log is on disk up to `last_index`. Returns the number of the last saved change record.
@@ -323,4 +331,24 @@ impl Persister {
     fn save_metadata(&self) {
         self.disk_task.send(DiskCommand::SaveMetadata(self.newest_metadata.clone()));
     }
+}
+
+/// Creates a replica without any data.
+pub(super) fn begin_empty_replica(options: StartOptions) -> Replica {
+    // Incarnations number the lives of a replica. Without saved state, no earlier life matters.
+    const NO_PREVIOUS_INCARNATION: Incarnation = Incarnation(0);
+    Replica::begin(options, None, NO_PREVIOUS_INCARNATION)
+}
+
+/// Creates a replica from saved state that may lack some of its writes.
+fn begin_replica_with_incomplete_state(options: StartOptions, state: SavedState) -> Replica {
+    // Each time a replica may have lost data, it begins a new life, called an incarnation. It only
+    // reuses state from its previous incarnation, and our disk never holds any older state.
+    let previous_incarnation = state.author().incarnation;
+    Replica::begin(options, Some(state), previous_incarnation)
+}
+
+const fn is_first_list_of_cluster(member_list: &MemberList) -> bool {
+    // A list's epoch is the index of its Raft log entry, and the first entry creates the cluster.
+    member_list.epoch <= FIRST_INDEX
 }

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use crate::clock::UnixMillis;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::crdt::{MemberId, MemberList, SavedState};
+use crate::crdt::{Incarnation, MemberId, MemberList, SavedState};
 use crate::error::{Error, Result};
 use crate::node::namespace_settings::PackedSetting;
 use crate::node::storage_error;
@@ -92,9 +92,13 @@ impl ReplicaMetadata {
         let mut writer = Writer::with_capacity(64);
         writer.byte(FORMAT_VERSION);
         writer.fixed(self.member.0);
-        // Timestamps up to this time are reserved for the node's writes.
+
+        // The node reserves timestamps on disk before it uses them for writes. After a restart, its
+        // clock resumes at `reserved_until`, so it never repeats a timestamp.
         writer.unsigned(self.reserved_until.0);
         writer.byte(u8::from(self.has_disk_failed));
+
+        // The member list consists of its epoch (a version number) and the member ids.
         writer.unsigned(self.member_list.epoch);
         writer.count(self.member_list.members.len());
         for member in &self.member_list.members {
@@ -102,7 +106,8 @@ impl ReplicaMetadata {
         }
         writer.byte(u8::from(self.is_newcomer));
 
-        // Each decision is one number: the hash of a namespace's name, and a bit for "durable".
+        // For each namespace, the members decide by vote whether it is durable or only kept in
+        // memory. Each decision is packed into one number: a hash of the name, and a "durable" bit.
         writer.count(self.durability_decisions.len());
         for packed_decision in &self.durability_decisions {
             writer.fixed(*packed_decision);
@@ -111,40 +116,41 @@ impl ReplicaMetadata {
     }
 
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        // Each read names what it expects, for the error message in case the bytes are invalid.
         let mut reader = Reader::new(bytes);
         let version = reader.byte("a format version")?;
         if !(1..=FORMAT_VERSION).contains(&version) {
             return Err(reader.expected("a known format version"));
         }
-        let member = MemberId(reader.fixed("a member")?);
-        let reserved_until = UnixMillis(reader.unsigned("a reserved clock time")?);
-        let has_disk_failed = read_flag(&mut reader)?;
-        let epoch = reader.unsigned("an epoch")?;
-        let members = read_set(&mut reader, "members in order", |reader| {
-            reader.fixed("a member").map(MemberId)
-        })?;
-        let member_list = MemberList { epoch, members };
 
-        // Version 1 did not save whether namespaces are durable.
-        let mut is_newcomer = false;
-        let mut durability_decisions = BTreeSet::new();
-        if version > 1 {
-            is_newcomer = read_flag(&mut reader)?;
-            durability_decisions =
-                read_set(&mut reader, "durability decisions in order", |reader| {
-                    reader.fixed("a durability decision")
-                })?;
+        let mut metadata = Self::new(MemberId(reader.fixed("a member")?));
+        metadata.reserved_until = UnixMillis(reader.unsigned("a reserved clock time")?);
+        metadata.has_disk_failed = read_flag(&mut reader)?;
+        metadata.member_list = read_member_list(&mut reader)?;
+
+        // Version 2 added two fields: whether the node is new to its cluster, and which namespaces
+        // the cluster has decided to make durable. In version 1, both keep their defaults.
+        if version >= 2 {
+            metadata.is_newcomer = read_flag(&mut reader)?;
+            metadata.durability_decisions = read_durability_decisions(&mut reader)?;
         }
         reader.finish("the end of the metadata")?;
-        Ok(Self {
-            member,
-            reserved_until,
-            has_disk_failed,
-            member_list,
-            is_newcomer,
-            durability_decisions,
-        })
+        Ok(metadata)
     }
+}
+
+fn read_member_list(reader: &mut Reader) -> Result<MemberList, DecodeError> {
+    // The list's epoch (its version number) comes first, then the member ids in ascending order.
+    let epoch = reader.unsigned("an epoch")?;
+    let read_member = |reader: &mut Reader| reader.fixed("a member").map(MemberId);
+    let members = read_set(reader, "members in order", read_member)?;
+    Ok(MemberList { epoch, members })
+}
+
+fn read_durability_decisions(reader: &mut Reader) -> Result<BTreeSet<PackedSetting>, DecodeError> {
+    // Each decision is packed into one fixed-size number. The numbers must be in ascending order.
+    let read_decision = |reader: &mut Reader| reader.fixed("a durability decision");
+    read_set(reader, "durability decisions in order", read_decision)
 }
 
 /// Opens the directory of a member's replicas, and reads their saved state.
@@ -155,28 +161,29 @@ impl ReplicaMetadata {
 pub(super) fn open<D: Disk>(
     disk: D,
     options: StorageOptions,
-    member: MemberId,
-    clock_bound_ms: u64,
+    own_id: MemberId,
+    clock_skew_max_ms: u64,
 ) -> Result<OpenedDisk<D>> {
+    // A node has two directories: one for Raft, and one for its CRDT replicas, which we open here.
     let opened = Storage::open(disk, options);
     let (storage, recovered) = opened.map_err(|error| storage_error(&error))?;
 
     // A new directory has no metadata yet.
-    let metadata = decode_metadata(&recovered)?.unwrap_or_else(|| ReplicaMetadata::new(member));
+    let metadata = decode_metadata(&recovered)?.unwrap_or_else(|| ReplicaMetadata::new(own_id));
 
-    // The node's id comes from its Raft directory. If that directory was replaced, the node has a new
-    // id, and these replicas belong to the old id.
-    if metadata.member != member {
+    // Both directories store the node's id, and `own_id` is the one from the Raft directory. If the
+    // ids differ, that directory was replaced, and the replicas belong to the node's former id.
+    if metadata.member != own_id {
         return Err(Error::invalid(format!(
-            "the directory has the replicas of member {:016x}, but this node is {:016x}: its Raft directory \
-             was replaced; restore that, or move the directory of the replicas away to copy the data from \
-             the other members",
-            metadata.member.0, member.0
+            "the directory has the replicas of member {:016x}, but this node is {:016x}: its Raft \
+             directory was replaced; restore that, or move the directory of the replicas away to \
+             copy the data from the other members",
+            metadata.member.0, own_id.0
         )));
     }
 
     // Restore the durable replica from its last snapshot and the changes after it.
-    let log = replay(recovered, member, clock_bound_ms).map_err(|error| unreadable(&error))?;
+    let log = replay(recovered, own_id, clock_skew_max_ms).map_err(|error| unreadable(&error))?;
     Ok(OpenedDisk { storage, metadata, log })
 }
 
@@ -188,12 +195,12 @@ pub(super) fn open<D: Disk>(
 /// See [`open`].
 pub(in crate::node) fn read_durable_replica<D: Disk>(
     disk: D,
-    clock_bound_ms: u64,
+    clock_skew_max_ms: u64,
 ) -> Result<Option<(ReplicaMetadata, SavedState)>> {
     let opened = Storage::open(disk, StorageOptions::default());
     let (_, recovered) = opened.map_err(|error| storage_error(&error))?;
     let Some(metadata) = decode_metadata(&recovered)? else { return Ok(None) };
-    let log = replay(recovered, metadata.member, clock_bound_ms);
+    let log = replay(recovered, metadata.member, clock_skew_max_ms);
     let log = log.map_err(|error| unreadable(&error))?;
     Ok(log.saved_state.map(|saved_state| (metadata, saved_state)))
 }
@@ -218,34 +225,41 @@ fn unreadable(error: &DecodeError) -> Error {
 fn replay(
     recovered: Recovered,
     member: MemberId,
-    clock_bound_ms: u64,
+    clock_skew_max_ms: u64,
 ) -> Result<RecoveredLog, DecodeError> {
-    let Some((meta, bytes)) = recovered.snapshot else { return Ok(RecoveredLog::default()) };
+    // Every log begins with a snapshot. Without one, the replica has never been saved.
+    let Some((meta, snapshot)) = recovered.snapshot else { return Ok(RecoveredLog::default()) };
+    let mut saved_state = SavedState::decode(&snapshot, clock_skew_max_ms)?;
 
-    // Restore the snapshot. The log has Raft's format, with the replica's incarnation as the term.
-    let incarnation = meta.term;
-    let mut saved_state = SavedState::decode(&bytes, clock_bound_ms)?;
-    let author = saved_state.author();
-    if author.member != member || author.incarnation.0 != incarnation {
-        let what = "a snapshot of this member's latest incarnation";
-        return Err(DecodeError { what, offset: 0 });
+    // Each time a replica may have lost data, it begins a new life, called an incarnation. We reuse
+    // Raft's log format, whose `term` field holds the number of the incarnation. We must not mix
+    // data from different members or incarnations.
+    let incarnation = Incarnation(meta.term);
+    let snapshot_author = saved_state.author();
+    if snapshot_author.member != member || snapshot_author.incarnation != incarnation {
+        return Err(expected("a snapshot of this member's latest incarnation"));
     }
 
-    // Apply the changes that were logged after the snapshot.
+    // Apply the changes that were logged after the snapshot. Each entry holds one record of them.
     let mut last_index = meta.index;
     let mut record_bytes = 0;
     for entry in recovered.entries {
-        if entry.term != incarnation {
-            let what = "a record of the snapshot's incarnation";
-            return Err(DecodeError { what, offset: 0 });
+        if Incarnation(entry.term) != incarnation {
+            return Err(expected("a record of the snapshot's incarnation"));
         }
         last_index = entry.index;
         record_bytes += entry.data.len() as u64;
         saved_state.apply(entry.data)?;
     }
-    let snapshot_bytes = bytes.len() as u64;
-    let saved_state = Some(saved_state);
-    Ok(RecoveredLog { saved_state, last_index, snapshot_bytes, record_bytes })
+
+    let snapshot_bytes = snapshot.len() as u64;
+    Ok(RecoveredLog { saved_state: Some(saved_state), last_index, snapshot_bytes, record_bytes })
+}
+
+/// Returns the error for a snapshot or record that is not the expected one.
+const fn expected(what: &'static str) -> DecodeError {
+    // The data is wrong as a whole and not at a particular byte, so we point to its start.
+    DecodeError { what, offset: 0 }
 }
 
 /// Saves a flag that the disk has failed, so that the next start treats the log as incomplete.
@@ -272,20 +286,26 @@ mod tests {
 
     /// Returns metadata of member 7, with a value in every field.
     fn example_metadata() -> ReplicaMetadata {
+        // No field has its default value, so that a test notices if encoding loses a field. The
+        // values are otherwise arbitrary.
         let members = BTreeSet::from([MemberId(1), MemberId(7)]);
         ReplicaMetadata {
             member: MemberId(7),
-            // Timestamps up to this time are reserved for the node's writes.
+            // The node may give its writes timestamps below 300.
             reserved_until: UnixMillis(300),
             has_disk_failed: true,
             member_list: MemberList { epoch: 9, members },
             is_newcomer: true,
-            // Each decision packs the hash of a namespace's name and its durability into one number.
+            // The cluster has decided to keep "cache" only in memory, and "orders" on disk.
             durability_decisions: BTreeSet::from([
-                pack(hash_name("cache"), ReplicaKind::Volatile),
-                pack(hash_name("orders"), ReplicaKind::Durable),
+                decision_for_namespace("cache", ReplicaKind::Volatile),
+                decision_for_namespace("orders", ReplicaKind::Durable),
             ]),
         }
+    }
+
+    fn decision_for_namespace(name: &str, kind: ReplicaKind) -> PackedSetting {
+        pack(hash_name(name), kind)
     }
 
     #[test]

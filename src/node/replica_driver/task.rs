@@ -24,9 +24,10 @@ use super::durability::DurabilityDecisions;
 use super::events::EventLogger;
 use super::handle::Request;
 use super::persister::Persister;
+use super::replica_metadata::ReplicaMetadata;
 use super::writes::PendingWrites;
 use super::{Channels, Context};
-use crate::clock::Now;
+use crate::clock::{Now, UnixMillis};
 use crate::crdt::MemberList;
 use crate::gossip::{Node, Peer, ReplicaKind};
 use crate::node::driver_inbox;
@@ -50,7 +51,7 @@ pub(super) struct ReplicaDriver {
     /// Saves the replicas to disk. None if the node runs without CRDT replicas.
     persister: Option<Persister>,
     /// Member list that the replicas use. None until they start.
-    member_list: Option<MemberList>,
+    member_list_in_use: Option<MemberList>,
     writes: PendingWrites,
     /// The decision for each CRDT namespace: stored on disk (durable) or only in memory (volatile).
     durability: Arc<DurabilityDecisions>,
@@ -74,7 +75,7 @@ impl ReplicaDriver {
         Self {
             gossip: Node::new(me, context.seed),
             persister,
-            member_list: None,
+            member_list_in_use: None,
             writes: PendingWrites::new(options.probe.clone()),
             durability: Arc::default(),
             logger: EventLogger::new(options.name.clone()),
@@ -90,31 +91,38 @@ impl ReplicaDriver {
     /// Runs gossip and the CRDT replicas until the node is closed, the Raft driver has stopped, or
     /// the disk fails.
     pub async fn run(mut self) {
-        // If the loop panics, the guard reports this to the Raft driver.
-        let _panic_guard = PanicGuard(self.context.driver.clone());
+        // This task runs the node's CRDT replicas. A separate task, the Raft driver, must stop the
+        // whole node if the replicas fail. If we panic, the guard notifies the Raft driver.
+        let raft_driver = self.context.driver.clone();
+        let _panic_guard = PanicGuard(raft_driver.clone());
         let result = self.process().await;
 
-        // Tell the Raft driver about a failure, so that it stops the whole node.
-        if let Err(why) = &result
-            && let Some(driver) = self.context.driver.upgrade()
+        // If we've failed with an error, notify the Raft driver too, unless it has already stopped.
+        if let Err(reason) = &result
+            && let Some(raft_driver) = raft_driver.upgrade()
         {
-            // The driver may have stopped already.
-            _ = driver.send(driver_inbox::Input::ReplicasFailed(why.clone())).await;
+            _ = raft_driver.send(driver_inbox::Input::ReplicasFailed(reason.clone())).await;
         }
 
-        let why = result.err().unwrap_or_else(|| "it was closed".to_owned());
-        self.channels.published.send_modify(|published| published.stop_reason = Some(why));
+        // From now on, calls to the replicas fail with "the node has stopped: <stop reason>".
+        let stop_reason = result.err().unwrap_or_else(|| "it was closed".to_owned());
+        self.publish_stop_reason(stop_reason);
 
         // Wait until the last disk writes have ended.
-        if let Some(Persister { disk_task, .. }) = self.persister {
-            disk_task.shut_down().await;
+        if let Some(persister) = self.persister {
+            persister.disk_task.shut_down().await;
         }
+    }
+
+    fn publish_stop_reason(&self, reason: String) {
+        // Readers watch this channel for copies of the replicas, so they find the reason there too.
+        self.channels.published.send_modify(|copies| copies.stop_reason = Some(reason));
     }
 
     /// Processes events until the node is closed, the Raft driver has stopped, or the disk fails.
     async fn process(&mut self) -> Result<(), String> {
         self.update_members();
-        self.use_saved_member_list();
+        self.use_member_list_on_disk();
         loop {
             self.process_output();
 
@@ -229,36 +237,51 @@ impl ReplicaDriver {
 
     /// Handles a report of the disk task. Returns the reason if the disk has failed.
     fn handle_disk_event(&mut self, event: DiskEvent) -> Result<(), String> {
+        // The persister has a background task that writes to disk, and reports each finished write
+        // with an event. We now do whatever had to wait for that write.
         let now = self.now();
         let persister = self.persister.as_mut().expect("only a persister has a disk task");
         match event {
-            // The metadata contains the member list, and reserves timestamps for future writes.
-            // Both take effect only once they are on disk.
-            DiskEvent::MetadataSaved(metadata) => {
-                self.gossip.reserve(metadata.reserved_until);
-                persister.durable_metadata = metadata;
-                self.use_saved_member_list();
-                self.writes.retry_blocked_writes(&mut self.gossip, now);
-            }
-            // The durable replica has waited for its new log, and can now take part in gossip.
+            DiskEvent::MetadataSaved(metadata) => self.handle_metadata_saved(metadata, now),
+
+            // A replica that needs a new log is held back at startup until that log is on disk.
+            // Now it can start to gossip with the other members.
             DiskEvent::LogStarted { snapshot_bytes } => {
-                let replica = persister.handle_log_started(snapshot_bytes);
+                persister.handle_log_started(snapshot_bytes);
+                let replica = persister.take_starting_replica();
                 self.gossip.start(ReplicaKind::Durable, replica, now);
                 self.apply_member_list(now);
             }
-            // Writes in these log records are durable, so they can be sent and acknowledged.
+
+            // The writes in these log records are now durable, so gossip can send them to other
+            // members, and we can acknowledge them to their clients.
             DiskEvent::RecordsSaved { last_index } => {
                 let last_record = persister.handle_records_saved(last_index);
                 self.gossip.handle_durable(last_record, now);
                 self.writes.handle_durable(last_record);
             }
+
             DiskEvent::SnapshotSaved { bytes } => persister.handle_snapshot_saved(bytes),
-            DiskEvent::Failed(why) => {
-                self.logger.log_disk_failure(&why);
-                return Err(why);
+            DiskEvent::Failed(reason) => {
+                self.logger.log_disk_failure(&reason);
+                return Err(reason);
             }
         }
         Ok(())
+    }
+
+    fn handle_metadata_saved(&mut self, metadata: ReplicaMetadata, now: Now) {
+        // Writes may only use timestamps that are reserved on disk, so that a restart never repeats
+        // one. The saved metadata holds that reservation, so we pass it on to the replicas.
+        self.gossip.reserve(metadata.reserved_until);
+
+        // The metadata also holds the member list, which also only applies once it's on disk.
+        let persister = self.persister.as_mut().expect("only a persister has a disk task");
+        persister.metadata_on_disk = metadata;
+        self.use_member_list_on_disk();
+
+        // Writes that were blocked for lack of a reserved timestamp may be able to proceed now.
+        self.writes.retry_blocked_writes(&mut self.gossip, now);
     }
 
     /// Stops accepting requests, and sets the time at which the driver stops.
@@ -279,39 +302,55 @@ impl ReplicaDriver {
 
     /// Completes or rejects all pending writes before the node stops.
     async fn finish_writes(&mut self) -> Result<(), String> {
+        // We're shutting down, but each write that we've accepted should still get its result.
         self.process_output();
         while self.writes.has_unfinished_writes() {
-            // A write is blocked until a limit above its timestamp is on disk. If no higher limit is
-            // being saved, for example because the clock is wrong, the write would wait forever.
+            // Writes may only use timestamps below a limit that is saved on disk. A write that has
+            // hit the limit is blocked until we've saved a higher one. If we aren't saving one (for
+            // example, because the clock is wrong), the write would wait forever, so we reject it.
             if self.writes.has_blocked_writes() && !self.is_saving_timestamp_limit() {
                 self.writes.reject_blocked_writes();
                 continue;
             }
 
-            // All remaining writes are waiting for the disk.
+            // All remaining writes are waiting for the disk, so we wait for it too.
             let event = next_disk_event(&mut self.persister).await;
             self.handle_disk_event(event)?;
             self.process_output();
         }
-        self.save_final_timestamp_limit().await
+
+        // No more writes will come, so the limit no longer has to leave room for any.
+        self.lower_timestamp_limit_at_shutdown().await
     }
 
-    /// Saves the first unused write timestamp at shutdown, so that a restarted node continues from there.
-    async fn save_final_timestamp_limit(&mut self) -> Result<(), String> {
-        // To never repeat a timestamp, the node keeps a limit on disk that lies in the future, and
-        // resumes there after a restart. Lower the limit, so that the clock will not run ahead.
+    /// Saves the first unused timestamp as the limit, so that a restarted node continues there.
+    async fn lower_timestamp_limit_at_shutdown(&mut self) -> Result<(), String> {
+        // While running, we keep a limit on disk that is ahead of every timestamp we've used. After
+        // a restart, our clock resumes at that limit, so it never repeats a timestamp.
+        //
+        // Now that we're shutting down, we can lower the limit to the first unused timestamp. For
+        // example, if the limit is 900 but we only got to 500, the next start can resume at 501
+        // instead of jumping ahead to 900.
         if let Some(persister) = &mut self.persister
-            && let Some(first_unused_time) = self.gossip.first_unused_time()
+            && let Some(first_unused_timestamp) = self.gossip.first_unused_time()
         {
-            persister.lower_timestamp_limit(first_unused_time);
+            persister.lower_timestamp_limit(first_unused_timestamp);
         }
 
-        // Wait until the new limit is on disk.
+        // The persister saves the limit in the background, so handle disk events until it's done.
         while self.is_saving_timestamp_limit() {
             let event = next_disk_event(&mut self.persister).await;
             self.handle_disk_event(event)?;
         }
         Ok(())
+    }
+
+    /// Returns the time below which writes may use timestamps, or 0 if the node has no replicas.
+    fn timestamp_limit_on_disk(&self) -> UnixMillis {
+        match &self.persister {
+            Some(persister) => persister.metadata_on_disk.reserved_until,
+            None => UnixMillis(0),
+        }
     }
 
     fn is_saving_timestamp_limit(&self) -> bool {

@@ -32,6 +32,16 @@ pub(super) enum WriteAction {
     Delete,
 }
 
+impl WriteAction {
+    /// Returns the value to write, or None for a delete.
+    const fn value(&self) -> Option<&Encoded> {
+        match self {
+            Self::Put(value, _) => Some(value),
+            Self::Delete => None,
+        }
+    }
+}
+
 pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, ReplicaRejection>>;
 
 /// Holds client writes from their arrival until their result is sent.
@@ -68,29 +78,35 @@ impl PendingWrites {
             return;
         }
 
-        let result = self.apply_to_replica(&write, gossip, now);
-        match result {
-            // Timestamps are reserved on disk in advance, so that none repeats after a restart. The
-            // reserved ones are used up, so retry the write once more are reserved.
+        match self.apply_to_replica(&write, gossip, now) {
+            Ok(result) => self.finish_when_durable(write.result_sender, result),
+
+            // We reserve timestamps on disk before we use them, so that a restart never repeats
+            // one. We've run out, so the write is blocked until the next reservation is on disk.
             Err(ReplicaRejection::Clock(ClockRejection::Unreserved)) => {
                 self.blocked_on_timestamp_limit.push_back(write);
-                return;
             }
-            Err(ReplicaRejection::Clock(ClockRejection::Ahead { .. })) => {
-                self.clock_rejections += 1;
-            }
-            _ => {}
-        }
 
-        // Acknowledge a durable write only when its log record is on disk.
-        let result_sender = write.result_sender;
-        if let Ok(result) = result
-            && let Some(log_record) = result.record
-        {
+            // Any other rejection is final. We count those due to clock skew, for monitoring.
+            Err(rejection) => {
+                if matches!(rejection, ReplicaRejection::Clock(ClockRejection::Ahead { .. })) {
+                    self.clock_rejections += 1;
+                }
+                self.finished.push((write.result_sender, Err(rejection)));
+            }
+        }
+    }
+
+    fn finish_when_durable(&mut self, result_sender: ResultSender, result: WriteResult) {
+        // The durable replica puts each write into a numbered log record. We may only acknowledge
+        // the write once that record is on disk.
+        if let Some(log_record) = result.record {
             self.waiting_for_disk.push_back(UnsyncedWrite { log_record, result_sender, result });
             return;
         }
-        self.finished.push((result_sender, result));
+
+        // The in-memory replica has no log, so its writes are finished at once.
+        self.finished.push((result_sender, Ok(result)));
     }
 
     fn apply_to_replica(
@@ -99,23 +115,26 @@ impl PendingWrites {
         gossip: &mut Node,
         now: Now,
     ) -> Result<WriteResult, ReplicaRejection> {
-        // The gossip node owns the replicas. It applies a write and spreads it to other members.
+        // The gossip node owns the replicas. If the replica hasn't started yet, it can't have
+        // joined the cluster either, so we reject the write.
         let Write { replica_kind, key, action, .. } = write;
         if gossip.replica(*replica_kind).is_none() {
             return Err(ReplicaRejection::NotJoined);
         }
-        let (value, written) = match action {
+
+        // Apply the write. The gossip node also starts to spread it to the other members.
+        let result = match action {
             WriteAction::Put(value, ttl) => {
-                (Some(value), gossip.put(*replica_kind, key, value.clone(), *ttl, now)?)
+                gossip.put(*replica_kind, key, value.clone(), *ttl, now)?
             }
-            WriteAction::Delete => (None, gossip.delete(*replica_kind, key, now)?),
+            WriteAction::Delete => gossip.delete(*replica_kind, key, now)?,
         };
 
         // In a simulation, an observer records all executed writes.
         if let Some(observer) = &self.observer {
-            observer.replica_written(*replica_kind, key, value, &written);
+            observer.replica_written(*replica_kind, key, action.value(), &result);
         }
-        Ok(written)
+        Ok(result)
     }
 
     /// Retries the writes that could not get a timestamp earlier.

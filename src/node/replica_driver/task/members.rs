@@ -4,17 +4,18 @@ use std::sync::Arc;
 
 use super::ReplicaDriver;
 use crate::clock::Now;
-use crate::crdt::{MemberList, Replica, StartOptions};
+use crate::crdt::{MemberList, StartOptions};
 use crate::gossip::ReplicaKind;
-use crate::node::replica_driver::persister::NO_PREVIOUS_INCARNATION;
+use crate::node::replica_driver::persister::begin_empty_replica;
 
 impl ReplicaDriver {
     /// Handles a change of the cluster's members or their addresses, which Raft has reported.
     pub(super) fn update_members(&mut self) {
+        // Raft decides who the members are. Get its latest view of the cluster.
         let members = self.context.members.borrow_and_update().clone();
         self.context.links.set_cluster(members.cluster);
 
-        // Gossip looks for other nodes at these addresses.
+        // Gossip looks for other nodes at seed addresses: the configured ones, and the members'.
         let mut seeds: Vec<Arc<str>> = Vec::new();
         if let Some(network) = &self.context.options.network {
             seeds.extend(network.join.iter().map(|address| Arc::from(address.as_str())));
@@ -22,8 +23,9 @@ impl ReplicaDriver {
         seeds.extend(members.addresses.values().map(Arc::clone));
         self.gossip.set_seeds(seeds);
 
-        // Save the new member list if this node is in it, or has been removed from it.
-        // The replicas get the list when it is on disk.
+        // Save the member list, which our replicas will use once it's on disk. A former member
+        // saves it too, since that is how its replicas learn that they have been removed. Only a
+        // node that has never been a member has no use for the list.
         let Some(persister) = &mut self.persister else { return };
         let is_member = members.list.members.contains(&self.context.own_id);
         if is_member || persister.has_ever_been_member() {
@@ -33,51 +35,59 @@ impl ReplicaDriver {
 
     /// Passes the saved member list to the replicas, and starts the replicas if they are not
     /// running.
-    pub(super) fn use_saved_member_list(&mut self) {
+    pub(super) fn use_member_list_on_disk(&mut self) {
+        // The replicas may only use a member list once it's on disk. If there is no such list, or
+        // they already use it, we have nothing to do.
         let Some(persister) = &self.persister else { return };
-        let Some(saved_list) = persister.durable_member_list().cloned() else { return };
-        if self.member_list.as_ref() == Some(&saved_list) {
+        let Some(list_on_disk) = persister.member_list_on_disk().cloned() else { return };
+        if self.member_list_in_use.as_ref() == Some(&list_on_disk) {
             return;
         }
 
+        // The replicas can't run without a member list, so we start them when we get the first one.
         let now = self.now();
-        let are_replicas_started = self.member_list.is_some();
-        if !are_replicas_started {
-            self.start_replicas(&saved_list, now);
+        let is_first_list = self.member_list_in_use.is_none();
+        if is_first_list {
+            self.start_replicas(&list_on_disk, now);
         }
-        self.member_list = Some(saved_list);
+        self.member_list_in_use = Some(list_on_disk);
         self.apply_member_list(now);
     }
 
     /// Starts the volatile and the durable replica.
     fn start_replicas(&mut self, members: &MemberList, now: Now) {
+        // A node has two replicas: a volatile one in memory, and a durable one on disk.
+        let volatile_options = self.start_options(ReplicaKind::Volatile, members);
+        let durable_options = self.start_options(ReplicaKind::Durable, members);
         let Some(persister) = &mut self.persister else { return };
-        let volatile_options = StartOptions {
+
+        // The volatile replica always begins empty, and gets its data from the other members.
+        self.gossip.start(ReplicaKind::Volatile, begin_empty_replica(volatile_options), now);
+
+        // The durable replica usually resumes from its log at once. If the persister must first
+        // write a new log, it returns None, and `handle_disk_event` starts the replica afterwards.
+        if let Some(durable_replica) = persister.start_replica(durable_options) {
+            self.gossip.start(ReplicaKind::Durable, durable_replica, now);
+        }
+    }
+
+    fn start_options(&self, kind: ReplicaKind, members: &MemberList) -> StartOptions {
+        // The restart counter lets other members tell this run of the node from earlier ones. Those
+        // runs only used timestamps below the limit on disk, so the replica's clock resumes there.
+        let restart_counter = self.context.start_number;
+        StartOptions {
             member: self.context.own_id,
-            // The node's restart counter.
-            number: self.context.start_number,
+            number: restart_counter,
             members: members.clone(),
-            // Timestamps up to this time may have been used before the restart.
-            reserved: persister.durable_metadata.reserved_until,
-            is_durable: false,
+            reserved: self.timestamp_limit_on_disk(),
+            is_durable: kind == ReplicaKind::Durable,
             options: self.context.options.crdt,
-        };
-        let durable_options = StartOptions { is_durable: true, ..volatile_options.clone() };
-
-        // The volatile replica cannot resume: it begins empty, and gets its data from other members.
-        let saved_state = None;
-        let volatile = Replica::begin(volatile_options, saved_state, NO_PREVIOUS_INCARNATION);
-        self.gossip.start(ReplicaKind::Volatile, volatile, now);
-
-        // If the durable replica needs a new log, it joins gossip later, when that log is on disk.
-        if let Some(durable) = persister.start_replica(durable_options) {
-            self.gossip.start(ReplicaKind::Durable, durable, now);
         }
     }
 
     /// Passes the current member list to the running replicas.
     pub(super) fn apply_member_list(&mut self, now: Now) {
-        if let Some(list) = &self.member_list {
+        if let Some(list) = &self.member_list_in_use {
             self.gossip.set_list(list, now);
         }
         // The majority of the members decides which namespaces are durable, and may have changed.

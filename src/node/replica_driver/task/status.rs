@@ -6,34 +6,28 @@ use std::sync::Arc;
 use super::ReplicaDriver;
 use crate::clock::{Now, UnixMillis};
 use crate::crdt::MemberId;
-use crate::gossip::KnownPeer;
+use crate::gossip::{KnownPeer, ReplicaKind};
 use crate::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
 use crate::node::namespace_settings::PackedSetting;
 use crate::node::replica_driver::REPLICA_KINDS;
 use crate::node::replica_driver::durability::MemberSettings;
-use crate::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
+use crate::protocol::{CrdtStatus, DurabilityConflict, PeerStatus, ReplicaStatus};
 use crate::raft::RaftId;
 
 impl ReplicaDriver {
     /// Sends the address, liveness and metadata of the other nodes to the Raft driver.
     pub(super) fn publish_peers(&self, now: Now) {
+        // The Raft driver uses gossip's view of the other nodes, for example to find failed ones.
         let mut nodes = BTreeMap::new();
-        for KnownPeer { peer, is_up, since_ms } in self.gossip.peers() {
-            let status = GossipPeer {
-                address: Arc::clone(&peer.address),
-                is_up: *is_up,
-                // Time at which the peer came up or went down.
-                since_ms: *since_ms,
-                // The metadata that the peer publishes about itself.
-                metadata: PublishedMetadata::decode(peer.about.clone()).ok(),
-            };
-            nodes.insert(RaftId(peer.id.0), status);
+        for known_peer in self.gossip.peers() {
+            nodes.insert(RaftId(known_peer.peer.id.0), status_for_raft_driver(known_peer));
         }
 
+        // Replace the view, but keep the time at which we first published one. A node that is
+        // missing from the view counts as down since that time.
         self.context.gossip.send_modify(|view| {
-            // The view as a whole keeps the time at which it was first published.
-            let first_report_ms = view.as_ref().map_or(now.monotonic_ms, |view| view.since_ms);
-            *view = Some(GossipView { since_ms: first_report_ms, nodes });
+            let first_published_ms = view.as_ref().map_or(now.monotonic_ms, |old| old.since_ms);
+            *view = Some(GossipView { since_ms: first_published_ms, nodes });
         });
     }
 
@@ -41,33 +35,35 @@ impl ReplicaDriver {
     ///
     /// The setting that most members have configured applies.
     pub(super) fn decide_durability(&mut self) {
-        let Some(member_list) = &self.member_list else { return };
+        let Some(member_list) = &self.member_list_in_use else { return };
         let Some(persister) = &mut self.persister else { return };
 
-        // The members vote on whether each namespace is durable or volatile. Collect the settings
-        // that the other members have published through gossip. Members that are down still count.
+        // Each member has a setting for each of its namespaces: durable or volatile. If the members
+        // disagree, the majority wins. Collect the settings that the others have sent us through
+        // gossip, and count the members whose settings we haven't heard yet.
         let own_id = self.context.own_id;
         let gossip_view = self.context.gossip.borrow();
         let mut other_settings = BTreeMap::new();
         let mut unheard_members = 0;
         for member in member_list.members.iter().filter(|member| **member != own_id) {
-            if let Some(settings) = namespace_settings(gossip_view.as_ref(), *member) {
+            if let Some(settings) = last_heard_settings(gossip_view.as_ref(), *member) {
                 other_settings.insert(*member, settings);
             } else {
                 unheard_members += 1;
             }
         }
 
-        let settings = MemberSettings {
+        // Decide. Without a clear majority, our earlier decisions stand, and a newcomer (a node
+        // that was recently added to the cluster) follows the other members.
+        let decisions = MemberSettings {
             own_id,
             own_settings: &self.context.options.namespaces,
             other_settings,
             unheard_members,
             earlier_decisions: persister.durability_decisions(),
-            // A node that was recently added to the cluster follows the other members.
             is_newcomer: persister.is_newcomer(),
-        };
-        let decisions = settings.decide();
+        }
+        .decide();
 
         // Save the decisions, so that they still apply after a restart.
         let has_heard_all_members = unheard_members == 0;
@@ -79,6 +75,7 @@ impl ReplicaDriver {
 
     /// Returns the status of the replicas and of gossip, for clients and monitoring.
     pub(super) fn status(&self, now: Now) -> CrdtStatus {
+        // Report each running replica, with the replication lag between it and the other members.
         let mut replicas = BTreeMap::new();
         for kind in REPLICA_KINDS {
             if let Some(replica) = self.gossip.replica(kind) {
@@ -87,31 +84,61 @@ impl ReplicaDriver {
             }
         }
 
+        // Report each other node that we know of through gossip.
         let peers =
             self.gossip.peers().map(|peer| PeerStatus::from_peer(peer, now.monotonic_ms)).collect();
-        let reserved_until = match &self.persister {
-            Some(persister) => persister.durable_metadata.reserved_until,
-            None => UnixMillis(0),
-        };
-        CrdtStatus {
-            // The durable and the volatile replica.
-            spaces: replicas,
-            // The peers that gossip has sighted.
-            sights: peers,
-            // Namespaces that some members have configured as durable, and others as volatile.
-            disputes: self.durability.conflicts(&self.context.options.namespaces),
-            // Timestamps up to this time are reserved on disk for this node's writes.
-            reserved: reserved_until,
-            clock_refusals: self.writes.clock_rejections,
-            malformed: self.gossip.malformed(),
-            // Number of gossip messages dropped because the queue was full.
-            lost: self.channels.gossip_messages.dropped(),
+
+        CrdtStatus::from(StatusParts {
+            replicas,
+            peers,
+            durability_conflicts: self.durability.conflicts(&self.context.options.namespaces),
+            timestamp_limit: self.timestamp_limit_on_disk(),
+            clock_rejections: self.writes.clock_rejections,
+            malformed_messages: self.gossip.malformed(),
+            dropped_messages: self.channels.gossip_messages.dropped(),
+        })
+    }
+}
+
+/// The fields of a [`CrdtStatus`], under the names that the replica driver uses for them.
+struct StatusParts {
+    replicas: BTreeMap<ReplicaKind, ReplicaStatus>,
+    peers: Vec<PeerStatus>,
+    durability_conflicts: Vec<DurabilityConflict>,
+    timestamp_limit: UnixMillis,
+    clock_rejections: u64,
+    malformed_messages: u64,
+    dropped_messages: u64,
+}
+
+impl From<StatusParts> for CrdtStatus {
+    fn from(parts: StatusParts) -> Self {
+        // The fields on the left are public API, so they keep their older names.
+        Self {
+            spaces: parts.replicas,
+            sights: parts.peers,
+            disputes: parts.durability_conflicts,
+            reserved: parts.timestamp_limit,
+            clock_refusals: parts.clock_rejections,
+            malformed: parts.malformed_messages,
+            lost: parts.dropped_messages,
         }
     }
 }
 
-/// Returns the namespace settings that a member has published, or None if they have not arrived.
-fn namespace_settings(view: Option<&GossipView>, member: MemberId) -> Option<&[PackedSetting]> {
+fn status_for_raft_driver(known_peer: &KnownPeer) -> GossipPeer {
+    let KnownPeer { peer, is_up, since_ms: up_or_down_since_ms } = known_peer;
+    GossipPeer {
+        address: Arc::clone(&peer.address),
+        is_up: *is_up,
+        since_ms: *up_or_down_since_ms,
+        // A peer that runs another version may publish metadata that we can't decode.
+        metadata: PublishedMetadata::decode(peer.metadata().clone()).ok(),
+    }
+}
+
+/// Returns the namespace settings that a member last published, even if it is down by now.
+fn last_heard_settings(view: Option<&GossipView>, member: MemberId) -> Option<&[PackedSetting]> {
     let peer = view?.nodes.get(&RaftId(member.0))?;
     Some(&peer.metadata.as_ref()?.namespaces)
 }
