@@ -181,6 +181,12 @@ impl Version {
         })
     }
 
+    /// Returns true if this version comes from a store that numbers its changes.
+    #[cfg(any(feature = "node", feature = "store"))]
+    pub(crate) const fn is_numbered(self) -> bool {
+        matches!(self, Self::Numbered { .. })
+    }
+
     fn parse_numbered(text: &str) -> Option<Self> {
         let (epoch, revision) = text.split_once('-')?;
         Some(Self::Numbered {

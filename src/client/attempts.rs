@@ -3,7 +3,6 @@
 //! In each *round*, the client tries all of its addresses in turn. After a round without success,
 //! the client pauses, and the pause doubles each time.
 
-use std::fmt;
 use std::time::Duration;
 
 use super::{BACKOFF_MAX, BACKOFF_MIN};
@@ -12,7 +11,7 @@ use crate::transport::TransportError;
 /// Backoff state of a client: its failed attempts to connect, and the pause before the next one.
 pub struct ConnectAttempts {
     address_count: usize,
-    /// Addresses that failed in the latest pass over all addresses, each with its error.
+    /// Addresses that failed in the latest round, each with its error.
     failures: Vec<(String, TransportError)>,
     next_pause: Duration,
 }
@@ -34,36 +33,37 @@ impl ConnectAttempts {
 
     /// Records a failed attempt, and returns when the client may try the next address.
     pub fn record_failure(&mut self, address: &str, error: TransportError) -> NextAttempt {
-        let is_new_round = self.failures.len() == self.address_count;
-        if is_new_round {
+        // The client connects in rounds, and tries each address once per round. If all addresses
+        // had already failed, this attempt began a new round, so we forget the old failures.
+        if self.have_all_addresses_failed() {
             self.failures.clear();
         }
         self.failures.push((address.to_owned(), error));
-        if self.failures.len() < self.address_count {
+
+        // As long as this round has untried addresses, there is no reason to wait.
+        if !self.have_all_addresses_failed() {
             return NextAttempt::Immediate;
         }
 
-        // If one node rejects the client (wrong secret or version), all nodes would.
-        let was_rejected = self.failures.iter().any(|(_, error)| is_permanent(error));
-        if was_rejected {
-            return NextAttempt::GiveUp { errors: self.to_string() };
+        // Another round can't fix a permanent error, such as a wrong secret.
+        if self.failures.iter().any(|(_, error)| is_permanent(error)) {
+            return NextAttempt::GiveUp { errors: self.describe_failures() };
         }
 
-        // Back off exponentially.
+        // Otherwise, pause before the next round, and back off exponentially.
         let pause = self.next_pause;
         self.next_pause = (2 * pause).min(BACKOFF_MAX);
         NextAttempt::AfterPause(pause)
     }
-}
 
-/// Prints the addresses that failed in the latest pass over all addresses, each with its error.
-impl fmt::Display for ConnectAttempts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (address, error)) in self.failures.iter().enumerate() {
-            let separator = if index == 0 { "" } else { "; " };
-            write!(f, "{separator}{address}: {error}")?;
-        }
-        Ok(())
+    /// Lists the addresses that failed in the latest round, each with its error.
+    pub fn describe_failures(&self) -> String {
+        let failures = self.failures.iter().map(|(address, error)| format!("{address}: {error}"));
+        failures.collect::<Vec<_>>().join("; ")
+    }
+
+    const fn have_all_addresses_failed(&self) -> bool {
+        self.failures.len() >= self.address_count
     }
 }
 

@@ -95,7 +95,7 @@ impl Backup {
     /// Waits for the next response from the node, and skips keepalives.
     async fn receive_response(&mut self, deadline: Instant) -> Result<ClientResponse> {
         loop {
-            let frame = self.receive_frame(deadline).await?;
+            let frame = self.receive_frame_with_keepalives(deadline).await?;
             match NodeFrame::decode(frame) {
                 Ok(NodeFrame::Response { response, .. }) => return Ok(response),
                 Ok(NodeFrame::Alive) => {}
@@ -107,25 +107,33 @@ impl Backup {
         }
     }
 
-    /// Waits for the next frame from the node. Meanwhile, sends keepalives, so that the node keeps
-    /// the connection open.
-    async fn receive_frame(&mut self, deadline: Instant) -> Result<Bytes> {
+    /// Waits for the next frame from the node, and sends keepalives meanwhile.
+    async fn receive_frame_with_keepalives(&mut self, deadline: Instant) -> Result<Bytes> {
         let Connection { sender, receiver, .. } = &mut self.connection;
         loop {
             tokio::select! {
+                // Check the branches in order, so that a frame that has already arrived is
+                // returned even if the deadline has passed.
                 biased;
+
+                // Return the next frame, or an error if the node has closed the connection.
                 received = receiver.receive() => {
                     let frame = received.map_err(|error| interrupted_error(&error))?;
                     return frame.ok_or_else(closed_early_error);
                 }
+
+                // Send whatever we have buffered: the backup request, or a keepalive.
                 flushed = sender.flush(), if sender.buffered() > 0 => {
                     flushed.map_err(|error| interrupted_error(&error))?;
                 }
+
+                // The node disconnects silent clients, so we regularly buffer a keepalive.
                 () = sleep_until(self.next_keepalive_at) => {
                     self.next_keepalive_at = Instant::now() + KEEPALIVE_PERIOD;
                     let keepalive = ClientFrame::Alive.encode();
                     sender.push(&keepalive).map_err(|error| interrupted_error(&error))?;
                 }
+
                 () = sleep_until(deadline) => {
                     return Err(Error::timeout("the node sent no data of the backup in time"));
                 }
@@ -168,7 +176,8 @@ async fn connect_to_any(options: &ClientOptions, deadline: Instant) -> Result<Co
     }
 
     let addresses = options.addresses.join(", ");
-    Err(Error::unavailable(format!("no connection to {addresses} in time: {attempts}")))
+    let failures = attempts.describe_failures();
+    Err(Error::unavailable(format!("no connection to {addresses} in time: {failures}")))
 }
 
 /// Returns the error for a connection that the node closed in the middle of a backup.

@@ -64,7 +64,7 @@ pub struct ConnectionTask {
     /// first.
     unsent_requests: VecDeque<u64>,
     /// Ids of requests for which the client has yet to send a cancellation to the node.
-    unsent_cancels: Vec<u64>,
+    cancellations_to_send: Vec<u64>,
     /// Index of the address to use, modulo the number of addresses. Each failure increments it.
     address_index: usize,
     /// Errors of the last attempts to connect. A request that times out unsent reports them.
@@ -77,8 +77,8 @@ pub struct ConnectionTask {
 enum ConnectionVerdict {
     /// Keep sending requests to the node.
     Keep,
-    /// Stop sending requests and then switch nodes, because this node fails requests.
-    DrainAndSwitchNode,
+    /// Drain the connection and then switch to the next node, because this node fails requests.
+    SwitchNode,
     /// Close the connection immediately, because the node has stopped or sends invalid data.
     Close,
 }
@@ -104,7 +104,7 @@ impl ConnectionTask {
             messages,
             pending: PendingRequests::default(),
             unsent_requests: VecDeque::new(),
-            unsent_cancels: Vec::new(),
+            cancellations_to_send: Vec::new(),
             address_index: 0,
             connect_errors: String::new(),
             is_connected: false,
@@ -120,7 +120,7 @@ impl ConnectionTask {
                 self.handle_message_batch(message);
                 continue;
             }
-            let Some(connection) = self.connect().await? else { continue };
+            let Some(connection) = self.connect_if_needed().await? else { continue };
 
             let connected_at = Instant::now();
             self.is_connected = true;
@@ -132,53 +132,52 @@ impl ConnectionTask {
             let was_short = connected_at.elapsed() < CONNECTION_TIME_MIN;
             if was_short {
                 pause = (2 * pause).min(BACKOFF_MAX);
-                self.handle_messages_during(sleep(pause)).await?;
+                self.accept_requests_during(sleep(pause)).await?;
             } else {
                 pause = BACKOFF_MIN;
             }
         }
     }
 
-    /// Connects to the first node that responds.
-    ///
-    /// Returns None if no request is left that needs a connection.
-    async fn connect(&mut self) -> Result<Option<Connection>, ClientDropped> {
+    /// Connects to the first node that responds, or returns None if no request is left to send.
+    async fn connect_if_needed(&mut self) -> Result<Option<Connection>, ClientDropped> {
         let options = self.options.clone();
         let greeting = options.greeting();
         let address_count = options.addresses.len();
         if address_count == 0 {
             self.fail_all_pending("the client has no address of a node");
-            return Ok(None);
         }
 
+        // Try the addresses in turn, for as long as any pending request needs a connection.
         let mut attempts = ConnectAttempts::new(address_count);
         while !self.pending.is_empty() {
+            // Connecting can take a while, so we keep accepting new requests in the meantime. The
+            // `?` only returns if the client was dropped, not if the attempt fails.
             let address = &options.addresses[self.address_index % address_count];
             let attempt = connect(address, &options.secret, &greeting, CONNECT_TIMEOUT);
-            let error = match self.handle_messages_during(attempt).await? {
+            let connect_result = self.accept_requests_during(attempt).await?;
+            let error = match connect_result {
                 Ok(connection) => return Ok(Some(connection)),
                 Err(error) => error,
             };
 
+            // The attempt failed. Move on to the next address, unless it's time to give up.
             self.address_index += 1;
             let next_attempt = attempts.record_failure(address, error);
-            self.connect_errors = attempts.to_string();
+            self.connect_errors = attempts.describe_failures();
             match next_attempt {
                 NextAttempt::Immediate => {}
-                NextAttempt::AfterPause(pause) => {
-                    self.handle_messages_during(sleep(pause)).await?;
-                }
-                NextAttempt::GiveUp { errors } => {
-                    self.fail_all_pending(&errors);
-                    return Ok(None);
-                }
+                NextAttempt::AfterPause(pause) => self.accept_requests_during(sleep(pause)).await?,
+                NextAttempt::GiveUp { errors } => self.fail_all_pending(&errors),
             }
         }
+
+        // All requests have failed or were canceled, so we no longer need a connection.
         Ok(None)
     }
 
     /// Waits for a future. Meanwhile, accepts new requests and fails those that time out.
-    async fn handle_messages_during<T>(
+    async fn accept_requests_during<T>(
         &mut self,
         future: impl Future<Output = T>,
     ) -> Result<T, ClientDropped> {
@@ -209,7 +208,7 @@ impl ConnectionTask {
 
         // Resend the requests that the previous connection left unanswered.
         self.unsent_requests = self.pending.ids().into();
-        self.unsent_cancels.clear();
+        self.cancellations_to_send.clear();
         let mut is_draining = false;
         loop {
             if is_draining {
@@ -248,7 +247,7 @@ impl ConnectionTask {
 
             match verdict {
                 ConnectionVerdict::Keep => {}
-                ConnectionVerdict::DrainAndSwitchNode => {
+                ConnectionVerdict::SwitchNode => {
                     // Give a new connection some time, for example to outlast an election.
                     is_draining |= connected_at.elapsed() >= CONNECTION_TIME_MIN;
                 }
@@ -277,7 +276,7 @@ impl ConnectionTask {
             Message::Cancel(id) => {
                 let Some(canceled) = self.pending.remove(id) else { return };
                 if canceled.was_sent() {
-                    self.unsent_cancels.push(id);
+                    self.cancellations_to_send.push(id);
                 }
             }
         }
@@ -294,7 +293,7 @@ impl ConnectionTask {
 
     /// Queues cancellations and unsent requests for sending. Stops when the send buffer is full.
     fn send_requests(&mut self, sender: &mut FrameSender) -> Result<(), TransportError> {
-        for id in self.unsent_cancels.drain(..) {
+        for id in self.cancellations_to_send.drain(..) {
             sender.push(&ClientFrame::Cancel(id).encode())?;
         }
 
@@ -331,18 +330,27 @@ impl ConnectionTask {
     }
 
     fn handle_response(&mut self, id: u64, response: ClientResponse) -> ConnectionVerdict {
-        let Some(pending) = self.pending.get(id) else {
-            // The request was canceled or has timed out.
-            return ConnectionVerdict::Keep;
-        };
-        let verdict = self.verdict_for(&pending.request, &response);
-        if verdict == ConnectionVerdict::Close {
-            // Keep the request pending, to resend it to another node.
-            return verdict;
+        // Ignore the response if its request was canceled or has timed out.
+        let Some(pending) = self.pending.get(id) else { return ConnectionVerdict::Keep };
+
+        // If the node has stopped and the request is safe to repeat, the caller needn't see the
+        // failure. We keep the request pending and close the connection, which makes us connect
+        // to the next node and resend all pending requests.
+        if is_node_stopped(&response) && pending.request.is_repeatable() {
+            return ConnectionVerdict::Close;
         }
 
-        // Only a watch has responses before its last one.
-        if !response.is_last() {
+        // If the node has trouble serving requests, later requests should go to another node.
+        let verdict = if self.might_another_node_do_better(&response) {
+            ConnectionVerdict::SwitchNode
+        } else {
+            ConnectionVerdict::Keep
+        };
+
+        // Pass the response to the caller. A watch receives a stream of responses, so it stays
+        // pending while more follow. Any other request is complete after a single response.
+        let has_more_responses = !response.is_last();
+        if has_more_responses {
             self.forward_to_watch(id, response);
         } else if let Some(pending) = self.pending.remove(id) {
             pending.complete(response);
@@ -350,28 +358,17 @@ impl ConnectionTask {
         verdict
     }
 
-    /// Decides from a response whether the client keeps using the node that sent it.
-    fn verdict_for(&self, request: &ClientRequest, response: &ClientResponse) -> ConnectionVerdict {
+    /// Returns true if a response reports a problem that may affect only the connected node.
+    fn might_another_node_do_better(&self, response: &ClientResponse) -> bool {
+        // A node that times out or knows no leader may be cut off from the rest of the cluster.
         if let ClientResponse::Failed(failure) = response {
-            return match failure.reason {
-                // Retry the request on another node.
-                FailureReason::Stopped if request.is_repeatable() => ConnectionVerdict::Close,
-                // A retry could execute the request twice, so let the caller see the failure.
-                FailureReason::Stopped => ConnectionVerdict::Keep,
-                FailureReason::Timeout | FailureReason::NoLeader => {
-                    ConnectionVerdict::DrainAndSwitchNode
-                }
-                _ => ConnectionVerdict::Keep,
-            };
+            return matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
         }
 
-        // A CRDT replica can be unavailable on one node and available on the others.
+        // Each node has its own CRDT replica. If this node's replica is unavailable, switching
+        // can help, provided that we know the address of another node.
         let has_other_address = self.options.addresses.len() > 1;
-        if has_other_address && is_replica_unavailable(response) {
-            ConnectionVerdict::DrainAndSwitchNode
-        } else {
-            ConnectionVerdict::Keep
-        }
+        has_other_address && is_replica_unavailable(response)
     }
 
     /// Passes a node's response on to the reader of a watch.
@@ -395,19 +392,21 @@ impl ConnectionTask {
         // responses and then starts a new watch.
         if is_watch_dropped || is_watch_too_slow {
             self.pending.remove(id);
-            self.unsent_cancels.push(id);
+            self.cancellations_to_send.push(id);
         }
     }
 
     /// Fails all requests that have timed out.
     ///
-    /// Returns `DrainAndSwitchNode` if a request that was already sent has timed out.
+    /// Returns `SwitchNode` if a request that was already sent has timed out.
     fn expire_requests(&mut self) -> ConnectionVerdict {
         let now = Instant::now();
         let mut verdict = ConnectionVerdict::Keep;
         while let Some((timeout_at, id)) = self.pending.next_timeout()
             && timeout_at <= now
         {
+            // Fail the request. If we couldn't even send it for lack of a connection, we report
+            // that instead of a plain timeout.
             let was_sent = self.pending.get(id).is_some_and(|pending| pending.was_sent());
             let found_no_node = !was_sent && !self.is_connected;
             let reason = if found_no_node {
@@ -417,10 +416,12 @@ impl ConnectionTask {
             };
             self.fail(id, reason);
 
+            // If the connected node got the request but didn't respond in time, we ask it to
+            // cancel the request, and switch to another node for later requests.
             let is_node_too_slow = was_sent && self.is_connected;
             if is_node_too_slow {
-                self.unsent_cancels.push(id);
-                verdict = ConnectionVerdict::DrainAndSwitchNode;
+                self.cancellations_to_send.push(id);
+                verdict = ConnectionVerdict::SwitchNode;
             }
         }
         verdict
@@ -449,27 +450,33 @@ impl ConnectionTask {
 
     /// Handles a closed connection: keeps the requests that are safe to resend, and ends the others.
     fn handle_disconnect(&mut self) {
-        // The next connection goes to the next node.
+        // The next connection goes to the next node, and starts with empty send queues.
         self.address_index += 1;
         self.unsent_requests.clear();
-        self.unsent_cancels.clear();
+        self.cancellations_to_send.clear();
 
         for id in self.pending.ids() {
             let Some(pending) = self.pending.get(id) else { continue };
             if pending.was_sent() && !pending.request.is_repeatable() {
+                // The node may have executed the request, so resending it could execute it twice.
                 let message = "the connection ended before the node had responded";
                 self.fail(id, FailureReason::NoNode(message.to_owned()));
             } else if pending.is_running_watch() {
-                // Close the stream. The watch restarts itself after its last received change.
+                // Removing the request ends the watch's stream of responses. The watch notices,
+                // and sends a new request that resumes after the last change it has received.
                 self.pending.remove(id);
             } else {
-                // Keep the request for the next connection. Sending it extended its timeout to
-                // allow for a late response, which cannot arrive now: take the extension back.
-                let deadline = pending.deadline;
-                self.pending.set_timeout(id, Some(deadline));
+                // Keep the request for the next connection. A sent request gets a grace period
+                // after its deadline, in case the response is on its way. None can arrive now.
+                self.pending.remove_grace_period(id);
             }
         }
     }
+}
+
+/// Returns true if a response reports that the node has stopped.
+const fn is_node_stopped(response: &ClientResponse) -> bool {
+    matches!(response, ClientResponse::Failed(Failure { reason: FailureReason::Stopped, .. }))
 }
 
 /// Returns true if a response reports that the node's CRDT replica is unavailable, for example

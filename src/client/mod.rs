@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::entry::{ListQuery, Version};
@@ -97,9 +97,9 @@ struct SharedState {
     options: ClientOptions,
     observer: Option<Arc<dyn ClientObserver>>,
     /// Channel to the task that sends all requests except CRDT requests. Set at first use.
-    main_connection: OnceLock<mpsc::UnboundedSender<Message>>,
+    main_task: OnceLock<mpsc::UnboundedSender<Message>>,
     /// Channel to the task that sends requests to CRDT replicas. Set at first use.
-    replica_connection: OnceLock<mpsc::UnboundedSender<Message>>,
+    replica_task: OnceLock<mpsc::UnboundedSender<Message>>,
     /// Limits the number of requests that wait for a response at the same time.
     request_permits: Semaphore,
     next_request_id: AtomicU64,
@@ -114,6 +114,24 @@ pub struct WriteResponse {
     ///
     /// `answer` may then differ from the result of the first attempt.
     pub was_repeated: bool,
+}
+
+impl WriteResponse {
+    fn from_completed(completed: CompletedRequest) -> Self {
+        // A write can be repeated on either leg of its way: the client may resend it to a node,
+        // and that node may resend it to the leader. We report both as a repetition.
+        let was_repeated_by_client = completed.was_repeated;
+        let failure = match completed.result {
+            Ok(ClientResponse::Applied { applied, was_repeated: was_repeated_by_node }) => {
+                let was_repeated = was_repeated_by_client || was_repeated_by_node;
+                return Self { answer: Ok(applied), was_repeated };
+            }
+            // Any other response leaves open whether the write has happened.
+            Ok(unexpected) => unknown_outcome_failure(response_to_error(unexpected).to_string()),
+            Err(failure) => failure,
+        };
+        Self { answer: Err(failure), was_repeated: was_repeated_by_client }
+    }
 }
 
 impl Client {
@@ -136,8 +154,8 @@ impl Client {
         let shared = SharedState {
             options,
             observer,
-            main_connection: OnceLock::new(),
-            replica_connection: OnceLock::new(),
+            main_task: OnceLock::new(),
+            replica_task: OnceLock::new(),
             request_permits: Semaphore::new(CLIENT_REQUESTS_MAX),
             next_request_id: AtomicU64::new(1),
         };
@@ -150,31 +168,22 @@ impl Client {
     /// session (`command.session`), by which the cluster executes it only once. If a retry opens a
     /// second session, the cluster later removes the unused one.
     pub async fn write(&self, command: Command, timeout: Duration) -> WriteResponse {
+        // Don't send a command that the node would reject as invalid anyway.
         if let Some(failure) = rejection_for(&command) {
             return WriteResponse { answer: Err(failure), was_repeated: false };
         }
 
-        // Clone the command only if there is an observer to report it to.
+        // Sending consumes the command. If an observer wants to see it afterwards, keep a copy.
         let observed = self.shared.observer.as_ref().map(|observer| (observer, command.clone()));
-        let request = ClientRequest::Write(command);
-        let CompletedRequest { result, mut was_repeated } = self.request(request, timeout).await;
-        let answer = match result {
-            // The node can retry the command too, not only the client.
-            Ok(ClientResponse::Applied { applied, was_repeated: was_repeated_by_node }) => {
-                was_repeated |= was_repeated_by_node;
-                if let Some((observer, command)) = observed {
-                    observer.applied(&command, &applied);
-                }
-                Ok(applied)
-            }
-            // Treat an unexpected response like a lost connection: the write may have happened.
-            Ok(unexpected) => {
-                let reason = FailureReason::NoNode(response_to_error(unexpected).to_string());
-                Err(Failure { reason, outcome: Outcome::Unknown })
-            }
-            Err(failure) => Err(failure),
-        };
-        WriteResponse { answer, was_repeated }
+        let completed = self.request(ClientRequest::Write(command), timeout).await;
+        let response = WriteResponse::from_completed(completed);
+
+        if let Some((observer, command)) = observed
+            && let Ok(applied_write) = &response.answer
+        {
+            observer.applied(&command, applied_write);
+        }
+        response
     }
 
     /// Returns the record of a key, or None if the key is absent or expired.
@@ -235,18 +244,20 @@ impl Client {
         after: Option<Version>,
         timeout: Duration,
     ) -> Result<ClientWatch> {
-        let prefix = prefix.into();
-        // The watch starts after the version `after`. Raft stores have only numbered versions.
-        let is_from_other_store =
-            matches!(after, Some(Version::Unversioned | Version::Stamped { .. }));
-        if is_from_other_store {
+        // The watch reports the changes after the version `after`. The cluster numbers its changes,
+        // so a version that isn't numbered must come from another kind of store.
+        if after.is_some_and(|version| !version.is_numbered()) {
             return Err(Error::invalid("after must be a version of this store"));
         }
+
+        // A prefix that is longer than any key could never match.
+        let prefix = prefix.into();
         if prefix.len() > KEY_BYTES_MAX {
             return Err(Error::invalid("prefix: longer than any key")
                 .with_detail("limit", KEY_BYTES_MAX)
                 .with_detail("actual", prefix.len()));
         }
+
         ClientWatch::start(self.clone(), keyspace.clone(), prefix, after, timeout).await
     }
 
@@ -325,23 +336,30 @@ impl Client {
 
     /// Sends a request that has one response, and waits for it.
     async fn request(&self, request: ClientRequest, timeout: Duration) -> CompletedRequest {
-        // Wait if too many requests of this client are running.
+        // The client limits its concurrent requests, so we hold a permit until this one is done.
         let deadline = deadline_after(timeout);
-        let permit =
-            tokio::time::timeout(time_left(deadline), self.shared.request_permits.acquire()).await;
-        let Ok(Ok(_permit)) = permit else {
+        let Some(_permit) = self.acquire_permit(deadline).await else {
             return CompletedRequest::failed(Failure::without_effect(FailureReason::Timeout));
         };
 
-        // If the caller drops this future, the guard cancels the request.
+        // Hand the request to the background task, and wait for the result. If the caller drops
+        // this future while we wait, the guard cancels the request.
         let (sender, receiver) = oneshot::channel();
-        let mut guard = self.send(request, deadline, ResponseSender::Single(sender));
-        let completed = receiver.await;
-        guard.is_pending = false;
-        completed.unwrap_or_else(|_sender_dropped| {
-            let reason = FailureReason::NoNode(TASK_ENDED.to_owned());
-            CompletedRequest::failed(Failure { reason, outcome: Outcome::Unknown })
+        let mut cancel_guard = self.send(request, deadline, ResponseSender::Single(sender));
+        let received = receiver.await;
+        cancel_guard.disarm();
+
+        // If the task has ended without a result, we can't know whether it had sent the request.
+        received.unwrap_or_else(|_task_ended| {
+            CompletedRequest::failed(unknown_outcome_failure(TASK_ENDED.to_owned()))
         })
+    }
+
+    /// Waits until the client may start another request. Returns None if the deadline passes first.
+    async fn acquire_permit(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
+        let acquire = self.shared.request_permits.acquire();
+        let acquired = tokio::time::timeout(time_left(deadline), acquire).await.ok()?;
+        acquired.ok()
     }
 
     /// Passes a request to the background task that sends it, and starts that task if necessary.
@@ -353,19 +371,25 @@ impl Client {
         deadline: Instant,
         response_sender: ResponseSender,
     ) -> CancelGuard {
-        // Requests to a CRDT replica have their own connection, which stays with one node, so that
-        // the client reads its own writes.
-        let connection = match request {
-            ClientRequest::Replica(..) => &self.shared.replica_connection,
-            _ => &self.shared.main_connection,
-        };
-        let connection =
-            connection.get_or_init(|| ConnectionTask::spawn(self.shared.options.clone())).clone();
-
+        // A background task owns the connection, so we pass the request to it over a channel. If
+        // the task has ended, `response_sender` is dropped, which is how the caller finds out.
+        let task_channel = self.task_channel_for(&request);
         let id = self.shared.next_request_id.fetch_add(1, Ordering::Relaxed);
-        // If the task has ended, the caller notices that its response channel is closed.
-        _ = connection.send(Message::Request { id, request, deadline, response_sender });
-        CancelGuard { id, connection: connection.downgrade(), is_pending: true }
+        _ = task_channel.send(Message::Request { id, request, deadline, response_sender });
+
+        CancelGuard::new(id, task_channel)
+    }
+
+    /// Returns the channel to the task that sends a request, and starts the task at first use.
+    fn task_channel_for(&self, request: &ClientRequest) -> &mpsc::UnboundedSender<Message> {
+        // Each node has its own replica of the eventually consistent (CRDT) data, and a client only
+        // reads its own writes while it stays with one node. Replica requests therefore get their
+        // own task and connection, which need not switch nodes when a Raft request fails.
+        let task_channel = match request {
+            ClientRequest::Replica(..) => &self.shared.replica_task,
+            _ => &self.shared.main_task,
+        };
+        task_channel.get_or_init(|| ConnectionTask::spawn(self.shared.options.clone()))
     }
 }
 
@@ -378,16 +402,27 @@ impl std::fmt::Debug for Client {
 /// Guard that cancels an unfinished request when the guard is dropped.
 struct CancelGuard {
     id: u64,
-    connection: mpsc::WeakUnboundedSender<Message>,
-    is_pending: bool,
+    task_channel: mpsc::WeakUnboundedSender<Message>,
+    is_armed: bool,
+}
+
+impl CancelGuard {
+    fn new(id: u64, task_channel: &mpsc::UnboundedSender<Message>) -> Self {
+        Self { id, task_channel: task_channel.downgrade(), is_armed: true }
+    }
+
+    /// Keeps the guard from canceling the request.
+    const fn disarm(&mut self) {
+        self.is_armed = false;
+    }
 }
 
 impl Drop for CancelGuard {
     fn drop(&mut self) {
-        if self.is_pending
-            && let Some(connection) = self.connection.upgrade()
+        if self.is_armed
+            && let Some(task_channel) = self.task_channel.upgrade()
         {
-            _ = connection.send(Message::Cancel(self.id));
+            _ = task_channel.send(Message::Cancel(self.id));
         }
     }
 }
@@ -409,6 +444,11 @@ impl ClientOptions {
 /// longest that nodes accept.
 fn deadline_after(timeout: Duration) -> Instant {
     Instant::now() + timeout.min(Duration::from_millis(CLIENT_TIMEOUT_MS_MAX))
+}
+
+/// Returns the failure of a request that got no usable response, but may have been executed.
+const fn unknown_outcome_failure(message: String) -> Failure {
+    Failure { reason: FailureReason::NoNode(message), outcome: Outcome::Unknown }
 }
 
 /// Converts the failure of a read to an error. The error reports "no effect", as reads change nothing.

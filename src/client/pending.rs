@@ -35,6 +35,19 @@ pub struct CompletedRequest {
 }
 
 impl CompletedRequest {
+    fn from_response(response: ClientResponse, was_repeated: bool) -> Self {
+        let ClientResponse::Failed(mut failure) = response else {
+            return Self { result: Ok(response), was_repeated };
+        };
+
+        // The failure only describes the last attempt. If we sent the request more than once, an
+        // earlier attempt may have been executed, so we can't claim that it had no effect.
+        if was_repeated {
+            failure.outcome = Outcome::Unknown;
+        }
+        Self { result: Err(failure), was_repeated }
+    }
+
     /// Creates the result of a request that has failed inside the client.
     pub const fn failed(failure: Failure) -> Self {
         Self { result: Err(failure), was_repeated: false }
@@ -108,6 +121,13 @@ impl PendingRequests {
         }
     }
 
+    /// Makes a request time out exactly at its deadline, without waiting for a late response.
+    pub fn remove_grace_period(&mut self, id: u64) {
+        if let Some(pending) = self.requests.get(&id) {
+            self.set_timeout(id, Some(pending.deadline));
+        }
+    }
+
     /// Returns the time of the earliest timeout and the id of its request, or None if no request
     /// has a time limit.
     pub fn next_timeout(&self) -> Option<(Instant, u64)> {
@@ -136,25 +156,13 @@ impl PendingRequest {
 
     /// Ends the request, and passes its final response to the waiting caller.
     pub fn complete(self, response: ClientResponse) {
-        let sender = match self.response_sender {
-            ResponseSender::Single(sender) => sender,
-            ResponseSender::Watch { responses, .. } => {
-                _ = responses.send(response);
-                return;
+        // Sending only fails if the caller has gone away, so we can ignore the error.
+        match self.response_sender {
+            ResponseSender::Single(sender) => {
+                let was_repeated = self.copies_sent > 1;
+                _ = sender.send(CompletedRequest::from_response(response, was_repeated));
             }
-        };
-
-        let was_repeated = self.copies_sent > 1;
-        let result = match response {
-            ClientResponse::Failed(mut failure) => {
-                // Even if the last attempt had no effect, an earlier one may have been executed.
-                if was_repeated {
-                    failure.outcome = Outcome::Unknown;
-                }
-                Err(failure)
-            }
-            response => Ok(response),
-        };
-        _ = sender.send(CompletedRequest { result, was_repeated });
+            ResponseSender::Watch { responses, .. } => _ = responses.send(response),
+        }
     }
 }

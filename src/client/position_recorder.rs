@@ -24,38 +24,54 @@ pub struct OperationPosition {
     pub stamp: Option<SessionStamp>,
 }
 
+impl OperationPosition {
+    const fn for_write(write: &AppliedWrite, stamp: SessionStamp) -> Self {
+        // The epoch identifies the state machine, and changes when a backup is restored. A session
+        // is only valid in the epoch in which it was opened, so the write has the session's epoch.
+        let epoch = stamp.session.epoch;
+        let log_position = LogPosition { index: write.index, log_time: write.log_time, epoch };
+        Self { label: log_position, stamp: Some(stamp) }
+    }
+}
+
 impl PositionRecorder {
     /// Returns and removes the position of the last operation. Returns None if the client has
     /// executed no operation since the last call.
     pub fn take(&self) -> Option<OperationPosition> {
-        self.last_position().take()
+        self.lock_last_position().take()
     }
 
-    fn last_position(&self) -> MutexGuard<'_, Option<OperationPosition>> {
+    fn record(&self, position: OperationPosition) {
+        *self.lock_last_position() = Some(position);
+    }
+
+    fn lock_last_position(&self) -> MutexGuard<'_, Option<OperationPosition>> {
         // The value is valid even after a panic.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl ClientObserver for PositionRecorder {
-    fn applied(&self, command: &Command, applied: &AppliedWrite) {
-        // Remember where in the log the client's latest write was executed, for history checkers.
-        // Skip commands that only open a session, and writes that their session has rejected.
-        let Some(stamp) = command.session else { return };
-        if applied.reply.is_session_rejection() {
+    fn applied(&self, command: &Command, write: &AppliedWrite) {
+        // The client calls this when the cluster has applied one of its commands. We record the
+        // command's position in the Raft log, so that a checker can put all operations in order.
+        //
+        // Only writes matter. Each write carries a session stamp (its session id and sequence
+        // number). A command without a stamp merely opens a session.
+        let Some(session_stamp) = command.session else { return };
+
+        // If the session was invalid, for example expired, the write was never executed.
+        if write.reply.is_session_rejection() {
             return;
         }
 
-        // A session belongs to one epoch, so the epoch of the session is that of the write.
-        let epoch = stamp.session.epoch;
-        let position = LogPosition { index: applied.index, log_time: applied.log_time, epoch };
-        *self.last_position() = Some(OperationPosition { label: position, stamp: Some(stamp) });
+        self.record(OperationPosition::for_write(write, session_stamp));
     }
 
     fn read(&self, position: ReadPosition) {
         let ReadPosition { index, log_time, epoch } = position;
         let label = LogPosition { index, log_time, epoch };
-        *self.last_position() = Some(OperationPosition { label, stamp: None });
+        self.record(OperationPosition { label, stamp: None });
     }
 }
 

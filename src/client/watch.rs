@@ -27,13 +27,16 @@ const RESTART_PERIOD: Duration = Duration::from_millis(100);
 /// Time within which a node must confirm the restart of a watch.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Random id of the cluster's state machine. Restoring a backup changes it.
+type Epoch = u64;
+
 /// Watch of a keyspace, returned by [`Client::watch`]. It returns every change once and in order.
 pub struct ClientWatch {
     client: Client,
     keyspace: Keyspace,
     prefix: Bytes,
-    /// Random id of the cluster's state machine when the watch started. Restoring a backup changes it.
-    epoch: u64,
+    /// Epoch in which the watch started.
+    epoch: Epoch,
     /// Revision up to which the client has received all changes.
     revision: u64,
     /// Responses from the connected node. None while the watch is interrupted.
@@ -85,33 +88,41 @@ impl ClientWatch {
     /// `INVALID` with `details.reason = "compacted"` if the cluster no longer has the next change.
     /// The reader was too slow, no node could be reached for a long time, or the cluster was
     /// restored from a backup. All later calls return the same error.
-    pub async fn next(&mut self) -> Result<(u64, RevisionChange)> {
+    pub async fn next(&mut self) -> Result<(Epoch, RevisionChange)> {
+        // Once the watch has ended with an error, every call returns that error.
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
+
         loop {
             match self.next_response().await {
+                // Remember the revision, so that we can resume after it if the connection breaks.
+                // The node also sends changes without events, only to move us past revisions that
+                // touched none of our keys. The caller doesn't need to see those.
                 ClientResponse::Revision { epoch, change } => {
                     self.revision = change.revision;
-                    // A change without events only reports how far the node has searched.
                     if !change.events.is_empty() {
                         return Ok((epoch, change));
                     }
                 }
-                // The node has started the watch. The changes follow.
+                // The node confirms that the watch has started. The changes follow.
                 ClientResponse::Watching { .. } => {}
-                // Drop the stream, so that the watch restarts, possibly on another node.
+                // The node can't serve the watch right now. Drop the response stream, which makes
+                // `next_response` restart the watch, possibly on another node.
                 ClientResponse::Failed(_) => self.stream = None,
-                response => {
-                    // Any other response ends the watch. Report how far the watch has come.
-                    let version = self.resume_version().to_string();
-                    let error = response_to_error(response).with_detail("delivered", version);
-                    self.stream = None;
-                    self.error = Some(error.clone());
-                    return Err(error);
-                }
+                // Any other response is an error that a restart wouldn't fix.
+                response => return Err(self.end_with_error(response_to_error(response))),
             }
         }
+    }
+
+    /// Ends the watch for good, and returns the error that the caller receives from now on.
+    fn end_with_error(&mut self, error: Error) -> Error {
+        // Add the version up to which we've delivered all changes, so the caller knows what it has.
+        let error = error.with_detail("delivered", self.resume_version().to_string());
+        self.stream = None;
+        self.error = Some(error.clone());
+        error
     }
 
     /// Waits for the next response to the watch request. Restarts the watch if it was interrupted.

@@ -23,6 +23,18 @@ pub struct Lag {
     pub told_ms: u64,
 }
 
+#[cfg(feature = "node")]
+impl Lag {
+    pub(crate) const fn new(
+        missing: u64,
+        unconfirmed: u64,
+        out_of_sync_ms: u64,
+        report_age_ms: u64,
+    ) -> Self {
+        Self { missing, unconfirmed, apart_ms: out_of_sync_ms, told_ms: report_age_ms }
+    }
+}
+
 /// Measures the replication lag between the local replica and one peer.
 #[derive(Debug)]
 pub(super) struct LagTracker {

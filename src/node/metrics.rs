@@ -216,7 +216,7 @@ impl Metrics {
 
     /// Counts a watch as open until the returned guard is dropped.
     #[must_use]
-    pub(super) fn track_open_watch(&self) -> GaugeGuard {
+    pub(crate) fn track_open_watch(&self) -> GaugeGuard {
         self.watches.hold()
     }
 

@@ -52,15 +52,22 @@ pub(crate) fn rejection_for(command: &Command) -> Option<Failure> {
 }
 
 fn rejection_reason(command: &Command) -> Option<String> {
-    let has_session = command.session.is_some();
+    // A session stamp is a client's session id plus a sequence number. The cluster uses it to
+    // recognize a retried write, which it would otherwise execute twice.
+    let has_session_stamp = command.session.is_some();
+
     match &command.action {
-        Action::OpenSession if has_session => {
+        // A client that is only just opening its session can't have a stamp yet.
+        Action::OpenSession if has_session_stamp => {
             Some("a command that opens a session must not have a session stamp".to_owned())
         }
         Action::OpenSession => None,
+
+        // The log time is the replicated clock by which keys expire. Clients may not advance it.
         Action::Advance => Some("only the leader advances the log time".to_owned()),
-        // Without a session, the cluster could execute a retried write twice.
-        Action::Write { .. } | Action::Transact { .. } if !has_session => {
+
+        // Every write needs a stamp, and a transaction must also pass checks of its own.
+        Action::Write { .. } | Action::Transact { .. } if !has_session_stamp => {
             Some("a write needs the stamp of a client session".to_owned())
         }
         Action::Write { .. } => None,
@@ -144,21 +151,44 @@ fn read_count(reader: &mut Reader) -> Decoded<usize> {
     usize::try_from(number).map_err(|_| reader.expected("a number"))
 }
 
-/// Reads a map. Its keys must be in ascending order, so that each map has only one encoding.
-///
-/// Each entry has at least `entry_bytes_min` bytes. `what` describes the entries in the error.
+/// Reads an optional item: a flag, followed by the item if the flag is set.
+fn read_optional<T>(
+    reader: &mut Reader,
+    read_item: impl FnOnce(&mut Reader) -> Decoded<T>,
+) -> Decoded<Option<T>> {
+    reader.optional_with("a flag", read_item)
+}
+
+/// Reads a list that is prefixed with its length. `error_label` names the length in errors.
+fn read_list<T>(
+    reader: &mut Reader,
+    min_bytes_per_item: usize,
+    error_label: &'static str,
+    read_item: impl Fn(&mut Reader) -> Decoded<T>,
+) -> Decoded<Vec<T>> {
+    // Reject a corrupt count early: that many items must fit into the remaining input.
+    let item_count = reader.count(min_bytes_per_item, error_label)?;
+    (0..item_count).map(|_| read_item(reader)).collect()
+}
+
+/// Reads a map whose keys are in ascending order. `error_label` names the map in errors.
 fn read_map<K: Ord, V>(
     reader: &mut Reader,
-    entry_bytes_min: usize,
-    what: &'static str,
+    min_bytes_per_entry: usize,
+    error_label: &'static str,
     read_entry: impl Fn(&mut Reader) -> Decoded<(K, V)>,
 ) -> Decoded<BTreeMap<K, V>> {
+    // The map starts with its number of entries. Given the minimum size of an entry, the reader
+    // rejects a count that can't fit into the remaining input.
+    let entry_count = reader.count(min_bytes_per_entry, error_label)?;
+
     let mut map = BTreeMap::new();
-    for _ in 0..reader.count(entry_bytes_min, what)? {
+    for _ in 0..entry_count {
+        // The keys must be strictly ascending, so that each map has only one valid encoding.
         let (key, value) = read_entry(reader)?;
         let is_out_of_order = map.last_key_value().is_some_and(|(last_key, _)| *last_key >= key);
         if is_out_of_order {
-            return Err(reader.expected(what));
+            return Err(reader.expected(error_label));
         }
         map.insert(key, value);
     }

@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Decoded, read_count, read_flag, read_keyspace, read_map, read_set};
+use super::{Decoded, read_count, read_flag, read_keyspace, read_list, read_map, read_set};
 use crate::clock::UnixMillis;
 use crate::codec::{Reader, Writer};
 use crate::crdt::{Author, Incarnation, MemberId, Replica, Status};
@@ -29,6 +29,8 @@ const REPLICA_BYTES_MIN: usize = 31;
 const PEER_BYTES_MIN: usize = 10;
 const CONFLICT_BYTES_MIN: usize = 3;
 const LAG_BYTES_MIN: usize = 12;
+
+const MEMBER_ID_BYTES: usize = size_of::<u64>();
 
 /// Status of a node's CRDT replicas, and of the gossip with its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,23 +102,33 @@ impl ReplicaStatus {
         replica: &Replica,
         lags: impl Iterator<Item = (MemberId, Lag)>,
     ) -> Self {
-        Self {
-            status: replica.status(),
-            digest: replica.map().trie().root(),
-            // The received writes form runs of consecutive sequence numbers. A gap adds a run.
-            coverage_runs: replica.received_writes().ranges().count(),
-            lags: lags.collect(),
-        }
+        // Each member numbers its writes. The writes that we've received cover those numbers in
+        // runs: if we have a member's writes 1-5 and 8-9, that's two runs. We report the total
+        // number of runs, since extra runs show that writes are missing.
+        let coverage_runs = replica.received_writes().ranges().count();
+
+        // The root of the Merkle trie is a digest of all keys and values.
+        let digest = replica.map().trie().root();
+
+        Self { status: replica.status(), digest, coverage_runs, lags: lags.collect() }
+    }
+
+    /// Returns the number of ranges of consecutive sequence numbers among the received writes.
+    pub(crate) const fn received_range_count(&self) -> usize {
+        self.coverage_runs
     }
 
     fn encode_into(&self, kind: ReplicaKind, writer: &mut Writer) {
         let is_durable = kind == ReplicaKind::Durable;
         writer.byte(u8::from(is_durable));
         write_replica_state(writer, &self.status);
-        writer.raw(&self.digest.to_be_bytes());
-        // Number of gapless runs in the sequence numbers of the received writes.
-        writer.count(self.coverage_runs);
 
+        // What the replica holds: a digest of its data, and how many ranges of writes it has
+        // received. For example, the writes 1-5 and 8-9 of one member are two ranges.
+        writer.raw(&self.digest.to_be_bytes());
+        writer.count(self.received_range_count());
+
+        // The replication lag between the replica and each other member.
         writer.count(self.lags.len());
         for (member, lag) in &self.lags {
             write_lag(writer, *member, lag);
@@ -158,131 +170,160 @@ impl PeerStatus {
             member: read_member(reader)?,
             address: reader.text("an address")?,
             is_up: read_flag(reader)?,
-            for_ms: reader.unsigned("a time")?,
+            for_ms: read_milliseconds(reader)?,
         })
     }
 }
 
 impl CrdtStatus {
-    pub(super) fn encode_into(&self, writer: &mut Writer) {
+    /// Creates a status in which all error counters are 0.
+    fn new(
+        replicas: BTreeMap<ReplicaKind, ReplicaStatus>,
+        peers: Vec<PeerStatus>,
+        durability_conflicts: Vec<DurabilityConflict>,
+        timestamp_limit: UnixMillis,
+    ) -> Self {
         // The public fields keep their older names for compatibility.
-        let Self {
+        Self {
             spaces: replicas,
             sights: peers,
             disputes: durability_conflicts,
-            reserved: UnixMillis(timestamp_limit_ms),
-            clock_refusals: writes_rejected_for_clock_skew,
-            malformed: malformed_messages,
-            lost: dropped_messages,
-        } = self;
+            reserved: timestamp_limit,
+            ..Self::default()
+        }
+    }
 
-        writer.count(replicas.len());
-        for (kind, replica) in replicas {
+    pub(crate) const fn replicas(&self) -> &BTreeMap<ReplicaKind, ReplicaStatus> {
+        &self.spaces
+    }
+
+    pub(crate) fn peers(&self) -> &[PeerStatus] {
+        &self.sights
+    }
+
+    pub(crate) fn durability_conflicts(&self) -> &[DurabilityConflict] {
+        &self.disputes
+    }
+
+    pub(crate) const fn timestamp_limit(&self) -> UnixMillis {
+        self.reserved
+    }
+
+    pub(super) fn encode_into(&self, writer: &mut Writer) {
+        // Write three lists, each prefixed with its length.
+        writer.count(self.replicas().len());
+        for (kind, replica) in self.replicas() {
             replica.encode_into(*kind, writer);
         }
-        writer.count(peers.len());
-        for peer in peers {
+        writer.count(self.peers().len());
+        for peer in self.peers() {
             peer.encode_into(writer);
         }
-        writer.count(durability_conflicts.len());
-        for conflict in durability_conflicts {
+        writer.count(self.durability_conflicts().len());
+        for conflict in self.durability_conflicts() {
             write_conflict(writer, conflict);
         }
 
-        writer.unsigned(*timestamp_limit_ms);
-        writer.unsigned(*writes_rejected_for_clock_skew);
-        writer.unsigned(*malformed_messages);
-        writer.unsigned(*dropped_messages);
+        // The upper limit for the timestamps of this node's writes.
+        let UnixMillis(timestamp_limit_ms) = self.timestamp_limit();
+        writer.unsigned(timestamp_limit_ms);
+
+        // The error counters: writes refused because of clock skew, and gossip messages that were
+        // malformed, or lost because a queue was full.
+        writer.unsigned(self.clock_refusals);
+        writer.unsigned(self.malformed);
+        writer.unsigned(self.lost);
     }
 
     pub(super) fn decode_from(reader: &mut Reader) -> Decoded<Self> {
-        let replicas = read_map(
-            reader,
-            REPLICA_BYTES_MIN,
-            "replicas sorted by kind",
-            ReplicaStatus::decode_from,
-        )?;
-        let peers =
-            read_list(reader, PEER_BYTES_MIN, "the number of nodes", PeerStatus::decode_from)?;
-        let durability_conflicts =
-            read_list(reader, CONFLICT_BYTES_MIN, "the number of namespaces", read_conflict)?;
+        let replicas = read_replicas(reader)?;
+        let peers = read_peers(reader)?;
+        let durability_conflicts = read_conflicts(reader)?;
+        let timestamp_limit = UnixMillis(read_milliseconds(reader)?);
+        let mut status = Self::new(replicas, peers, durability_conflicts, timestamp_limit);
 
-        let timestamp_limit_ms = reader.unsigned("a time")?;
-        let writes_rejected_for_clock_skew = reader.unsigned("a number")?;
-        let malformed_messages = reader.unsigned("a number")?;
-        let dropped_messages = reader.unsigned("a number")?;
-
-        // The public fields keep their older names for compatibility.
-        Ok(Self {
-            spaces: replicas,
-            sights: peers,
-            disputes: durability_conflicts,
-            reserved: UnixMillis(timestamp_limit_ms),
-            clock_refusals: writes_rejected_for_clock_skew,
-            malformed: malformed_messages,
-            lost: dropped_messages,
-        })
+        // The error counters follow: writes refused because of clock skew, and gossip messages
+        // that were malformed, or lost because a queue was full.
+        status.clock_refusals = read_counter(reader)?;
+        status.malformed = read_counter(reader)?;
+        status.lost = read_counter(reader)?;
+        Ok(status)
     }
 }
 
-fn write_replica_state(writer: &mut Writer, status: &Status) {
-    // The public fields keep their older names for compatibility.
-    let Status {
-        author: Author { member, incarnation },
-        epoch,
-        has_joined,
-        is_whole: has_exchanged_with_all,
-        blocking: members_blocking_tombstone_removal,
-        registers: key_count,
-        tombstones: tombstone_count,
-        dropped: dropped_tombstone_count,
-        faults: timestamp_collision_count,
-        from_future: future_timestamp_count,
-        divergences: divergence_count,
-    } = status;
+fn read_replicas(reader: &mut Reader) -> Decoded<BTreeMap<ReplicaKind, ReplicaStatus>> {
+    read_map(reader, REPLICA_BYTES_MIN, "replicas sorted by kind", ReplicaStatus::decode_from)
+}
 
+fn read_peers(reader: &mut Reader) -> Decoded<Vec<PeerStatus>> {
+    read_list(reader, PEER_BYTES_MIN, "the number of nodes", PeerStatus::decode_from)
+}
+
+fn read_conflicts(reader: &mut Reader) -> Decoded<Vec<DurabilityConflict>> {
+    read_list(reader, CONFLICT_BYTES_MIN, "the number of namespaces", read_conflict)
+}
+
+fn write_replica_state(writer: &mut Writer, status: &Status) {
+    // The replica's identity. Its incarnation grows each time the member loses its data.
+    let Author { member, incarnation } = status.author;
     writer.fixed(member.0);
     writer.unsigned(incarnation.0);
-    writer.unsigned(*epoch);
-    write_flags(writer, *has_joined, *has_exchanged_with_all);
-    write_members(writer, members_blocking_tombstone_removal.iter());
 
-    writer.count(*key_count);
-    writer.count(*tombstone_count);
-    writer.unsigned(*dropped_tombstone_count);
-    writer.unsigned(*timestamp_collision_count);
-    writer.unsigned(*future_timestamp_count);
-    writer.unsigned(*divergence_count);
+    // The epoch is the version of the replica's member list.
+    writer.unsigned(status.epoch);
+
+    // Whether the replica has joined the cluster, and whether it has the whole data set, which it
+    // does once it has synced with every other member.
+    write_flags(writer, status.has_joined, status.is_whole);
+
+    // The members that are blocking the garbage collection of tombstones.
+    write_members(writer, status.blocking.iter());
+
+    // The replica stores one last-writer-wins register per key. We count the registers, the
+    // tombstones among them, and the tombstones that garbage collection has dropped.
+    writer.count(status.registers);
+    writer.count(status.tombstones);
+    writer.unsigned(status.dropped);
+
+    // The error counters: faults (two values with the same timestamp), timestamps from the future,
+    // and divergences (another replica had the same writes, but different values).
+    writer.unsigned(status.faults);
+    writer.unsigned(status.from_future);
+    writer.unsigned(status.divergences);
 }
 
 fn read_replica_state(reader: &mut Reader) -> Decoded<Status> {
+    // The replica's identity. Its incarnation grows each time the member loses its data.
     let member = read_member(reader)?;
     let incarnation = Incarnation(reader.unsigned("an incarnation")?);
+
+    // The epoch is the version of the replica's member list.
     let epoch = reader.unsigned("an epoch")?;
-    let (has_joined, has_exchanged_with_all) = read_flags(reader, "flags of a replica")?;
-    let members_blocking_tombstone_removal =
-        read_list(reader, size_of::<u64>(), "the number of members", read_member)?;
 
-    let key_count = read_count(reader)?;
-    let tombstone_count = read_count(reader)?;
-    let dropped_tombstone_count = reader.unsigned("a number")?;
-    let timestamp_collision_count = reader.unsigned("a number")?;
-    let future_timestamp_count = reader.unsigned("a number")?;
-    let divergence_count = reader.unsigned("a number")?;
+    // Whether the replica has joined the cluster, and whether it has the whole data set, which it
+    // does once it has synced with every other member.
+    let (has_joined, is_whole) = read_flags(reader, "flags of a replica")?;
 
-    // The public fields keep their older names for compatibility.
     Ok(Status {
         author: Author { member, incarnation },
         epoch,
         has_joined,
-        is_whole: has_exchanged_with_all,
-        blocking: members_blocking_tombstone_removal,
-        registers: key_count,
-        tombstones: tombstone_count,
-        dropped: dropped_tombstone_count,
-        faults: timestamp_collision_count,
-        from_future: future_timestamp_count,
-        divergences: divergence_count,
+        is_whole,
+
+        // The members that are blocking the garbage collection of tombstones.
+        blocking: read_member_list(reader)?,
+
+        // The replica stores one last-writer-wins register per key. It counts the registers, the
+        // tombstones among them, and the tombstones that garbage collection has dropped.
+        registers: read_count(reader)?,
+        tombstones: read_count(reader)?,
+        dropped: read_counter(reader)?,
+
+        // The error counters: faults (two values with the same timestamp), timestamps from the
+        // future, and divergences (another replica had the same writes, but different values).
+        faults: read_counter(reader)?,
+        from_future: read_counter(reader)?,
+        divergences: read_counter(reader)?,
     })
 }
 
@@ -314,17 +355,17 @@ fn write_lag(writer: &mut Writer, member: MemberId, lag: &Lag) {
 
 fn read_lag(reader: &mut Reader) -> Decoded<(MemberId, Lag)> {
     let member = read_member(reader)?;
-    let lag = Lag {
-        // Number of the member's writes that the local replica lacks.
-        missing: reader.unsigned("a number")?,
-        // Number of local writes that the member has not confirmed.
-        unconfirmed: reader.unsigned("a number")?,
-        // Time since both sides were last in sync.
-        apart_ms: reader.unsigned("a time")?,
-        // Time since the member last reported its writes.
-        told_ms: reader.unsigned("a time")?,
-    };
-    Ok((member, lag))
+
+    // The lag in writes: the member's writes that our replica is missing, and our writes that the
+    // member hasn't confirmed.
+    let missing_writes = read_counter(reader)?;
+    let unconfirmed_writes = read_counter(reader)?;
+
+    // The lag in time: how long we've been out of sync, and the age of the member's last report.
+    let out_of_sync_ms = read_milliseconds(reader)?;
+    let report_age_ms = read_milliseconds(reader)?;
+
+    Ok((member, Lag::new(missing_writes, unconfirmed_writes, out_of_sync_ms, report_age_ms)))
 }
 
 fn write_members<'a>(writer: &mut Writer, members: impl ExactSizeIterator<Item = &'a MemberId>) {
@@ -334,17 +375,18 @@ fn write_members<'a>(writer: &mut Writer, members: impl ExactSizeIterator<Item =
     }
 }
 
-/// Decodes a list that is prefixed with its length.
-///
-/// Each item takes at least `item_bytes_min` bytes. `what` names the length in error messages.
-fn read_list<T>(
-    reader: &mut Reader,
-    item_bytes_min: usize,
-    what: &'static str,
-    read_item: impl Fn(&mut Reader) -> Decoded<T>,
-) -> Decoded<Vec<T>> {
-    let count = reader.count(item_bytes_min, what)?;
-    (0..count).map(|_| read_item(reader)).collect()
+/// Reads the total of a counter, such as the number of dropped messages.
+fn read_counter(reader: &mut Reader) -> Decoded<u64> {
+    reader.unsigned("a number")
+}
+
+/// Reads a duration or a point in time, in milliseconds.
+fn read_milliseconds(reader: &mut Reader) -> Decoded<u64> {
+    reader.unsigned("a time")
+}
+
+fn read_member_list(reader: &mut Reader) -> Decoded<Vec<MemberId>> {
+    read_list(reader, MEMBER_ID_BYTES, "the number of members", read_member)
 }
 
 fn read_member(reader: &mut Reader) -> Decoded<MemberId> {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::replica::{self, ReplicaWriteResult};
-use super::{Decoded, KEEPALIVE, NodeStatus, OVERHEAD_BYTES, read_flag, status};
+use super::{
+    Decoded, KEEPALIVE, NodeStatus, OVERHEAD_BYTES, read_flag, read_list, read_optional, status,
+};
 use crate::clock::UnixMillis;
 use crate::codec::{Reader, Writer};
 use crate::crdt::VisibleValue;
@@ -252,7 +254,7 @@ impl ClientResponse {
                 write_failure(writer, failure);
             }
             Self::ReadWithPosition { position, response } => {
-                write_read_with_position(writer, *position, response);
+                write_response_with_position(writer, *position, response);
             }
             Self::ReplicaEntry(entry) => {
                 writer.byte(REPLICA_ENTRY);
@@ -324,14 +326,9 @@ impl ClientResponse {
     /// first byte, `type_byte`.
     fn decode_query_result(type_byte: u8, reader: &mut Reader) -> Decoded<Self> {
         match type_byte {
-            RECORD => Ok(Self::Record(reader.optional_with("a flag", read_entry)?)),
+            RECORD => Ok(Self::Record(read_optional(reader, read_entry)?)),
             HAS_KEY => Ok(Self::Has(read_flag(reader)?)),
-            PAGE => {
-                let has_more = read_flag(reader)?;
-                let count = reader.count(ENTRY_BYTES_MIN, "the number of entries")?;
-                let items = (0..count).map(|_| read_entry(reader)).collect::<Decoded<_>>()?;
-                Ok(Self::Page(MachinePage { items, has_more }))
-            }
+            PAGE => Ok(Self::Page(read_page(reader)?)),
             _ => Err(reader.expected("a response type")),
         }
     }
@@ -351,12 +348,14 @@ fn write_applied(writer: &mut Writer, applied: &AppliedWrite, was_repeated: bool
     encode_result(writer, &applied.reply);
 }
 
-fn write_read_with_position(
+fn write_response_with_position(
     writer: &mut Writer,
     position: ReadPosition,
     response: &ClientResponse,
 ) {
     writer.byte(READ_WITH_POSITION);
+
+    // The log position at which the node served the read comes first, then the usual response.
     writer.unsigned(position.index);
     writer.unsigned(position.log_time.0);
     writer.fixed(position.epoch);
@@ -377,6 +376,12 @@ fn write_page(writer: &mut Writer, page: &MachinePage) {
     for (key, record) in &page.items {
         write_entry(writer, key, record);
     }
+}
+
+fn read_page(reader: &mut Reader) -> Decoded<MachinePage> {
+    let has_more = read_flag(reader)?;
+    let items = read_list(reader, ENTRY_BYTES_MIN, "the number of entries", read_entry)?;
+    Ok(MachinePage { items, has_more })
 }
 
 fn write_optional_entry(writer: &mut Writer, entry: Option<&(QualifiedKey, Arc<Record>)>) {
@@ -424,10 +429,14 @@ fn read_failure(reader: &mut Reader) -> Decoded<Failure> {
         REASON_NO_NODE => FailureReason::NoNode(reader.text("a message")?),
         _ => return Err(reader.expected("a reason")),
     };
-    // `Outcome::None` means that the request certainly had no effect.
+
+    // A request can fail and still have been executed, for example if it timed out.
     let may_have_executed = read_flag(reader)?;
-    let outcome = if may_have_executed { Outcome::Unknown } else { Outcome::None };
-    Ok(Failure { reason, outcome })
+    if may_have_executed {
+        Ok(Failure { reason, outcome: Outcome::Unknown })
+    } else {
+        Ok(Failure::without_effect(reason))
+    }
 }
 
 /// Encodes an error. Its kind is encoded as the position in `ErrorKind::ALL`. Details other than

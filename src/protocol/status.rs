@@ -25,7 +25,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CrdtStatus, Decoded, read_count, read_flag, read_map, read_set};
+use super::{CrdtStatus, Decoded, read_count, read_flag, read_map, read_optional, read_set};
 use crate::codec::{Reader, Writer};
 use crate::raft::{
     BootstrapStatus, ClusterId, MEMBER_BYTES_MIN, Member, RaftId, Role, Status, read_member,
@@ -114,7 +114,6 @@ pub struct MemberState {
     pub away_ms: Option<u64>,
 }
 
-#[cfg(feature = "node")]
 impl MemberState {
     pub(crate) const fn new(
         role: MemberRole,
@@ -122,6 +121,15 @@ impl MemberState {
         unreachable_ms: Option<u64>,
     ) -> Self {
         Self { part: role, failure_domain, away_ms: unreachable_ms }
+    }
+
+    pub(crate) const fn role(&self) -> MemberRole {
+        self.part
+    }
+
+    /// Returns for how long the member has been unreachable, or None if it is reachable.
+    pub(crate) const fn unreachable_ms(&self) -> Option<u64> {
+        self.away_ms
     }
 }
 
@@ -177,7 +185,10 @@ pub(super) fn encode_into(writer: &mut Writer, status: &NodeStatus) {
 }
 
 pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
+    // The reader's string arguments, such as "a name", only label the field in error messages.
     let name = reader.text("a name")?;
+
+    // The phase shows whether the node is still founding or joining a cluster, or is a member.
     let phase = match reader.byte("a phase")? {
         PHASE_WAITING => Phase::Founding(BootstrapStatus::Waiting { seen: read_count(reader)? }),
         // The node has pledged to create a certain cluster, and `agreed` nodes have done the same.
@@ -192,8 +203,7 @@ pub(super) fn decode_from(reader: &mut Reader) -> Decoded<NodeStatus> {
         _ => return Err(reader.expected("a phase")),
     };
 
-    // A flag indicates whether the status of the CRDT replicas follows.
-    let crdt = reader.optional_with("a flag", CrdtStatus::decode_from)?.map(Box::new);
+    let crdt = read_optional(reader, CrdtStatus::decode_from)?.map(Box::new);
     Ok(NodeStatus { name, phase, crdt })
 }
 
@@ -212,26 +222,29 @@ fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
     writer.unsigned(status.wall_ms);
     writer.unsigned(status.log_time_ms);
 
-    // The standing of each member: its role, and whether it is reachable.
-    writer.count(status.standings.len());
-    for (id, standing) in &status.standings {
-        write_member_state(writer, *id, standing);
-    }
-    // The problem that a membership change waits for, if any.
+    // Each member's standing in the cluster: its role, and whether it is reachable.
+    write_standings(writer, &status.standings);
+
+    // If a membership change is blocked, this text explains what it is waiting for.
     write_optional_text(writer, status.waits_for.as_deref());
+}
+
+fn write_standings(writer: &mut Writer, states: &BTreeMap<RaftId, MemberState>) {
+    writer.count(states.len());
+    for (id, state) in states {
+        write_member_state(writer, *id, state);
+    }
 }
 
 fn write_member_state(writer: &mut Writer, id: RaftId, state: &MemberState) {
     writer.fixed(id.0);
-    // The part that the member plays in the cluster.
-    writer.byte(match state.part {
+    writer.byte(match state.role() {
         MemberRole::Voter => MEMBER_VOTER,
         MemberRole::Standby => MEMBER_STANDBY,
         MemberRole::Learner => MEMBER_LEARNER,
     });
     write_optional_text(writer, state.failure_domain.as_deref());
-    // Time for which the member has been unreachable, or None if it is reachable.
-    writer.optional(state.away_ms);
+    writer.optional(state.unreachable_ms());
 }
 
 fn write_raft_status(writer: &mut Writer, raft: &Status) {
@@ -283,22 +296,24 @@ fn read_member_status(reader: &mut Reader) -> Decoded<MemberStatus> {
         cluster,
         raft,
         members,
+
         // The content and the clocks of the state machine.
         digest: reader.text("a digest")?,
         revision: reader.unsigned("a revision")?,
         entries: read_count(reader)?,
         wall_ms: reader.unsigned("a wall clock")?,
         log_time_ms: reader.unsigned("a log time")?,
-        // The standing of each member: its role, and whether it is reachable.
-        standings: read_map(
-            reader,
-            MEMBER_STATE_BYTES_MIN,
-            "member states sorted by id",
-            read_member_state,
-        )?,
-        // The problem that a membership change waits for, if any.
+
+        // Each member's standing in the cluster: its role, and whether it is reachable.
+        standings: read_standings(reader)?,
+
+        // If a membership change is blocked, this text explains what it is waiting for.
         waits_for: read_optional_text(reader, "a problem")?,
     })
+}
+
+fn read_standings(reader: &mut Reader) -> Decoded<BTreeMap<RaftId, MemberState>> {
+    read_map(reader, MEMBER_STATE_BYTES_MIN, "member states sorted by id", read_member_state)
 }
 
 fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
@@ -318,16 +333,21 @@ fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
         applied: reader.unsigned("an index")?,
         first_index: reader.unsigned("an index")?,
         last_index: reader.unsigned("an index")?,
+
+        // During a membership change, `voters` are the new voters and `outgoing` the old ones.
         voters: read_set(reader, "sorted ids", RaftId::read)?,
-        // Previous voters, during a membership change.
         outgoing: read_set(reader, "sorted ids", RaftId::read)?,
         learners: read_set(reader, "sorted ids", RaftId::read)?,
-        // True if no majority of clocks agreed when this leader was elected.
+
+        // Keys expire by the leader's clock, so a new leader compares its clock with those of the
+        // other voters. The clock is unresolved if no majority agreed on the current time.
         clock_unresolved: read_flag(reader)?,
-        // Number of changes that wait for the disk.
+
+        // The node's backlog: batches of Raft work that aren't synced to disk yet, and client
+        // requests that are waiting for a response.
         unsynced: read_count(reader)?,
-        // Number of client requests that wait for a response.
         waiting: read_count(reader)?,
+
         is_removed: read_flag(reader)?,
     })
 }
@@ -335,17 +355,15 @@ fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
 /// Reads the id of a member, with its role and reachability.
 fn read_member_state(reader: &mut Reader) -> Decoded<(RaftId, MemberState)> {
     let id = RaftId::read(reader)?;
-    // The part that the member plays in the cluster.
-    let part = match reader.byte("a role")? {
+    let role = match reader.byte("a role")? {
         MEMBER_VOTER => MemberRole::Voter,
         MEMBER_STANDBY => MemberRole::Standby,
         MEMBER_LEARNER => MemberRole::Learner,
         _ => return Err(reader.expected("a role")),
     };
     let failure_domain = read_optional_text(reader, "a failure domain")?;
-    // Time for which the member has been unreachable, or None if it is reachable.
-    let away_ms = reader.optional("a duration")?;
-    Ok((id, MemberState { part, failure_domain, away_ms }))
+    let unreachable_ms = reader.optional("a duration")?;
+    Ok((id, MemberState::new(role, failure_domain, unreachable_ms)))
 }
 
 /// Decodes an optional text, where the empty text means None. `what` names it in error messages.
@@ -355,5 +373,5 @@ fn read_optional_text(reader: &mut Reader, what: &'static str) -> Decoded<Option
 }
 
 fn read_optional_id(reader: &mut Reader) -> Decoded<Option<RaftId>> {
-    reader.optional_with("a flag", RaftId::read)
+    read_optional(reader, RaftId::read)
 }

@@ -64,7 +64,9 @@ const SET_SUFFIX: &str = "/set";
 /// An error of a write contains an [`Outcome`]: `None` if nothing was written, `Unknown` if the
 /// write may have happened.
 #[derive(Clone)]
-pub struct StoreHandle(Arc<SharedState>);
+pub struct StoreHandle {
+    shared: Arc<SharedState>,
+}
 
 struct SharedState {
     store: Arc<dyn Store>,
@@ -84,33 +86,34 @@ impl StoreHandle {
     #[must_use]
     pub fn with_rights(id: &str, store: Arc<dyn Store>, rights: Rights) -> Self {
         let info = Info { id: id.to_owned(), ..store.info() };
-        Self(Arc::new(SharedState { store, info, rights, released: AtomicBool::new(false) }))
+        let shared = SharedState { store, info, rights, released: AtomicBool::new(false) };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Returns the id of the store, for example `app:cache`.
     #[must_use]
     pub fn id(&self) -> &str {
-        &self.0.info.id
+        &self.shared.info.id
     }
 
     /// Returns the kind of the store. Needs no permission.
     #[must_use]
     pub fn backend(&self) -> Backend {
-        self.0.info.backend
+        self.shared.info.backend
     }
 
     /// Releases the handle and its clones, so that later calls return `INVALID`.
     ///
     /// Always returns true, which is the result of `release` in the Lua API.
     pub fn release(&self) -> bool {
-        self.0.released.store(true, Ordering::Release);
+        self.shared.released.store(true, Ordering::Release);
         true
     }
 
     /// Returns true if the handle or one of its clones was [released](Self::release).
     #[must_use]
     pub fn is_released(&self) -> bool {
-        self.0.released.load(Ordering::Acquire)
+        self.shared.released.load(Ordering::Acquire)
     }
 
     /// Returns an error if the handle was released.
@@ -119,7 +122,10 @@ impl StoreHandle {
     /// `INVALID` after [`release`](Self::release).
     pub fn check_released(&self) -> Result<()> {
         if self.is_released() {
-            return Err(Error::invalid(format!("the handle of {} is released", self.0.info.id)));
+            return Err(Error::invalid(format!(
+                "the handle of {} is released",
+                self.shared.info.id
+            )));
         }
         Ok(())
     }
@@ -130,8 +136,8 @@ impl StoreHandle {
     /// `PERMISSION_DENIED` without `store.info`.
     pub fn info(&self) -> Result<Info> {
         self.check_released()?;
-        self.0.rights.check(Permission::Info, Subject::Whole)?;
-        Ok(self.0.info.clone())
+        self.shared.rights.check(Permission::Info, Subject::Whole)?;
+        Ok(self.shared.info.clone())
     }
 
     /// Returns the value of a key, or None if the key is absent or expired.
@@ -200,8 +206,9 @@ impl StoreHandle {
             self.check_condition_supported(options.condition)?;
             store.put(key, value, options).await
         };
-        // The store marks each error after which it may have written. Other errors had no effect.
-        attempt.await.map_err(default_outcome_to_not_written)
+
+        // Every error must report an outcome: whether the failed write may still have taken effect.
+        attempt.await.map_err(ensure_error_has_outcome)
     }
 
     /// Deletes a key and returns true if it was present.
@@ -216,13 +223,18 @@ impl StoreHandle {
         let attempt = async {
             let store = self.store()?;
             let key = Key::new(key)?;
+
+            // With `if_version`, the delete is conditional: the key must still have that version.
             let condition = if_version.map_or(Condition::None, Condition::Version);
+
+            // Check permissions first: later errors could reveal something about the store.
             self.check_write_permissions(Permission::KeyDelete, &key, condition)?;
             self.check_condition_supported(condition)?;
             store.delete(&key, if_version).await
         };
-        // The store marks each error after which it may have written. Other errors had no effect.
-        attempt.await.map_err(default_outcome_to_not_written)
+
+        // Every error must report an outcome: whether the failed write may still have taken effect.
+        attempt.await.map_err(ensure_error_has_outcome)
     }
 
     /// Returns one page of entries, sorted by key. Skips entries that the caller may not read.
@@ -252,8 +264,8 @@ impl StoreHandle {
     /// `PERMISSION_DENIED` without `store.key.list` for the prefix.
     pub async fn list(&self, query: &ListQuery) -> Result<Page> {
         let store = self.store()?;
-        self.0.rights.check(Permission::KeyList, Subject::Prefix(&query.prefix))?;
-        store.list(query, &self.0.rights).await
+        self.shared.rights.check(Permission::KeyList, Subject::Prefix(&query.prefix))?;
+        store.list(query, &self.shared.rights).await
     }
 
     /// Executes operations on distinct keys as one transaction: either all take effect, or none.
@@ -271,15 +283,16 @@ impl StoreHandle {
             // Check permissions first: later errors could reveal something about the store.
             check_each(operations, |operation| self.check_operation_permissions(operation))?;
 
-            self.require_feature(self.0.info.transact, "transactions")?;
+            self.require_feature(self.shared.info.transact, "transactions")?;
             validate_transaction(operations)?;
             check_each(operations, |operation| {
                 self.check_condition_supported(operation.condition())
             })?;
             store.transact(operations).await
         };
-        // The store marks each error after which it may have written. Other errors had no effect.
-        attempt.await.map_err(default_outcome_to_not_written)
+
+        // Every error must report an outcome: whether the failed write may still have taken effect.
+        attempt.await.map_err(ensure_error_has_outcome)
     }
 
     /// Returns a stream of changes. Skips keys that the caller may not read.
@@ -289,9 +302,9 @@ impl StoreHandle {
     /// support watches, or no longer has the changes after `query.after`.
     pub async fn watch(&self, query: &WatchQuery) -> Result<Watch> {
         let store = self.store()?;
-        self.0.rights.check(Permission::KeyGet, Subject::SomeKey)?;
-        self.require_feature(self.0.info.watch, "watches")?;
-        store.watch(query, &self.0.rights).await
+        self.shared.rights.check(Permission::KeyGet, Subject::SomeKey)?;
+        self.require_feature(self.shared.info.watch, "watches")?;
+        store.watch(query, &self.shared.rights).await
     }
 
     /// Finds out the result of a write that failed with [`Outcome::Unknown`], by retrying it safely.
@@ -303,48 +316,51 @@ impl StoreHandle {
     /// support this; `UNAVAILABLE` with `details.reason = "forgotten"` if the store no longer knows
     /// the write.
     pub async fn resolve(&self, error: &Error) -> Result<ResolvedWrite> {
+        // A write can fail with an unknown outcome, for example if it times out. Given the error of
+        // that write, we resolve the doubt by retrying it. The store executes the write at most
+        // once, so we either get the result of the first attempt, or the write happens now.
         let store = self.store()?;
+        self.check_resolvable(error)?;
+        let write = FailedWrite::from_error(error)?;
+        let retry_result = store.resolve(write.id, &self.shared.rights).await;
+
+        // The retry can fail too. Its error must then report an outcome, like that of any write.
+        let resolved = retry_result.map_err(ensure_error_has_outcome)?;
+
+        // The store executes a `set` as a `put` and returns the new entry, which `set` omits.
+        if write.was_set { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
+    }
+
+    /// Checks that a failed write needs a retry to learn its outcome, and that a retry is safe.
+    fn check_resolvable(&self, error: &Error) -> Result<()> {
+        // If we already know the outcome of the write, there is nothing to resolve.
         if error.outcome() != Some(Outcome::Unknown) {
             return Err(Error::invalid(
                 "resolve takes an error whose details.outcome is \"unknown\"",
             ));
         }
-        // Only Raft stores deduplicate writes, which makes a retry safe.
+
+        // Resolving a write means retrying it. Only Raft stores deduplicate writes, so any other
+        // store could execute it twice.
         let backend = self.backend();
         if backend != Backend::KvRaft {
             return Err(Error::invalid(format!(
                 "{} is a {backend} store, which cannot resolve a write: read the key to find out",
-                self.0.info.id
+                self.id()
             )));
         }
-
-        // The error carries the id of its write in `details.operation`.
-        let Some(write_id) = write_id_in(error) else {
-            return Err(Error::invalid(
-                "the error has no details.operation; pass the error of a write to this store",
-            ));
-        };
-
-        // The store treats `set` and `put` alike, but only `put` returns the entry. A suffix on the
-        // id shows that the write was a `set`.
-        let was_set = write_id.ends_with(SET_SUFFIX);
-        let write_id = write_id.strip_suffix(SET_SUFFIX).unwrap_or(write_id);
-
-        // If the outcome is still unknown, the store marks its error accordingly.
-        let retried = store.resolve(write_id, &self.0.rights).await;
-        let resolved = retried.map_err(default_outcome_to_not_written)?;
-        if was_set { Ok(ResolvedWrite::Set) } else { Ok(resolved) }
+        Ok(())
     }
 
     /// Returns the store, or an error if the handle was released.
     fn store(&self) -> Result<&dyn Store> {
         self.check_released()?;
-        Ok(&*self.0.store)
+        Ok(&*self.shared.store)
     }
 
     /// Returns an error if this handle lacks a permission for a key.
     fn check_key_permission(&self, permission: Permission, key: &Key) -> Result<()> {
-        self.0.rights.check(permission, Subject::Key(key.as_str()))
+        self.shared.rights.check(permission, Subject::Key(key.as_str()))
     }
 
     /// Checks that this handle may write a key. A conditional write also needs permission to read the key.
@@ -383,18 +399,20 @@ impl StoreHandle {
         if condition == Condition::None {
             return Ok(());
         }
-        self.require_feature(self.0.info.conditional_put, "conditional writes")?;
+        let supports_conditions = self.shared.info.conditional_put;
+        self.require_feature(supports_conditions, "conditional writes")?;
 
-        // Only numbered versions work in conditions. The other kinds come from SQL or CRDT stores.
-        match condition {
-            Condition::Version(version @ (Version::Unversioned | Version::Stamped { .. })) => {
-                let id = &self.0.info.id;
-                Err(Error::invalid(format!(
-                    "\"{version}\" is a version of another kind of store; use a version of {id}"
-                )))
-            }
-            _ => Ok(()),
+        // All stores that support conditions use numbered versions. Any other version must come
+        // from another kind of store, so it could never match.
+        if let Condition::Version(version) = condition
+            && !version.is_numbered()
+        {
+            return Err(Error::invalid(format!(
+                "\"{version}\" is a version of another kind of store; use a version of {}",
+                self.id()
+            )));
         }
+        Ok(())
     }
 
     /// Returns an error that the store lacks `feature`, unless `is_supported` is true.
@@ -404,13 +422,40 @@ impl StoreHandle {
         }
         Err(Error::invalid(format!(
             "{} is a {} store, which has no {feature}; use store.memory or store.kv.raft",
-            self.0.info.id, self.0.info.backend
+            self.shared.info.id, self.shared.info.backend
         )))
     }
 }
 
-/// Marks the error of a write as "nothing was written", unless the error already states an outcome.
-fn default_outcome_to_not_written(error: Error) -> Error {
+/// Write with an unknown outcome, as its error identifies it.
+struct FailedWrite<'a> {
+    /// Id by which the store knows the write.
+    id: &'a str,
+    /// True if the write was a call of [`StoreHandle::set`].
+    was_set: bool,
+}
+
+impl<'a> FailedWrite<'a> {
+    fn from_error(error: &'a Error) -> Result<Self> {
+        // The error carries the id of its write in `details.operation`.
+        let Some(id) = write_id_in(error) else {
+            return Err(Error::invalid(
+                "the error has no details.operation; pass the error of a write to this store",
+            ));
+        };
+
+        // `StoreHandle::set` appends a suffix to the id, which the store doesn't know about.
+        Ok(match id.strip_suffix(SET_SUFFIX) {
+            Some(id) => Self { id, was_set: true },
+            None => Self { id, was_set: false },
+        })
+    }
+}
+
+/// Makes sure that the error of a write reports whether the write may have taken effect.
+fn ensure_error_has_outcome(error: Error) -> Error {
+    // If the write may have taken effect, the store has already set the outcome to unknown. An
+    // error without an outcome therefore means that nothing was written.
     error.or_outcome(Outcome::None)
 }
 

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use super::StoreHandle;
 use crate::clock::UnixMillis;
-use crate::entry::{Entry, Key, ListQuery, Ttl};
+use crate::entry::{Entry, Key, ListQuery, Page, Ttl};
 use crate::error::{Error, Result};
 use crate::json;
 use crate::kv_api::{Backend, BackendFuture, Batch, Range, Record, Row};
@@ -36,6 +36,10 @@ const METADATA_FIELD: &str = "metadata";
 /// Name of the field that holds a record's metadata as JSON text, if parsing it would lose information.
 const METADATA_TEXT_FIELD: &str = "metadata_json";
 const EXPIRATION_FIELD: &str = "expiration";
+
+/// Start of the error message for a key that is too long once its namespace is prepended.
+const STORE_KEY_EXPLANATION: &str =
+    "the key as a store keeps it (the namespace in hexadecimal digits, '/', the key)";
 
 /// Storage backend for the Lua `KV` API. It keeps all namespaces in one store.
 pub struct StoreBackend {
@@ -84,22 +88,17 @@ impl StoreBackend {
 
     /// Lists one page of a namespace's keys. `range` gives their prefix and the key to continue after.
     async fn scan_page(&self, namespace: &[u8], range: &Range) -> Result<Batch> {
-        // In the store, each key starts with its namespace.
+        // All namespaces share one store, in which each key is prefixed with its namespace. Turn
+        // the range into a query for those prefixed keys.
         let key_prefix = namespace_prefix(namespace);
-        let store_key = |key: &[u8]| [key_prefix.as_bytes(), key].concat();
-        let mut query = ListQuery::new().prefix(store_key(&range.prefix)).limit(range.rows_max);
+        let prefixed = |key: &[u8]| [key_prefix.as_bytes(), key].concat();
+        let mut query = ListQuery::new().prefix(prefixed(&range.prefix)).limit(range.rows_max);
         if let Some(after) = &range.after {
-            query = query.after(store_key(after));
+            query = query.after(prefixed(after));
         }
+
         let page = self.store().await?.list(&query).await?;
-
-        let rows: Vec<_> =
-            page.items.iter().map(|entry| entry_to_row(&key_prefix, entry)).collect();
-
-        // If more rows follow, the next page starts after the name (the key) of the last row.
-        let last_name = rows.last().map(|row| row.name.clone());
-        let more_after = if page.has_more { last_name } else { None };
-        Ok(Batch { rows, more_after })
+        Ok(page_to_batch(&key_prefix, &page))
     }
 }
 
@@ -154,7 +153,19 @@ fn namespace_prefix(namespace: &[u8]) -> String {
 /// Joins a namespace and a key into one key for the store. Returns an error if the result is not a
 /// valid store key.
 fn to_store_key(namespace: &[u8], key: &[u8]) -> Result<String> {
-    // `KV` keys can be any bytes, but store keys must be UTF-8 without NUL bytes.
+    // All namespaces share one store, so we prefix the key with its namespace.
+    let store_key = namespace_prefix(namespace) + key_as_text(key)?;
+
+    // The prefix counts toward the store's limit on key length. A user only knows the key without
+    // the prefix, so the error explains what was measured.
+    Key::new(&store_key).map_err(|error| error.context(STORE_KEY_EXPLANATION))?;
+    Ok(store_key)
+}
+
+/// Returns a key of the Lua `KV` API as text, or an error if a store can't hold the key.
+fn key_as_text(key: &[u8]) -> Result<&str> {
+    // The Lua `KV` API allows any bytes in a key. We keep its namespaces in a store, though, and
+    // the keys of a store must be UTF-8 without NUL bytes.
     let text = std::str::from_utf8(key).map_err(|error| {
         let at = error.valid_up_to();
         Error::invalid(format!(
@@ -162,21 +173,13 @@ fn to_store_key(namespace: &[u8], key: &[u8]) -> Result<String> {
              whose keys must be UTF-8"
         ))
     })?;
-    if let Some(at) = text.bytes().position(|byte| byte == 0) {
+    if let Some(at) = text.find('\0') {
         return Err(Error::invalid(format!(
             "the key has a NUL byte at byte {at}, but the namespaces are kept in a store, \
              whose keys can't contain one"
         )));
     }
-
-    // Prepend the namespace, and check the length of the result.
-    let store_key = namespace_prefix(namespace) + text;
-    Key::new(&store_key).map_err(|error| {
-        error.context(
-            "the key as a store keeps it (the namespace in hexadecimal digits, '/', the key)",
-        )
-    })?;
-    Ok(store_key)
+    Ok(text)
 }
 
 /// Converts an expiration time (seconds since 1970) to a time to live from `now`.
@@ -192,14 +195,12 @@ fn record_to_table(record: Record) -> Result<Value> {
     let mut table = Table::new();
     table.insert(BYTES_FIELD, record.value);
 
-    // Prefer parsed metadata, which other programs can read. If parsing is lossy, keep the text.
+    // The metadata is JSON. We prefer to store it parsed, so that other programs can read its
+    // fields. If parsing would lose information, such as a null, we store the original text.
     if let Some(json_bytes) = record.metadata {
-        let json_text = json::check(&json_bytes).map_err(|error| error.context("metadata"))?;
-        match json::parse(&json_bytes) {
-            Ok(Some(parsed)) if json::parses_losslessly(json_text) => {
-                table.insert(METADATA_FIELD, parsed)
-            }
-            _ => table.insert(METADATA_TEXT_FIELD, json_bytes),
+        match parse_if_lossless(&json_bytes).map_err(|error| error.context("metadata"))? {
+            Some(parsed) => table.insert(METADATA_FIELD, parsed),
+            None => table.insert(METADATA_TEXT_FIELD, json_bytes),
         }
     }
 
@@ -207,6 +208,17 @@ fn record_to_table(record: Record) -> Result<Value> {
         table.insert(EXPIRATION_FIELD, expiration);
     }
     Ok(table.into())
+}
+
+/// Parses JSON, or returns None if a [`Value`] can't represent it exactly. Fails for invalid JSON.
+fn parse_if_lossless(json_bytes: &[u8]) -> Result<Option<Value>> {
+    let valid_json = json::check(json_bytes)?;
+    if !json::parses_losslessly(valid_json) {
+        return Ok(None);
+    }
+
+    // The JSON is valid, so if it fails to parse, it holds something that a value can't represent.
+    Ok(json::parse(json_bytes).unwrap_or(None))
 }
 
 /// Converts a store entry to a record of the Lua `KV` API.
@@ -223,6 +235,15 @@ fn entry_to_record(entry: &Entry) -> Result<Record> {
         .with_detail("key", entry.key.as_str()));
     };
     Ok(Record { value: bytes.clone(), metadata: metadata(entry), expiration: expiration(entry) })
+}
+
+/// Converts a page of the store to a batch of the Lua `KV` API, with one row for each entry.
+fn page_to_batch(key_prefix: &str, page: &Page) -> Batch {
+    let rows: Vec<_> = page.items.iter().map(|entry| entry_to_row(key_prefix, entry)).collect();
+
+    // If there are more rows, the caller needs the last row's name to continue after it.
+    let more_after = if page.has_more { rows.last().map(|row| row.name.clone()) } else { None };
+    Batch { rows, more_after }
 }
 
 /// Converts a store entry to a row of a key listing.

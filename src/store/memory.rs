@@ -42,6 +42,14 @@ pub struct MemoryOptions {
     pub cleanup_interval: Option<Duration>,
 }
 
+impl MemoryOptions {
+    /// Returns the maximum number of entries, with the default in place of 0.
+    fn entries_max(self) -> usize {
+        let entries_max = if self.max_size == 0 { MEMORY_ENTRIES_DEFAULT } else { self.max_size };
+        usize::try_from(entries_max).unwrap_or(usize::MAX)
+    }
+}
+
 impl Default for MemoryOptions {
     fn default() -> Self {
         Self {
@@ -109,20 +117,19 @@ impl MemoryStore {
     /// If it is called outside a tokio runtime and `cleanup_interval` is set.
     #[must_use]
     pub fn with_clock(options: MemoryOptions, epoch: u64, clock: Arc<dyn Clock>) -> Arc<Self> {
-        let entries_max = match options.max_size {
-            0 => MEMORY_ENTRIES_DEFAULT,
-            entry_count => entry_count,
-        };
-        // Each watch gets a weak reference to the store.
+        // The store keeps a weak reference to itself. When a caller later watches for changes, the
+        // watch uses that reference to read the store without keeping it alive.
         let store = Arc::new_cyclic(|weak_self| Self {
             weak_self: weak_self.clone(),
             keyspace: Keyspace::new("memory").expect("a valid name"),
-            entries_max: usize::try_from(entries_max).unwrap_or(usize::MAX),
+            entries_max: options.entries_max(),
             clock,
-            // The epoch is part of every version, so versions of different stores never match.
+            // The epoch identifies this store. It is part of every entry's version, so that
+            // versions from different stores never match.
             machine: RwLock::new(StateMachine::new(epoch)),
             updates: watch::Sender::new(StoreUpdate::default()),
         });
+
         if let Some(interval) = options.cleanup_interval {
             tokio::spawn(remove_expired_regularly(Arc::downgrade(&store), interval));
         }
@@ -314,20 +321,26 @@ impl MemoryChangeSource {
         let machine = store.read_lock()?;
         self.cursor.next(&machine)
     }
+
+    /// Marks all updates of the store so far as seen, and returns the latest one.
+    fn mark_updates_as_seen(&mut self) -> StoreUpdate {
+        *self.updates.borrow_and_update()
+    }
 }
 
 impl ChangeSource for MemoryChangeSource {
     fn next(&mut self) -> NextChange<'_> {
         Box::pin(async move {
             loop {
-                // Mark the channel as seen first, so that a change after the check below wakes the
-                // wait.
-                let is_closed = self.updates.borrow_and_update().is_closed;
+                // The store sends us an update whenever it changes or closes. We mark the updates
+                // as seen before we look for a change, so that a later write still wakes us below.
+                let latest_update = self.mark_updates_as_seen();
                 if let Some(change) = self.next_available()? {
                     return Ok(change);
                 }
 
-                if is_closed {
+                // We've returned all changes. Unless the store is closed, wait for a new update.
+                if latest_update.is_closed {
                     return Err(closed_error());
                 }
                 self.updates.changed().await.map_err(|_store_dropped| closed_error())?;

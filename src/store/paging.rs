@@ -16,33 +16,37 @@ pub(super) fn page_from(items: Vec<Entry>, has_more: bool) -> Page {
 
 /// Lists one page from a remote node, omitting the entries that the caller may not read.
 ///
-/// The remote node does not know the caller's rights, so this function filters the entries and may
-/// need several fetches. The store can change between them.
+/// This may take several fetches, and the store can change between them.
 #[cfg(feature = "node")]
 pub(super) async fn list_remotely<P: Future<Output = Result<Page>>>(
     query: &ListQuery,
     rights: &Rights,
     fetch_page: impl Fn(ListQuery) -> P,
 ) -> Result<Page> {
+    // The remote node doesn't know the caller's rights, so we have to filter its entries here. If
+    // the caller may read everything, we can return the remote page as it is.
     let mut query = query.clone();
     if !rights.are_restricted() {
         return fetch_page(query).await;
     }
 
+    // Filtering can leave a page short, so we keep fetching. We stop once we have more readable
+    // entries than the limit, since an extra entry proves that the caller has another page to get.
     let limit = query.items_max();
-    let mut items = Vec::new();
-    loop {
+    let mut readable = Vec::new();
+    while readable.len() <= limit {
         let page = fetch_page(query.clone()).await?;
         let is_last_page = !page.has_more || page.items.is_empty();
-        query.after = page.cursor.into_bytes();
-        let readable = page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str()));
-        items.extend(readable);
-
-        // Keep fetching until the readable entries exceed the limit, which proves that more follow.
-        let has_more = items.len() > limit;
-        if has_more || is_last_page {
-            items.truncate(limit);
-            return Ok(page_from(items, has_more));
+        readable.extend(page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str())));
+        if is_last_page {
+            break;
         }
+
+        // The cursor is the last key of the page. The next fetch continues after that key.
+        query = query.after(page.cursor);
     }
+
+    let has_more_readable = readable.len() > limit;
+    readable.truncate(limit);
+    Ok(page_from(readable, has_more_readable))
 }

@@ -28,7 +28,7 @@ use crate::entry::{
 };
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
-use crate::kv::{Action, CommandResult, QualifiedKey, StateMachine, Write};
+use crate::kv::{Action, CommandResult, QualifiedKey, StateMachine, Write, WriteResult};
 use crate::node::{GaugeGuard, NodeHandle, PublishedState};
 use crate::policy::{Permission, Rights, Subject};
 use crate::value::Value;
@@ -84,7 +84,7 @@ impl RaftStore {
         };
 
         // Revisions start at 1, so start after revision 0.
-        let machine = linearizable_snapshot(node).await?;
+        let machine = read_current_state_machine(node).await?;
         let beginning = Version::Numbered { epoch: machine.epoch(), revision: 0 };
         let query = WatchQuery { after: Some(beginning), ..query.clone() };
         self.watch(&query, rights).await
@@ -102,21 +102,24 @@ impl RaftStore {
         }
     }
 
-    /// Checks that the caller may retry a write: it must belong to this store, and `rights` must allow it.
-    ///
-    /// The caller names the write only by the id in an error's `details.operation`. Stores share a
-    /// client session, so that id could belong to another store, or to a caller with more rights.
-    fn authorize_retry(&self, action: &Action, rights: &Rights) -> Result<()> {
+    /// Checks that the writes of an action belong to this store, and that `rights` allow them.
+    fn check_access_to_writes(&self, action: &Action, rights: &Rights) -> Result<()> {
+        // Several stores share the cluster, each with its own keyspace. A caller must not be able
+        // to write to another store's keyspace through this store.
         for write in action.writes() {
             let belongs_to_this_store = write.key().keyspace() == self.keyspace.as_str();
             if !belongs_to_this_store {
-                return Err(Error::invalid(
-                    "details.operation: the write belongs to another store",
-                ));
+                return Err(write_of_other_store_error());
             }
             check_permissions(write, rights)?;
         }
         Ok(())
+    }
+
+    /// Fetches one page from a remote node, with all entries regardless of the caller's rights.
+    async fn fetch_remote_page(&self, client: &Client, query: ListQuery) -> Result<Page> {
+        let page = client.page(&self.keyspace, &query, TIMEOUT).await?;
+        Ok(to_page(&page))
     }
 
     /// Watches the state machine of the node in this process.
@@ -126,14 +129,17 @@ impl RaftStore {
         query: &WatchQuery,
         rights: &Rights,
     ) -> Result<Watch> {
-        let machine = linearizable_snapshot(node).await?;
-        Ok(Watch::new(LocalChangeSource {
-            // A channel on which the node publishes each new version of its state machine.
-            state_updates: node.published(),
-            cursor: WatchCursor::new(&machine, &self.keyspace, query, rights)?,
-            // Count the watch in the metrics until it is dropped.
-            _open_watches_gauge: node.metrics().watches.hold(),
-        }))
+        // The cursor tracks the watch's position in the history of changes. We create it from the
+        // current state machine, which contains every write that has been acknowledged so far.
+        let state_machine = read_current_state_machine(node).await?;
+        let cursor = WatchCursor::new(&state_machine, &self.keyspace, query, rights)?;
+
+        // From now on, the watch follows the new states that the node publishes on a channel.
+        let state_updates = node.published();
+
+        // The node's metrics count the watch as open until it drops this guard.
+        let metrics_guard = node.metrics().track_open_watch();
+        Ok(Watch::new(LocalChangeSource { state_updates, cursor, _metrics_guard: metrics_guard }))
     }
 
     /// Watches the state machine of a remote node.
@@ -178,18 +184,17 @@ impl Store for RaftStore {
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
         match self.session.access() {
+            // This process runs a node, so we can list the entries of its state machine. They
+            // expire by the time in the Raft log, which all nodes share, not by the local clock.
             ClusterAccess::Node(node) => {
-                let machine = linearizable_snapshot(node).await?;
-                // Expire entries by the log time, which all nodes share, not by this node's clock.
-                let now = machine.log_time();
-                list_readable(machine, &self.keyspace, query, now, rights).await
+                let state_machine = read_current_state_machine(node).await?;
+                let now = state_machine.log_time();
+                list_readable(state_machine, &self.keyspace, query, now, rights).await
             }
+            // This process is only a client, so we fetch pages from a remote node.
             ClusterAccess::Client(client) => {
-                list_remotely(query, rights, |query| async move {
-                    let page = client.page(&self.keyspace, &query, TIMEOUT).await;
-                    page.map(|page| to_page(&page))
-                })
-                .await
+                let fetch_page = |page_query| self.fetch_remote_page(client, page_query);
+                list_remotely(query, rights, fetch_page).await
             }
         }
     }
@@ -208,8 +213,10 @@ impl Store for RaftStore {
     }
 
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
+        // The caller names the write only by its id. Stores share the client session, so that id
+        // could belong to another store, or to a caller with more rights.
         if let Some(action) = self.session.unresolved_action(write_id) {
-            self.authorize_retry(&action, rights)?;
+            self.check_access_to_writes(&action, rights)?;
         }
 
         // Retry the write. The cluster executes it at most once.
@@ -238,26 +245,38 @@ fn check_permissions(write: &Write, rights: &Rights) -> Result<()> {
 
 /// Converts the state machine's reply to a retried write into the return value of `Store::resolve`.
 fn to_resolved_write(action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
+    // We've retried an action whose outcome was unknown. Now we turn the state machine's reply
+    // into what the original call would have returned.
     match (action, reply) {
         (_, CommandResult::Refused(rejection)) => Err(rejection_error(&rejection, action)),
         (Action::Transact { writes, .. }, reply) => {
             transaction_results(writes, reply).map(ResolvedWrite::Transacted)
         }
         (Action::Write { write, .. }, CommandResult::Written(result)) => {
-            match to_operation_result(write, result) {
-                OperationResult::Put(entry) => Ok(ResolvedWrite::Put(entry)),
-                OperationResult::Deleted(was_present) => Ok(ResolvedWrite::Deleted(was_present)),
-                // Stores send a check only as part of a transaction.
-                OperationResult::Checked => Err(unexpected_reply(&CommandResult::Written(result))),
-            }
+            to_resolved_put_or_delete(write, result)
         }
         (_, reply) => Err(unexpected_reply(&reply)),
     }
 }
 
+fn to_resolved_put_or_delete(write: &Write, result: WriteResult) -> Result<ResolvedWrite> {
+    match to_operation_result(write, result) {
+        OperationResult::Put(entry) => Ok(ResolvedWrite::Put(entry)),
+        OperationResult::Deleted(was_present) => Ok(ResolvedWrite::Deleted(was_present)),
+        // A check tests a condition without changing the key. Checks only occur in transactions,
+        // so a single put or delete can't have this result.
+        OperationResult::Checked => Err(unexpected_reply(&CommandResult::Written(result))),
+    }
+}
+
+/// Returns the error for a write id (an error's `details.operation`) from another store.
+fn write_of_other_store_error() -> Error {
+    Error::invalid("details.operation: the write belongs to another store")
+}
+
 /// Returns a snapshot of a node's state machine. The snapshot contains every write that was
 /// acknowledged before this call.
-async fn linearizable_snapshot(node: &NodeHandle) -> Result<StateMachine> {
+async fn read_current_state_machine(node: &NodeHandle) -> Result<StateMachine> {
     node.read(TIMEOUT).await.map_err(|failure| failure.to_error())
 }
 
@@ -267,7 +286,7 @@ struct LocalChangeSource {
     state_updates: watch::Receiver<PublishedState>,
     cursor: WatchCursor,
     /// Guard that counts this watch in the node's metric of open watches.
-    _open_watches_gauge: GaugeGuard,
+    _metrics_guard: GaugeGuard,
 }
 
 impl LocalChangeSource {

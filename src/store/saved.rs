@@ -46,23 +46,38 @@ impl SavedStore {
         rights: &Rights,
         now: UnixMillis,
     ) -> Result<Page> {
+        // The saved data is either a Raft state machine or a CRDT replica. Both can hold several
+        // stores, and the keyspace selects ours.
         match self {
-            Self::Raft(machine, keyspace) => {
-                list_readable(*machine, &keyspace, query, now, rights).await
+            Self::Raft(state_machine, keyspace) => {
+                list_readable(*state_machine, &keyspace, query, now, rights).await
             }
             Self::Crdt(replica, keyspace) => {
-                let query = query.clone();
-                let rights = rights.clone();
-                let scan = move || {
-                    let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
-                    replica
-                        .page(page_query, now, |key| rights.may_read(key))
-                        .map_err(rejection_error)
-                };
-                // Scanning a large replica would stall other tasks.
-                let page = list_on_blocking_thread(scan).await??;
-                Ok(crdt::to_page(page))
+                list_readable_in_replica(replica, keyspace, query, now, rights).await
             }
         }
     }
+}
+
+/// Returns one page of the entries in a CRDT replica that the caller may read.
+async fn list_readable_in_replica(
+    replica: Box<Replica>,
+    keyspace: Keyspace,
+    query: &ListQuery,
+    now: UnixMillis,
+    rights: &Rights,
+) -> Result<Page> {
+    // Scanning a large replica would stall other async tasks, so the scan runs on a thread for
+    // blocking work, with its own copies of the arguments.
+    let query = query.clone();
+    let rights = rights.clone();
+    let scan = move || {
+        let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
+        replica.page(page_query, now, |key| rights.may_read(key))
+    };
+    let scan_result = list_on_blocking_thread(scan).await?;
+
+    // The thread has finished, but the replica may have rejected the read.
+    let page = scan_result.map_err(rejection_error)?;
+    Ok(crdt::to_page(page))
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::{Backend, Consistency, Info, Store, unsupported};
 use crate::entry::{Condition, Entry, Key, ListQuery, Page, PutOptions, Version};
@@ -77,10 +77,7 @@ pub struct SqlStore {
     creates_folder: bool,
     /// The open table. Empty until an attempt to open it succeeds.
     table: OnceLock<Table>,
-    /// Number of completed attempts to open the table.
-    completed_attempts: AtomicU64,
-    /// Error of the last attempt to open the table. The lock is held during each attempt.
-    last_error: Mutex<Option<Error>>,
+    open_attempts: OpenAttempts,
 }
 
 impl SqlStore {
@@ -132,8 +129,7 @@ impl SqlStore {
             },
             creates_folder: false,
             table: OnceLock::new(),
-            completed_attempts: AtomicU64::new(0),
-            last_error: Mutex::new(None),
+            open_attempts: OpenAttempts::default(),
         }
     }
 
@@ -158,26 +154,25 @@ impl SqlStore {
             return Ok(Some(table));
         }
 
-        // The mutex of `last_error` also lets only one caller at a time try to open the table.
-        let attempts_before = self.completed_attempts.load(Ordering::Acquire);
-        let mut last_error = self.last_error.lock().await;
+        // Only one caller at a time may try to open the table, so wait for our turn. Another
+        // caller may have opened the table while we waited.
+        let mut turn = self.open_attempts.wait_for_turn().await;
         if let Some(table) = self.table.get() {
             return Ok(Some(table));
         }
 
-        // If an attempt failed while this call waited, return its error. This keeps callers from
-        // timing out one after the other on a database that is down.
-        let was_attempted_meanwhile =
-            self.completed_attempts.load(Ordering::Acquire) != attempts_before;
-        if was_attempted_meanwhile && let Some(error) = &*last_error {
+        // If another caller failed while we waited, return its error instead of trying again. With
+        // the database down, ten waiting callers would otherwise time out one after the other.
+        if let Some(error) = turn.error_while_waiting() {
             return Err(error.clone());
         }
 
-        // Boxed, because deeply nested futures exceed the compiler's recursion limit in some
-        // programs.
+        // Try to open the table, and record the result for the callers that wait behind us. We box
+        // the future, since deeply nested futures can exceed the compiler's recursion limit.
         let attempt = Box::pin(self.try_open_table(if_missing)).await;
-        self.completed_attempts.fetch_add(1, Ordering::AcqRel);
-        *last_error = attempt.as_ref().err().cloned();
+        turn.record_result(&attempt);
+
+        // Keep the table for later calls. If it doesn't exist yet, the next call looks again.
         match attempt? {
             Some(table) => Ok(Some(self.table.get_or_init(|| table))),
             None => Ok(None),
@@ -199,22 +194,30 @@ impl SqlStore {
 #[async_trait]
 impl Store for SqlStore {
     fn info(&self) -> Info {
+        // The table knows best whether its writes are durable. Until it's open, ask the database.
+        let durable = match self.table.get() {
+            Some(table) => table.is_durable(),
+            None => self.database.is_durable(),
+        };
+
+        // SQLite's `PRAGMA synchronous` controls how often it syncs to disk. We report the setting
+        // only if it is weaker than the default, since a power failure can then lose writes.
+        let weak_sqlite_sync_setting = self.database.weaker_synchronous();
+
         Info {
             id: String::new(), // `StoreHandle` fills in the id.
             backend: Backend::Sql,
             consistency: Consistency::Local,
-            durable: match self.table.get() {
-                Some(table) => table.is_durable(),
-                None => self.database.is_durable(),
-            },
+            durable,
+            synchronous: weak_sqlite_sync_setting,
+
+            // The optional features. An SQL store can list keys and expire them, but nothing more.
             list: true,
+            ttl: true,
             versioned: false,
             conditional_put: false,
-            ttl: true,
             transact: false,
             watch: false,
-            // SQLite's `synchronous` setting, if it is too weak to survive a power failure.
-            synchronous: self.database.weaker_synchronous(),
         }
     }
 
@@ -262,6 +265,50 @@ impl Store for SqlStore {
         if let Some(table) = self.table.get() {
             table.stop_cleanup();
         }
+    }
+}
+
+/// Attempts to open a table. Callers take turns, so that only one attempt runs at a time.
+#[derive(Default)]
+struct OpenAttempts {
+    /// Number of completed attempts.
+    completed: AtomicU64,
+    /// Error of the last attempt. A caller holds the lock for the whole of its turn.
+    last_error: Mutex<Option<Error>>,
+}
+
+/// One caller's turn to open the table. Dropping it ends the turn.
+struct Turn<'a> {
+    completed_attempts: &'a AtomicU64,
+    last_error: MutexGuard<'a, Option<Error>>,
+    /// True if another caller completed an attempt while this caller waited for its turn.
+    was_attempted_while_waiting: bool,
+}
+
+impl OpenAttempts {
+    async fn wait_for_turn(&self) -> Turn<'_> {
+        // The caller that holds the lock has the turn. We count the completed attempts before and
+        // after locking, to learn whether the last error arose while we waited, or is an old one.
+        let completed_before = self.completed.load(Ordering::Acquire);
+        let last_error = self.last_error.lock().await;
+        let completed_after = self.completed.load(Ordering::Acquire);
+        Turn {
+            completed_attempts: &self.completed,
+            last_error,
+            was_attempted_while_waiting: completed_after != completed_before,
+        }
+    }
+}
+
+impl Turn<'_> {
+    /// Returns the error of the last attempt, if it failed while this caller waited for its turn.
+    fn error_while_waiting(&self) -> Option<&Error> {
+        if self.was_attempted_while_waiting { self.last_error.as_ref() } else { None }
+    }
+
+    fn record_result<T>(&mut self, result: &Result<T>) {
+        self.completed_attempts.fetch_add(1, Ordering::AcqRel);
+        *self.last_error = result.as_ref().err().cloned();
     }
 }
 

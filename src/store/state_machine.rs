@@ -80,18 +80,18 @@ pub(super) fn transaction_results(
 }
 
 /// Converts the state machine's [`WriteResult`] to the caller's [`OperationResult`].
-///
-/// A [`WriteResult`] lacks the key and the value, so they come from `write`.
 pub(super) fn to_operation_result(write: &Write, result: WriteResult) -> OperationResult {
-    match (write, result) {
-        (Write::Put { key, value, .. }, WriteResult::Put { version, deadline }) => {
+    match result {
+        WriteResult::Put { version, deadline } => {
+            // A put returns the new entry. The result lacks the key and value, so we take them from
+            // the write, which is always a put. If it weren't, we'd have no entry to return.
+            let Write::Put { key, value, .. } = write else { return OperationResult::Checked };
             let key = key.to_key();
             let value = value.decode();
             OperationResult::Put(Entry { key, value, version, expires_at: deadline })
         }
-        (_, WriteResult::Deleted(was_present)) => OperationResult::Deleted(was_present),
-        // Only a put has a `Put` result, so that pattern merely completes the match.
-        (_, WriteResult::Checked | WriteResult::Put { .. }) => OperationResult::Checked,
+        WriteResult::Deleted(was_present) => OperationResult::Deleted(was_present),
+        WriteResult::Checked => OperationResult::Checked,
     }
 }
 

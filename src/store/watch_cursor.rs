@@ -21,9 +21,9 @@ pub(crate) struct WatchCursor {
     /// Restoring a backup changes the id, which ends the watch.
     epoch: u64,
     /// Last revision that the watch has examined, even if it changed no watched key.
-    scanned_revision: u64,
+    last_scanned_revision: u64,
     /// Last version that the watch has returned, or the version after which it started.
-    last_delivered: Option<Version>,
+    last_delivered_version: Option<Version>,
 }
 
 impl WatchCursor {
@@ -35,22 +35,29 @@ impl WatchCursor {
         query: &WatchQuery,
         rights: &Rights,
     ) -> Result<Self> {
-        let scanned_revision = match query.after {
+        // The state machine numbers its changes with revisions, and a version names one of them. We
+        // start after the version that the caller asks for, or else after the current revision.
+        let start_after_revision = match query.after {
             Some(version) => revision_to_resume_after(machine, version)?,
             None => machine.revision(),
         };
+
         Ok(Self {
             filter: WatchFilter::new(keyspace, query, rights),
+            // Restoring a backup changes the epoch, so we keep it to detect a restore later.
             epoch: machine.epoch(),
-            scanned_revision,
-            last_delivered: query.after,
+            // The cursor scans every change, but delivers only those that pass the filter, so it
+            // tracks two positions. Both begin at the starting point.
+            last_scanned_revision: start_after_revision,
+            last_delivered_version: query.after,
         })
     }
 
     /// Returns a query with which a new watch continues from this cursor's position.
     #[cfg(feature = "node")]
     pub fn query(&self) -> WatchQuery {
-        let position = Version::Numbered { epoch: self.epoch, revision: self.scanned_revision };
+        let position =
+            Version::Numbered { epoch: self.epoch, revision: self.last_scanned_revision };
         WatchQuery { prefix: self.filter.prefix.clone(), after: Some(position) }
     }
 
@@ -64,14 +71,14 @@ impl WatchCursor {
         if was_restored {
             return Err(self.missed_changes_error());
         }
-        let Some(changes) = machine.changes_after(self.scanned_revision) else {
+        let Some(changes) = machine.changes_after(self.last_scanned_revision) else {
             return Err(self.missed_changes_error());
         };
 
         for change in changes {
-            self.scanned_revision = change.revision;
+            self.last_scanned_revision = change.revision;
             if let Some(visible_change) = self.filter.apply(change, self.epoch) {
-                self.last_delivered = Some(visible_change.revision);
+                self.last_delivered_version = Some(visible_change.revision);
                 return Ok(Some(visible_change));
             }
         }
@@ -82,7 +89,7 @@ impl WatchCursor {
     ///
     /// The error includes the last version that the watch has delivered, if any.
     fn missed_changes_error(&self) -> Error {
-        match self.last_delivered {
+        match self.last_delivered_version {
             Some(version) => changes_gone_error().with_detail("delivered", version.to_string()),
             None => changes_gone_error(),
         }
@@ -123,8 +130,10 @@ impl WatchFilter {
 ///
 /// # Errors
 /// `INVALID` if the version belongs to another store, or if the changes after it are gone.
-fn revision_to_resume_after(machine: &StateMachine, version: Version) -> Result<u64> {
-    let Version::Numbered { epoch, revision } = version else {
+fn revision_to_resume_after(machine: &StateMachine, after: Version) -> Result<u64> {
+    // A watch resumes with the changes that follow the version `after`. This store only has
+    // numbered versions, so any other version must come from another kind of store.
+    let Version::Numbered { epoch, revision } = after else {
         return Err(Error::invalid("after must be a version of this store"));
     };
 
@@ -132,15 +141,22 @@ fn revision_to_resume_after(machine: &StateMachine, version: Version) -> Result<
     if epoch != machine.epoch() {
         return Err(changes_gone_error());
     }
-    let is_in_future = revision > machine.revision();
-    if is_in_future {
-        return Err(Error::invalid(format!("{version} is no version of this store yet")));
+
+    // We can't resume after a revision that the store hasn't reached yet.
+    if revision > machine.revision() {
+        return Err(future_version_error(after));
     }
+
+    // The store only keeps recent changes, so the ones that we need may have been compacted away.
     let is_compacted = machine.changes_after(revision).is_none();
     if is_compacted {
         return Err(changes_gone_error());
     }
     Ok(revision)
+}
+
+fn future_version_error(version: Version) -> Error {
+    Error::invalid(format!("{version} is no version of this store yet"))
 }
 
 /// Returns the error for a watch that needs changes that the store no longer has.
