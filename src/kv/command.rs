@@ -163,6 +163,13 @@ pub struct SessionStamp {
     pub low: u64,
 }
 
+impl SessionStamp {
+    /// Returns the lowest sequence number that the client may still retry.
+    pub(super) const fn min_retry_seq(self) -> u64 {
+        self.low
+    }
+}
+
 /// Log index and time at which a command was executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Execution {
@@ -274,10 +281,13 @@ impl Rejection {
                 Error::unavailable("the client session is no longer known")
                     .with_detail("reason", "session_expired")
             }
-            // The client declared earlier that it would never retry this sequence number.
+            // A client numbers its operations, and reports the oldest one that it may still retry.
+            // This operation is even older, so the client broke its promise not to retry it.
             RejectionReason::SequenceTooLow => {
                 Error::invalid("the client has given up asking about this operation")
             }
+            // This operation is too far ahead of the oldest one that the client may still retry.
+            // We report a rate limit, because the client must wait for its older operations first.
             RejectionReason::SequenceTooHigh => Error::new(
                 ErrorKind::RateLimited,
                 format!("more than {SESSION_REPLIES_MAX} operations of the client are unresolved"),

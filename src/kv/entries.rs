@@ -32,20 +32,22 @@ pub(super) struct Entries {
 impl Entries {
     /// Sets the record of a key and returns the previous one.
     pub fn insert(&mut self, key: &QualifiedKey, record: Arc<Record>) -> Option<Arc<Record>> {
-        self.digest.add_hash(record.hash());
-        self.encoded_len += encoded_len(key, &record);
+        // Store the new record, and count it in the running totals (digest and encoded size).
         let new_deadline = record.deadline;
-        let old = self.map.insert(key.clone(), record);
+        self.add_to_totals(key, &record);
+        let old_record = self.map.insert(key.clone(), record);
 
-        // Remove the old deadline before adding the new one, because the two can be equal.
-        if let Some(old) = &old {
-            self.remove_from_totals(key, old);
-            self.remove_deadline(key, old);
+        // If we replaced a record, it must no longer count in the totals or in the deadline index.
+        if let Some(old_record) = &old_record {
+            self.remove_from_totals(key, old_record);
+            self.remove_deadline(key, old_record);
         }
+
+        // Index the new deadline last. Otherwise, removing an equal old deadline would erase it.
         if let Some(deadline) = new_deadline {
             self.by_deadline.insert((deadline, key.clone()));
         }
-        old
+        old_record
     }
 
     /// Removes a key and returns its record.
@@ -54,6 +56,11 @@ impl Entries {
         self.remove_from_totals(key, &old);
         self.remove_deadline(key, &old);
         Some(old)
+    }
+
+    fn add_to_totals(&mut self, key: &QualifiedKey, record: &Record) {
+        self.digest.add_hash(record.hash());
+        self.encoded_len += encoded_len(key, record);
     }
 
     fn remove_from_totals(&mut self, key: &QualifiedKey, record: &Record) {

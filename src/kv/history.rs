@@ -57,6 +57,18 @@ impl KeyEvent {
         Event { kind: self.kind, key, entry }
     }
 
+    /// Returns a hash of the event's kind, key and record.
+    fn hash_with_seed(&self, seed: u64) -> u64 {
+        // Mix the kind into the seed, so that a delete and an expiry of a key hash differently.
+        let kind_in_first_byte = u64::from_be_bytes([self.kind as u8, 0, 0, 0, 0, 0, 0, 0]);
+        let key_hash = xxh3_64_with_seed(self.key.as_bytes(), seed ^ kind_in_first_byte);
+
+        // Only a put has a record. We use the record's cached hash instead of rereading its value.
+        let Some(record) = &self.record else { return key_hash };
+        let Digest(record_hash) = record.hash();
+        xxh3_64_with_seed(&record_hash.to_be_bytes(), key_hash)
+    }
+
     /// Returns the size of the key and the value, in bytes.
     fn size_bytes(&self) -> usize {
         let value_bytes = self.record.as_ref().map_or(0, |record| record.value.len());
@@ -71,20 +83,14 @@ impl RevisionChange {
 
     /// Returns a hash of the revision and its events. It depends on the order of the events.
     fn hash(&self) -> Digest {
-        const HIGHEST_BYTE_SHIFT: u32 = 56;
-
-        // Chain the hashes: each one is the seed of the next.
-        let mut hash = self.revision;
-        for event in &*self.events {
-            // Mix the kind into the seed, so that a delete and an expiry of a key hash differently.
-            let kind_bits = (event.kind as u64) << HIGHEST_BYTE_SHIFT;
-            let seed = hash ^ kind_bits;
-            hash = xxh3_64_with_seed(event.key.as_bytes(), seed);
-            if let Some(record) = &event.record {
-                hash = xxh3_64_with_seed(&record.hash().0.to_be_bytes(), hash);
-            }
+        // Chain the hashes: each one is the seed of the next, so the order of the events matters.
+        let mut chained_hash = self.revision;
+        for event in self.events.iter() {
+            chained_hash = event.hash_with_seed(chained_hash);
         }
-        Digest::for_element(ElementKind::RevisionChange, &hash.to_be_bytes())
+
+        // The chained hash has 64 bits, but a digest has 128, so we hash it once more to widen it.
+        Digest::for_element(ElementKind::RevisionChange, &chained_hash.to_be_bytes())
     }
 }
 

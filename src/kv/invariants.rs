@@ -23,13 +23,22 @@ use crate::entry::{EventKind, Version};
 use crate::limits::{REMOVALS_MAX, TTL_MS_MAX};
 
 /// Result of checking an invariant of a decoded snapshot.
-pub(super) type Validation = Result<(), Expected>;
+pub(super) type Validation = Result<(), InvalidSnapshot>;
 
-/// Violated invariant of a snapshot. The text describes what a valid snapshot would contain.
-pub(super) struct Expected(pub &'static str);
+/// Error for a snapshot that violates an invariant.
+pub(super) struct InvalidSnapshot {
+    /// Description of what a valid snapshot would contain.
+    pub expected: &'static str,
+}
+
+impl InvalidSnapshot {
+    const fn expected(expected: &'static str) -> Self {
+        Self { expected }
+    }
+}
 
 /// Most recent change of each key, among the changes that are kept for watchers.
-type LastEvents<'a> = BTreeMap<&'a QualifiedKey, &'a KeyEvent>;
+type LastEventByKey<'a> = BTreeMap<&'a QualifiedKey, &'a KeyEvent>;
 
 impl StateMachine {
     /// Checks that a state decoded from a snapshot is consistent. Takes O(n log n).
@@ -52,34 +61,39 @@ impl StateMachine {
             Version::Numbered { revision, .. } => (1..=self.revision).contains(&revision),
             Version::Unversioned | Version::Stamped { .. } => false,
         };
-        require(is_in_range, Expected("a version up to the current revision"))
+        require(is_in_range, InvalidSnapshot::expected("a version up to the current revision"))
     }
 
     fn check_deadline(&self, deadline: Option<UnixMillis>) -> Validation {
         let Some(deadline) = deadline else { return Ok(()) };
         let latest = self.log_time.after(TTL_MS_MAX);
         let is_possible = UnixMillis(0) < deadline && deadline <= latest;
-        require(is_possible, Expected("a deadline within the maximum TTL"))
+        require(is_possible, InvalidSnapshot::expected("a deadline within the maximum TTL"))
     }
 
     fn check_session(&self, id: SessionId, session: &ClientSession) -> Validation {
-        require(id.epoch == self.epoch, Expected("a session of the current epoch"))?;
+        // Restoring a backup starts a new epoch and discards all sessions, so no session can be
+        // from an earlier epoch.
+        require(
+            id.epoch == self.epoch,
+            InvalidSnapshot::expected("a session of the current epoch"),
+        )?;
+        check_last_use(id, session)?;
 
-        let opened_index = id.index;
-        let has_no_commands = session.min_retry_seq == 0 && session.results.is_empty();
-        let is_unused = session.last_used_index == opened_index && has_no_commands;
-        let was_used_later = session.last_used_index > opened_index;
-        require(is_unused || was_used_later, Expected("a session used after it was opened"))?;
-
+        // A session caches the results of its commands, in case the client retries them.
         for (seq, CachedResult { execution, result }) in &session.results {
             // The window is the range of sequence numbers that the client may still retry.
-            require(session.is_in_window(*seq), Expected("a sequence number within the window"))?;
+            require(
+                session.is_in_window(*seq),
+                InvalidSnapshot::expected("a sequence number within the window"),
+            )?;
 
+            // The command must have run while the session was in use, and not in the future.
             let is_during_session = is_index_during_session(execution.index, id, session);
             let is_in_past = execution.log_time <= self.log_time;
             require(
                 is_during_session && is_in_past,
-                Expected("a command executed during its session"),
+                InvalidSnapshot::expected("a command executed during its session"),
             )?;
 
             self.check_cached_result(result, id, session)?;
@@ -97,54 +111,85 @@ impl StateMachine {
         match result {
             CommandResult::Written(write) => self.check_write_results(std::slice::from_ref(write)),
             CommandResult::Transacted(writes) => self.check_write_results(writes),
-            // Advancing log time removes a limited number of expired entries.
-            CommandResult::Advanced(expired_count) => require(
-                *expired_count <= REMOVALS_MAX,
-                Expected("a removal count within the limit"),
+            // This command advanced the state machine's clock and removed expired entries. One
+            // command can only remove a limited number of them.
+            CommandResult::Advanced(removed_count) => require(
+                *removed_count <= REMOVALS_MAX,
+                InvalidSnapshot::expected("a removal count within the limit"),
             ),
-            // A client can use its session to open a child session.
-            CommandResult::SessionOpened(child) => {
-                let opened_at_log_index = child.index;
-                let is_during_parent = child.epoch == self.epoch
-                    && is_index_during_session(opened_at_log_index, id, session);
-                require(is_during_parent, Expected("a session opened during its parent session"))
+            // A client can use its session to open another one, which we call a child session.
+            CommandResult::SessionOpened(child_id) => {
+                self.check_child_session(*child_id, id, session)
             }
             CommandResult::Refused(rejection) => self.check_cached_rejection(*rejection),
         }
     }
 
-    /// Checks the results of one command's puts: all need the same valid version, and valid expiry times.
+    /// Checks that a command of the session `parent` could have opened the session `child_id`.
+    fn check_child_session(
+        &self,
+        child_id: SessionId,
+        parent_id: SessionId,
+        parent: &ClientSession,
+    ) -> Validation {
+        // A session id holds the log index at which the session was opened, and the epoch (the id
+        // of the state machine) that opened it. An index from another epoch refers to another log.
+        let is_from_our_log = child_id.epoch == self.epoch;
+        let is_during_parent = is_index_during_session(child_id.index, parent_id, parent);
+        require(
+            is_from_our_log && is_during_parent,
+            InvalidSnapshot::expected("a session opened during its parent session"),
+        )
+    }
+
+    /// Checks the cached results of the writes of one command.
     fn check_write_results(&self, results: &[WriteResult]) -> Validation {
-        let mut first_version = None;
+        let mut previous_version = None;
         for result in results {
+            // Only the result of a put has a version and a deadline that we can check.
             let WriteResult::Put { version, deadline } = *result else { continue };
             self.check_version(version)?;
             self.check_deadline(deadline)?;
 
-            // A command creates one revision, so all of its puts have the version of the first.
-            let command_version = *first_version.get_or_insert(version);
+            // The results belong to one command, which gives all of its puts the same version.
+            let matches_previous_put = previous_version.is_none_or(|previous| previous == version);
+            previous_version = Some(version);
+
+            // Restoring a backup starts a new epoch and discards all cached results, so the version
+            // can't be from an earlier epoch.
             require(
-                version == command_version && self.has_current_epoch(version),
-                Expected("one version of the current epoch per command"),
+                matches_previous_put && self.has_current_epoch(version),
+                InvalidSnapshot::expected("one version of the current epoch per command"),
             )?;
         }
         Ok(())
     }
 
-    /// Checks a rejection that a client session has cached. Only failed write conditions are ever cached.
+    /// Checks a rejection that a client session has cached.
     fn check_cached_rejection(&self, rejection: Rejection) -> Validation {
-        let position_in_transaction = rejection.index;
-        require(position_in_transaction != Some(0), Expected("a write position counted from 1"))?;
+        // We are validating a snapshot, in which a client session has cached this rejection. The
+        // snapshot is invalid if the state machine could never have cached it.
+        //
+        // A rejected transaction reports which of its writes failed. The first write is number 1.
+        if let Some(failed_write_number) = rejection.index
+            && failed_write_number < 1
+        {
+            return Err(InvalidSnapshot::expected("a write position counted from 1"));
+        }
+
         match rejection.reason {
+            // The condition of a write failed. Such rejections are cached, and some of them report
+            // the version that the key had.
+            RejectionReason::Absent => Ok(()),
             RejectionReason::Exists(version) | RejectionReason::OtherVersion(version) => {
                 self.check_version(version)
             }
-            RejectionReason::Absent => Ok(()),
-            // Sessions never cache these rejections, because the command was not executed.
+            // The session itself rejected the command, before executing it. Such rejections are
+            // never cached, so finding one makes the snapshot invalid.
             RejectionReason::SessionExpired
             | RejectionReason::SequenceTooLow
             | RejectionReason::SequenceTooHigh => {
-                Err(Expected("a rejection for a failed condition"))
+                Err(InvalidSnapshot::expected("a rejection for a failed condition"))
             }
         }
     }
@@ -155,65 +200,103 @@ impl StateMachine {
 
     /// Checks that the history of recent changes agrees with the current entries.
     fn check_history(&self) -> Validation {
+        // The history lists the recent events (puts and removals) of all keys. Check the events
+        // themselves first, and find the last event of each key.
         let last_events = self.check_events_and_collect_last()?;
 
-        // Each changed key must have the record of its last event, or be absent after a removal.
-        for (key, event) in &last_events {
-            let matches_event = self.entries.get(*key) == event.record.as_ref();
-            require(matches_event, Expected("entries that match the history"))?;
+        // The last event decides a key's current state. After a put, the key must have the record
+        // that the put wrote. After a removal, both records must be None.
+        for (key, last_event) in &last_events {
+            let current_record = self.entries.get(*key);
+            let matches_event = current_record == last_event.record.as_ref();
+            require(matches_event, InvalidSnapshot::expected("entries that match the history"))?;
         }
 
-        // Each entry must have an event, unless its revision has been compacted away.
+        // Conversely, each entry must have an event, unless it was written so long ago that its
+        // event has been compacted out of the history.
         for (key, record) in self.entries.iter() {
-            let Version::Numbered { revision, .. } = record.version else { continue };
-            let is_compacted = revision <= self.history.compacted_revision();
+            let is_compacted = record.revision() <= self.history.compacted_revision();
             let has_event = last_events.contains_key(key);
             require(
                 is_compacted || has_event,
-                Expected("an event for each recently written entry"),
+                InvalidSnapshot::expected("an event for each recently written entry"),
             )?;
         }
         Ok(())
     }
 
     /// Checks the events of the history in order, and returns the last event of each key.
-    fn check_events_and_collect_last(&self) -> Result<LastEvents<'_>, Expected> {
-        let mut last_events = LastEvents::new();
+    fn check_events_and_collect_last(&self) -> Result<LastEventByKey<'_>, InvalidSnapshot> {
+        // Walk the snapshot's history from the oldest change on, tracking each key's last event.
+        let mut last_event_by_key = LastEventByKey::new();
         for change in self.history.iter() {
-            require(!change.events.is_empty(), Expected("a revision with an event"))?;
-            for event in &*change.events {
-                let previous_event = last_events.insert(&event.key, event);
-                match &event.record {
-                    Some(record) => self.check_put(change.revision, record)?,
-                    None => self.check_removal(event.kind, previous_event)?,
+            // A command only gets a revision if it changes a key, so no change can be empty.
+            if change.events.is_empty() {
+                return Err(InvalidSnapshot::expected("a revision with an event"));
+            }
+
+            for event in change.events.iter() {
+                if let Some(written_record) = &event.record {
+                    self.check_put(change.revision, written_record)?;
+                } else {
+                    // An event without a record removes its key. Whether that is possible depends
+                    // on what happened to the key before.
+                    let previous_event = last_event_by_key.get(&event.key).copied();
+                    self.check_removal(event.kind, previous_event)?;
                 }
+                last_event_by_key.insert(&event.key, event);
             }
         }
-        Ok(last_events)
+        Ok(last_event_by_key)
     }
 
     /// Checks a put in the history: its version must match `revision`, and its expiry time must be valid.
     fn check_put(&self, revision: u64, record: &Record) -> Validation {
         let version = Version::Numbered { epoch: self.epoch, revision };
-        require(record.version == version, Expected("a write with the version of its revision"))?;
+        require(
+            record.version == version,
+            InvalidSnapshot::expected("a write with the version of its revision"),
+        )?;
         self.check_deadline(record.deadline)
     }
 
     /// Checks that a delete or expire event can follow the previous event of the same key.
     fn check_removal(&self, kind: EventKind, previous_event: Option<&KeyEvent>) -> Validation {
-        let is_possible = match previous_event {
-            // After a put, the key can be deleted at any time, but expire only after its deadline.
-            // Events have no time, so check only that the deadline has passed by now.
-            Some(KeyEvent { record: Some(record), .. }) => {
-                kind == EventKind::Delete || !record.is_live(self.log_time)
-            }
-            // The key was already removed.
-            Some(KeyEvent { record: None, .. }) => false,
-            // The key's put is not in the history, so the put must have been compacted away.
-            None => self.history.compacted_revision() > 0,
+        // The snapshot's history has a delete or an expiry of a key. That is only possible
+        // if the key existed, so we look at the key's previous event.
+        let error = InvalidSnapshot::expected("a removal of an existing entry");
+
+        // Without a previous event, the key's put must have been compacted out of the history.
+        let Some(previous_event) = previous_event else {
+            let was_history_compacted = self.history.compacted_revision() > 0;
+            return require(was_history_compacted, error);
         };
-        require(is_possible, Expected("a removal of an existing entry"))
+
+        // If the previous event wrote no record, it was a removal too, so the key didn't exist.
+        let Some(removed_record) = &previous_event.record else { return Err(error) };
+
+        // A key can be deleted at any time, but it can only expire once its deadline has passed.
+        if kind == EventKind::Expire {
+            let has_deadline_passed = !removed_record.is_live(self.log_time);
+            return require(has_deadline_passed, error);
+        }
+        Ok(())
     }
+}
+
+/// Checks the log index at which a client session was last used.
+fn check_last_use(id: SessionId, session: &ClientSession) -> Validation {
+    // Opening a session counts as its first use. Until the client sends a command, the session
+    // must still be exactly as it was opened.
+    let opened_at_index = id.index;
+    let is_newly_opened = *session == ClientSession::opened_at(opened_at_index);
+    if is_newly_opened {
+        return Ok(());
+    }
+
+    // Otherwise, the client has sent a command, which must come later in the log.
+    let was_used_later = session.last_used_index > opened_at_index;
+    require(was_used_later, InvalidSnapshot::expected("a session used after it was opened"))
 }
 
 /// Returns true if a client session was in use at this log index: after its opening, up to its last command.
@@ -221,6 +304,6 @@ const fn is_index_during_session(index: u64, id: SessionId, session: &ClientSess
     id.index < index && index <= session.last_used_index
 }
 
-fn require(is_valid: bool, expected: Expected) -> Validation {
-    if is_valid { Ok(()) } else { Err(expected) }
+fn require(is_valid: bool, error: InvalidSnapshot) -> Validation {
+    if is_valid { Ok(()) } else { Err(error) }
 }

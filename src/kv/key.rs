@@ -114,19 +114,21 @@ impl Equivalent<QualifiedKey> for KeyRef<'_> {
 
 impl Comparable<QualifiedKey> for KeyRef<'_> {
     fn compare(&self, other: &QualifiedKey) -> Ordering {
-        // `other` consists of a keyspace, a NUL byte and a key. Compare the keyspaces first.
+        // `other` is a single string of the form "keyspace\0key". To avoid allocating such a string
+        // for `self`, we compare our parts with `other` one by one. The first mismatch decides.
         let keyspace = self.keyspace.as_bytes();
-        let other = other.as_bytes();
-        let (other_start, other_rest) = other.split_at(keyspace.len().min(other.len()));
+        let Some(after_keyspace) = other.as_bytes().strip_prefix(keyspace) else {
+            return keyspace.cmp(other.as_bytes());
+        };
 
-        keyspace.cmp(other_start).then_with(|| match other_rest {
-            // The keyspaces are equal, so the keys decide.
-            [b'\0', other_key @ ..] => self.key.cmp(other_key),
-            // The other keyspace has a longer name.
-            [_, ..] => Ordering::Less,
-            // `other` ends within the keyspace of `self`, so `self` is longer.
-            [] => Ordering::Greater,
-        })
+        // The separator is a mismatch if, for example, our keyspace is "app" and the other "apple".
+        let separator = b"\0".as_slice();
+        let Some(other_key) = after_keyspace.strip_prefix(separator) else {
+            return separator.cmp(after_keyspace);
+        };
+
+        // The keyspaces are equal, so the keys decide.
+        self.key.cmp(other_key)
     }
 }
 
@@ -135,25 +137,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reference_sorts_like_its_key() {
+    fn borrowed_and_owned_keys_sort_by_keyspace_then_key() {
+        // Combine each keyspace with each key. Some names are prefixes of others on purpose.
         let keyspaces = ["a", "a.b", "a0", "ab", "b"];
         let keys = ["a", "a0", "b", "\u{1}", "é", "ab"];
         let mut pairs: Vec<(&str, &str)> = Vec::new();
         for keyspace in keyspaces {
             pairs.extend(keys.map(|key| (keyspace, key)));
         }
-        let qualified = |(keyspace, key): (&str, &str)| {
+        let owned = |(keyspace, key): (&str, &str)| {
             QualifiedKey::new(&Keyspace::new(keyspace).unwrap(), &Key::new(key).unwrap())
         };
 
-        // A `KeyRef` must sort like the `QualifiedKey` with the same parts: by keyspace first.
-        for &one in &pairs {
-            for &other in &pairs {
-                let (keyspace, key) = one;
-                let reference = KeyRef { keyspace, key: key.as_bytes() };
-                let expected = one.cmp(&other);
-                assert_eq!(reference.compare(&qualified(other)), expected, "{one:?} {other:?}");
-                assert_eq!(qualified(one).cmp(&qualified(other)), expected, "{one:?} {other:?}");
+        // Both the borrowed and the owned form must sort like plain (keyspace, key) tuples.
+        for &left in &pairs {
+            let (keyspace, key) = left;
+            let borrowed_left = KeyRef { keyspace, key: key.as_bytes() };
+            for &right in &pairs {
+                let expected = left.cmp(&right);
+                assert_eq!(borrowed_left.compare(&owned(right)), expected, "{left:?} {right:?}");
+                assert_eq!(owned(left).cmp(&owned(right)), expected, "{left:?} {right:?}");
             }
         }
     }

@@ -134,10 +134,9 @@ fn read_command(reader: &mut Reader) -> Decoded<Command> {
 }
 
 fn encode_session_stamp(writer: &mut Writer, stamp: SessionStamp) {
-    let SessionStamp { session, seq, low: min_retry_seq } = stamp;
-    encode_session_id(writer, session);
-    writer.unsigned(seq);
-    writer.unsigned(min_retry_seq);
+    encode_session_id(writer, stamp.session);
+    writer.unsigned(stamp.seq);
+    writer.unsigned(stamp.min_retry_seq());
 }
 
 fn decode_session_stamp(reader: &mut Reader) -> Decoded<SessionStamp> {
@@ -289,35 +288,36 @@ mod tests {
         QualifiedKey::new(&Keyspace::new("app").unwrap(), &Key::new(name).unwrap())
     }
 
-    /// Returns commands that together contain each kind of action and of write.
-    fn sample_commands() -> Vec<Command> {
+    fn put(condition: Condition) -> Write {
+        let value = Encoded::new(&Value::from("v")).unwrap();
+        Write::Put { key: key("k"), value, ttl: Ttl::from_ms(500).unwrap(), condition }
+    }
+
+    fn each_kind_of_write() -> Vec<Write> {
         let version = Version::Numbered { epoch: 7, revision: 300 };
-        let put = |condition| Write::Put {
-            key: key("k"),
-            value: Encoded::new(&Value::from("v")).unwrap(),
-            ttl: Ttl::from_ms(500).unwrap(),
-            condition,
-        };
-        let check = Write::Check { key: key("c"), condition: Condition::Absent };
-        let writes = vec![
+        vec![
             put(Condition::Version(version)),
             Write::Delete { key: key("d"), if_version: None },
             Write::Delete { key: key("e"), if_version: Some(version) },
-            check,
-        ];
+            Write::Check { key: key("c"), condition: Condition::Absent },
+        ]
+    }
 
+    fn command_in_client_session(action: Action) -> Command {
+        // The client sends its command number 3. `low` is the lowest number it may still retry.
         let session = SessionId { epoch: 1, index: 2 };
-        // The client sends its command number 3, and may still retry those from number 1 on.
-        let stamp = SessionStamp { session, seq: 3, low: 1 };
+        Command { session: Some(SessionStamp { session, seq: 3, low: 1 }), action }
+    }
 
-        // With `make_room`, a write first removes expired entries to free space in a full store.
+    fn sample_commands() -> Vec<Command> {
+        // Cover everything that the encoding must preserve: each of the four actions, commands with
+        // and without a client session, and both values of the `make_room` flag.
         let single_write = Action::Write { write: put(Condition::None), make_room: false };
-        let transaction = Action::Transact { writes, make_room: true };
-        let advance_log_time = Action::Advance;
+        let transaction = Action::Transact { writes: each_kind_of_write(), make_room: true };
         vec![
             Command::new(single_write),
-            Command { session: Some(stamp), action: transaction },
-            Command::new(advance_log_time),
+            command_in_client_session(transaction),
+            Command::new(Action::Advance),
             Command::new(Action::OpenSession),
         ]
     }

@@ -188,13 +188,18 @@ impl StateMachine {
     /// Executes a write without checking its condition, and adds its changes to `events` for watchers.
     fn execute_write(&mut self, write: &Write, events: &mut Vec<KeyEvent>) -> WriteResult {
         match write {
+            // The caller has already verified the conditions of all writes. A check consists of
+            // nothing but its condition, so there is nothing left to do.
             Write::Check { .. } => WriteResult::Checked,
             Write::Delete { key, .. } => WriteResult::Deleted(self.delete(key, events)),
             Write::Put { key, value, ttl, .. } => {
-                // Log time is the same on all replicas, so they all compute the same deadline.
+                // The TTL starts at `log_time`, the latest timestamp of any applied command.
+                // Unlike a wall clock, it gives every replica the same deadline.
                 let deadline = ttl.map(|ttl| self.log_time.after(ttl.as_ms()));
+
                 // All writes of one command share the next revision.
                 let version = Version::Numbered { epoch: self.epoch, revision: self.revision + 1 };
+
                 // Copy the value, because a slice would keep the whole network message in memory.
                 let record = Record::new(key, value.detached(), version, deadline);
                 self.put(key, Arc::new(record), events);

@@ -10,8 +10,11 @@ use super::key::{KeyRef, QualifiedKey};
 use crate::entry::ListQuery;
 use crate::limits::PAGE_BYTES_MAX;
 
-/// Size of an entry's value in bytes.
-type ValueBytes = usize;
+/// Qualified key, and its entry unless the entry has expired.
+type Candidate<'key, Entry> = (&'key str, Option<Entry>);
+
+/// Key and item for a page, and the size of the item's value in bytes.
+pub(super) type SizedItem<Item> = (QualifiedKey, Item, usize);
 
 /// One page of a sorted key listing, with data of type `T` for each key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,47 +48,51 @@ impl<'a> PageQuery<'a> {
         }
     }
 
-    /// Collects one page from `entries`, which are sorted and begin at [`PageQuery::start`].
+    /// Collects one page from `candidates`, which are sorted and begin at [`PageQuery::start`].
     ///
-    /// - `entries` yields `(qualified key, entry)`, with None in place of an expired entry.
+    /// - `candidates` yields `(qualified key, entry)`, with None in place of an expired entry.
     /// - `is_visible` returns whether the client may see a key.
     /// - `to_item` converts an entry to `(key, page item, value size in bytes)`.
     ///
     /// Expired and hidden entries have no effect on the page, so the page does not reveal them.
-    pub fn fill<'b, StoredEntry: Copy, PageItem>(
+    pub fn fill<'key, Entry: Copy, Item>(
         self,
-        entries: impl Iterator<Item = (&'b str, Option<StoredEntry>)>,
+        candidates: impl Iterator<Item = Candidate<'key, Entry>>,
         is_visible: impl Fn(&str) -> bool,
-        to_item: impl Fn(StoredEntry) -> (QualifiedKey, PageItem, ValueBytes),
-    ) -> KeyPage<PageItem> {
-        // Fill a page with the entries that match the query, up to its limits in count and bytes.
+        to_item: impl Fn(Entry) -> SizedItem<Item>,
+    ) -> KeyPage<Item> {
+        // Fill one page of a key listing. Keys are stored in the qualified form "keyspace\0key", so
+        // we qualify the requested prefix in the same way.
         let Self { keyspace, query } = self;
         let qualified_prefix = [keyspace.as_bytes(), b"\0", &query.prefix].concat();
         let mut page = KeyPage::default();
         let mut page_bytes = 0;
 
-        for (qualified, live_entry) in entries {
-            // The entries are sorted, so the first key without the prefix ends the listing.
-            if !qualified.as_bytes().starts_with(&qualified_prefix) {
+        for (qualified_key, entry_unless_expired) in candidates {
+            // The candidates are sorted, so the first key without the prefix ends the listing.
+            if !qualified_key.as_bytes().starts_with(&qualified_prefix) {
                 break;
             }
 
-            // Skip expired entries, and keys that the client may not see.
-            let (_keyspace, key) = QualifiedKey::split(qualified);
-            let Some(entry) = live_entry else { continue };
+            // Skip expired entries, for which the caller passes None.
+            let Some(entry) = entry_unless_expired else { continue };
+
+            // Skip keys that the client may not see.
+            let (_keyspace, key) = QualifiedKey::split(qualified_key);
             if !is_visible(key) {
                 continue;
             }
 
+            // This entry belongs in the listing. If the page is full, leave it for the next page.
             let is_full = page.items.len() >= query.items_max() || page_bytes >= PAGE_BYTES_MAX;
             if is_full {
                 page.has_more = true;
                 break;
             }
 
-            let (qualified_key, item, value_bytes) = to_item(entry);
+            let (owned_key, item, value_bytes) = to_item(entry);
             page_bytes += key.len() + value_bytes;
-            page.items.push((qualified_key, item));
+            page.items.push((owned_key, item));
         }
         page
     }

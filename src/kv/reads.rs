@@ -10,7 +10,7 @@ use super::command::Write;
 use super::history::RevisionChange;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
-use super::page::{KeyPage, PageQuery};
+use super::page::{KeyPage, PageQuery, SizedItem};
 use super::record::Record;
 use crate::clock::UnixMillis;
 use crate::entry::ListQuery;
@@ -56,20 +56,20 @@ impl StateMachine {
         now: UnixMillis,
         is_visible: impl Fn(&str) -> bool,
     ) -> MachinePage {
-        // Expired entries must not reappear if the reader's clock is behind the log.
+        // If the reader's clock is behind the state machine's clock (`log_time`), use the latter.
+        // Otherwise, an entry that has already expired could reappear.
         let now = now.max(self.log_time);
-        let page_query = PageQuery { keyspace, query };
 
-        // Keep the keys of expired entries, so that the scan can stop at the end of the prefix.
+        // Scan the entries in key order, starting where the requested page begins. We replace an
+        // expired entry with None, which keeps it off the page.
+        let page_query = PageQuery { keyspace, query };
         let candidates = self.entries.range(page_query.start()).map(|(key, record)| {
-            let live_entry = record.is_live(now).then_some((key, record));
-            (key.as_str(), live_entry)
+            let entry_unless_expired = record.is_live(now).then_some(EntryRef { key, record });
+            (key.as_str(), entry_unless_expired)
         });
-        // A page item is a key and its record. The size of the value counts towards the page limit.
-        page_query.fill(candidates, is_visible, |(key, record)| {
-            let value_bytes = record.value.len();
-            (key.clone(), Arc::clone(record), value_bytes)
-        })
+
+        // Take candidates until the page is full, or their keys no longer match the query.
+        page_query.fill(candidates, is_visible, EntryRef::to_page_item)
     }
 
     /// Returns the changes after a revision, oldest first.
@@ -90,32 +90,48 @@ impl StateMachine {
         entries_max: usize,
         now: UnixMillis,
     ) -> FreeSpace {
+        // Never use a time before the state machine's own clock, or expired entries would reappear.
         let now = now.max(self.log_time);
 
-        // Count the new keys and the deleted live entries. An expired entry keeps its space until
-        // it is evicted, so neither overwriting nor deleting it changes the count.
-        let mut added = 0;
-        let mut deleted = 0;
-        for write in writes {
-            match (write, self.entries.get(write.key())) {
-                (Write::Put { .. }, None) => added += 1,
-                (Write::Delete { .. }, Some(record)) if record.is_live(now) => deleted += 1,
-                _ => {}
-            }
+        // The writes fit if they add no key, or if the store stays within its limit.
+        let KeyCounts { added, deleted } = self.count_added_and_deleted_keys(writes, now);
+        let entries_after_writes = (self.entries.len() + added).saturating_sub(deleted);
+        if added == 0 || entries_after_writes <= entries_max {
+            return FreeSpace::Enough;
         }
 
-        let entries_after = (self.entries.len() + added).saturating_sub(deleted);
-        if added == 0 || entries_after <= entries_max {
-            FreeSpace::Enough
-        } else if self.can_free_by_expiry(entries_after - entries_max, writes, now) {
+        // Expired entries take up space until they are removed, so removing them may make room.
+        let excess_entries = entries_after_writes - entries_max;
+        if self.can_free_by_removing_expired(excess_entries, writes, now) {
             FreeSpace::AfterRemovals
         } else {
             FreeSpace::None
         }
     }
 
+    fn count_added_and_deleted_keys(&self, writes: &[Write], now: UnixMillis) -> KeyCounts {
+        let mut counts = KeyCounts { added: 0, deleted: 0 };
+        for write in writes {
+            // An expired record stays in the store until a cleanup removes it, so we find it here.
+            let stored_record = self.entries.get(write.key());
+            match (write, stored_record) {
+                // A put only adds a key if it has no stored record to overwrite.
+                (Write::Put { .. }, None) => counts.added += 1,
+                // A delete only removes a live record. It treats an expired one as already absent.
+                (Write::Delete { .. }, Some(record)) if record.is_live(now) => counts.deleted += 1,
+                _ => {}
+            }
+        }
+        counts
+    }
+
     /// Returns whether removing expired entries frees space for `needed` new entries.
-    fn can_free_by_expiry(&self, needed: usize, writes: &[Write], now: UnixMillis) -> bool {
+    fn can_free_by_removing_expired(
+        &self,
+        needed: usize,
+        writes: &[Write],
+        now: UnixMillis,
+    ) -> bool {
         // Removing an expired entry frees no space if one of the writes puts its key again.
         let is_put_again = |key: &QualifiedKey| {
             writes.iter().any(|write| matches!(write, Write::Put { .. }) && write.key() == key)
@@ -123,5 +139,26 @@ impl StateMachine {
         let removable_keys = self.entries.expired(now).take(REMOVALS_MAX);
         let freed_keys = removable_keys.filter(|key| !is_put_again(key));
         freed_keys.take(needed).count() == needed
+    }
+}
+
+/// Numbers of keys that some writes would add to the store and delete from it.
+struct KeyCounts {
+    added: usize,
+    deleted: usize,
+}
+
+/// Borrowed key and record of an entry.
+#[derive(Clone, Copy)]
+struct EntryRef<'a> {
+    key: &'a QualifiedKey,
+    record: &'a Arc<Record>,
+}
+
+impl EntryRef<'_> {
+    fn to_page_item(self) -> SizedItem<Arc<Record>> {
+        // The size of the value counts towards the size limit of the page.
+        let value_bytes = self.record.value.len();
+        (self.key.clone(), Arc::clone(self.record), value_bytes)
     }
 }

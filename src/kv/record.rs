@@ -44,6 +44,16 @@ impl Record {
         self.deadline.is_none_or(|deadline| now < deadline)
     }
 
+    /// Returns the revision in which the record was written.
+    pub(super) const fn revision(&self) -> u64 {
+        match self.version {
+            Version::Numbered { revision, .. } => revision,
+            // Other stores, such as the CRDT store, use versions without a revision. The state
+            // machine never puts one of them into a record.
+            Version::Unversioned | Version::Stamped { .. } => 0,
+        }
+    }
+
     pub(super) const fn hash(&self) -> Digest {
         self.hash
     }

@@ -64,38 +64,49 @@ pub(super) struct Sessions {
 impl Sessions {
     /// Opens a session. If there are too many, the least recently used one is evicted.
     pub fn open(&mut self, id: SessionId) {
-        self.upsert(id, ClientSession { last_used_index: id.index, ..ClientSession::default() });
+        self.upsert(id, ClientSession::opened_at(id.index));
         if self.sessions.len() > CLIENT_SESSIONS_MAX {
             self.evict_least_recently_used();
         }
     }
 
-    /// Decides whether a client's command is new, is a retry, or must be rejected. `index` is its log index.
+    /// Decides whether a client's command is new, is a retry, or must be rejected.
     ///
     /// Also marks the session as used, and drops the cached results that the client no longer needs.
-    pub fn admit(&mut self, index: u64, stamp: SessionStamp) -> Admission {
-        // With each command, the client sends the lowest sequence number that it may still retry.
-        let SessionStamp { session: id, seq, low: min_retry_seq } = stamp;
-
-        // An evicted session has lost its cached results, so a retry could execute a second time.
-        let Some(session) = self.sessions.get(&id) else {
+    pub fn admit(&mut self, log_index: u64, stamp: SessionStamp) -> Admission {
+        // A command's stamp holds its client session and sequence number, by which we detect
+        // retries. If the session is gone, so are its cached results. We must then reject the
+        // command, because it could be a retry that would execute a second time.
+        let session_id = stamp.session;
+        let Some(session) = self.sessions.get(&session_id) else {
             return Admission::Reject(RejectionReason::SessionExpired);
         };
         let mut session = ClientSession::clone(session);
-        session.last_used_index = index;
-        session.min_retry_seq = session.min_retry_seq.max(min_retry_seq);
+        session.last_used_index = log_index;
 
-        // Drop the results of commands that the client will not retry.
+        // The stamp also holds the lowest sequence number that the client may still retry, so we no
+        // longer need the cached results below that number.
+        self.drop_results_below(stamp.min_retry_seq(), session_id, &mut session);
+
+        // Remember that number. A delayed command may carry an older one, so never go backwards.
+        session.min_retry_seq = session.min_retry_seq.max(stamp.min_retry_seq());
+
+        // Decide whether to execute the command, and store the updated session.
+        let admission = session.admission_for(stamp.seq);
+        self.upsert(session_id, session);
+        admission
+    }
+
+    /// Drops the cached results of a session whose sequence numbers are below `min_seq`.
+    fn drop_results_below(&mut self, min_seq: u64, id: SessionId, session: &mut ClientSession) {
         while let Some((oldest_seq, cached)) = session.results.get_min().cloned()
-            && oldest_seq < min_retry_seq
+            && oldest_seq < min_seq
         {
             session.results.remove(&oldest_seq);
+
+            // Our digest is the sum of the hashes of everything we store, so subtract this result.
             self.digest.remove_hash(result_hash(id, oldest_seq, &cached));
         }
-
-        let admission = session.admission_for(seq);
-        self.upsert(id, session);
-        admission
     }
 
     /// Caches the result of an executed command, so that a retry gets the same result.
@@ -153,6 +164,11 @@ impl Sessions {
 }
 
 impl ClientSession {
+    /// Returns a session that was opened at this log index, and has had no command since.
+    pub fn opened_at(log_index: u64) -> Self {
+        Self { last_used_index: log_index, ..Self::default() }
+    }
+
     /// Returns true if `seq` is in the range of sequence numbers that the client may currently use.
     pub const fn is_in_window(&self, seq: u64) -> bool {
         seq >= self.min_retry_seq && seq - self.min_retry_seq < SESSION_REPLIES_MAX
@@ -160,14 +176,19 @@ impl ClientSession {
 
     /// Decides whether to execute the command with the sequence number `seq`.
     fn admission_for(&self, seq: u64) -> Admission {
+        // If we have a cached result for this sequence number, the command is a retry.
         if let Some(cached) = self.results.get(&seq) {
             return Admission::Duplicate(cached.clone());
         }
-        // An old command may have been executed, although its result is no longer cached.
+
+        // We've dropped the results below `min_retry_seq`, so we don't know whether such a command
+        // has already been executed. Reject it rather than risk executing it twice.
         if seq < self.min_retry_seq {
             return Admission::Reject(RejectionReason::SequenceTooLow);
         }
-        // Limit the number of cached results.
+
+        // We must cache the result of every command from `min_retry_seq` on. To bound that cache,
+        // we only accept a fixed window of sequence numbers, and reject commands beyond its end.
         if !self.is_in_window(seq) {
             return Admission::Reject(RejectionReason::SequenceTooHigh);
         }

@@ -26,7 +26,6 @@ use imbl::OrdMap;
 use super::command::SessionId;
 use super::entries::Entries;
 use super::history::{History, KeyEvent, RevisionChange};
-use super::invariants::Expected;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
 use super::record::Record;
@@ -127,7 +126,7 @@ impl StateMachine {
         if reader.raw(DIGEST_BYTES, "the digest")? != machine.digest().0.to_be_bytes()[..] {
             return Err(reader.expected("a snapshot that matches its digest"));
         }
-        machine.check_invariants().map_err(|Expected(what)| reader.expected(what))?;
+        machine.check_invariants().map_err(|error| reader.expected(error.expected))?;
         reader.finish("the end of the snapshot")?;
         Ok(machine)
     }
@@ -217,10 +216,14 @@ fn encode_entries(
 }
 
 fn decode_entries(reader: &mut Reader) -> Decoded<Entries> {
+    // Given the minimum size of an entry, the reader rejects a count that is too large for the
+    // remaining bytes.
+    let count = reader.count(ENTRY_BYTES_MIN, "the number of entries")?;
+
     let mut entries = Entries::default();
     let mut previous_key: Option<QualifiedKey> = None;
-    for _ in 0..reader.count(ENTRY_BYTES_MIN, "the number of entries")? {
-        // Keys must be strictly ascending, so that each state has exactly one snapshot.
+    for _ in 0..count {
+        // The encoder writes each key once, in ascending order, so any other order is invalid.
         let key = decode_key(reader)?;
         if previous_key.is_some_and(|previous| previous >= key) {
             return Err(reader.expected("keys in order"));
@@ -274,8 +277,13 @@ fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
 }
 
 fn decode_cached_results(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResult>> {
+    // A session caches the result of each recent command, as the reply to a possible retry. Given
+    // the minimum size of a result, the reader rejects a count too large for the remaining bytes.
+    let count = reader.count(RESULT_BYTES_MIN, "the number of replies")?;
+
     let mut results = OrdMap::new();
-    for _ in 0..reader.count(RESULT_BYTES_MIN, "the number of replies")? {
+    for _ in 0..count {
+        // The encoder writes each sequence number once, in ascending order.
         let seq = reader.unsigned("a sequence number")?;
         if results.get_max().is_some_and(|(previous_seq, _)| *previous_seq >= seq) {
             return Err(reader.expected("sequence numbers in order"));
@@ -299,7 +307,8 @@ fn decode_history(
     current_revision: u64,
     entries: &Entries,
 ) -> Decoded<History> {
-    // The snapshot has one change for each revision after the compacted one.
+    // The history has one change for each revision after the compacted one. For example, if we've
+    // compacted up to revision 7 and are now at 10, it has 3 changes: revisions 8, 9 and 10.
     let compacted_revision = reader.unsigned("the compacted revision")?;
     let count = reader.count(CHANGE_BYTES_MIN, "the number of changes")?;
     if compacted_revision.checked_add(count as u64) != Some(current_revision) {
@@ -308,18 +317,24 @@ fn decode_history(
 
     let mut history = History::starting_after(compacted_revision);
     for revision in compacted_revision + 1..=current_revision {
-        // Decoded values point into the snapshot's buffer. Copy each value, or share it with an
-        // equal entry, so that the buffer can be freed.
-        let events = decode_events(reader)?;
-        let events = events.iter().map(|event| detach_event(event, entries)).collect();
-        history.push(RevisionChange { revision, events });
+        history.push(decode_change(reader, revision, entries)?);
 
-        // `push` compacts a history that is too large, which a valid snapshot never contains.
-        if history.compacted_revision() != compacted_revision {
+        // When a history exceeds its size limits, `push` compacts it. The history that was encoded
+        // stayed within the same limits, so a compaction here means that the snapshot is invalid.
+        let did_push_compact = history.compacted_revision() != compacted_revision;
+        if did_push_compact {
             return Err(reader.expected("a history within its limits"));
         }
     }
     Ok(history)
+}
+
+fn decode_change(reader: &mut Reader, revision: u64, entries: &Entries) -> Decoded<RevisionChange> {
+    // The decoded values are slices of the snapshot's buffer, and would keep all of it in memory.
+    // So we detach each event from that buffer.
+    let events = decode_events(reader)?;
+    let events = events.iter().map(|event| detach_event(event, entries)).collect();
+    Ok(RevisionChange { revision, events })
 }
 
 /// Copies a decoded event, so that its value no longer points into the decoder's input buffer.

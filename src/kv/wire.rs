@@ -35,9 +35,9 @@ pub use crate::old_names::kv::wire_functions::*;
 
 const RESULT_WRITTEN: u8 = 0;
 const RESULT_TRANSACTED: u8 = 1;
-const RESULT_TIME_ADVANCED: u8 = 2;
+const RESULT_ADVANCED: u8 = 2;
 const RESULT_SESSION_OPENED: u8 = 3;
-const RESULT_REJECTED: u8 = 4;
+const RESULT_REFUSED: u8 = 4;
 
 const WRITE_RESULT_PUT: u8 = 0;
 const WRITE_RESULT_KEY_WAS_ABSENT: u8 = 1;
@@ -91,20 +91,16 @@ pub fn encode_record(writer: &mut Writer, record: &Record) {
 
 /// Returns the encoded size of a key and its record, in bytes.
 pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
+    // The key and the value are byte strings: a varint length, followed by the bytes.
     let byte_string_len = |length: usize| varint_len(length as u64) + length;
     let key_len = byte_string_len(key.as_bytes().len());
     let value_len = byte_string_len(record.value.len());
 
-    // A version is an epoch of 8 bytes and a revision.
-    let revision = match record.version {
-        Version::Numbered { revision, .. } => revision,
-        // Only other kinds of stores have these versions, never the state machine.
-        Version::Unversioned | Version::Stamped { .. } => 0,
-    };
-    let version_len = 8 + varint_len(revision);
+    // The version is a fixed-width epoch, followed by a varint revision.
+    let version_len = size_of::<u64>() + varint_len(record.revision());
 
-    // An optional deadline starts with a flag byte.
-    let deadline_len = 1 + record.deadline.map_or(0, |deadline| varint_len(deadline.0));
+    // The optional deadline is a flag byte, followed by a varint if the record has a deadline.
+    let deadline_len = 1 + record.deadline.map_or(0, |UnixMillis(millis)| varint_len(millis));
     key_len + value_len + version_len + deadline_len
 }
 
@@ -193,6 +189,7 @@ fn decode_event(reader: &mut Reader) -> Decoded<KeyEvent> {
 ///
 /// The state machine's digest is computed from this encoding, so a new encoding changes the digest.
 pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
+    // Write a tag byte that identifies the variant, followed by the variant's data.
     match result {
         CommandResult::Written(write_result) => {
             writer.byte(RESULT_WRITTEN);
@@ -205,19 +202,18 @@ pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
                 encode_write_result(writer, *write_result);
             }
         }
-        // The command has advanced log time, and removed the entries that had expired by then.
+        // The command advanced the state machine's clock, and removed this many expired entries.
         CommandResult::Advanced(expired_count) => {
-            writer.byte(RESULT_TIME_ADVANCED);
+            writer.byte(RESULT_ADVANCED);
             writer.count(*expired_count);
         }
         CommandResult::SessionOpened(id) => {
             writer.byte(RESULT_SESSION_OPENED);
             encode_session_id(writer, *id);
         }
-        CommandResult::Refused(Rejection { reason, index }) => {
-            writer.byte(RESULT_REJECTED);
-            writer.optional(index.map(|index| index as u64));
-            encode_reason(writer, *reason);
+        CommandResult::Refused(rejection) => {
+            writer.byte(RESULT_REFUSED);
+            encode_rejection(writer, *rejection);
         }
     }
 }
@@ -230,9 +226,9 @@ pub fn decode_result(reader: &mut Reader) -> Decoded<CommandResult> {
     Ok(match reader.byte("a reply")? {
         RESULT_WRITTEN => CommandResult::Written(decode_write_result(reader)?),
         RESULT_TRANSACTED => CommandResult::Transacted(decode_write_results(reader)?),
-        RESULT_TIME_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
+        RESULT_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
         RESULT_SESSION_OPENED => CommandResult::SessionOpened(decode_session_id(reader)?),
-        RESULT_REJECTED => CommandResult::Refused(decode_rejection(reader)?),
+        RESULT_REFUSED => CommandResult::Refused(decode_rejection(reader)?),
         _ => return Err(reader.expected("a reply")),
     })
 }
@@ -240,6 +236,12 @@ pub fn decode_result(reader: &mut Reader) -> Decoded<CommandResult> {
 fn decode_write_results(reader: &mut Reader) -> Decoded<Vec<WriteResult>> {
     let count = reader.count(WRITE_RESULT_BYTES_MIN, "the number of writes")?;
     (0..count).map(|_| decode_write_result(reader)).collect()
+}
+
+fn encode_rejection(writer: &mut Writer, rejection: Rejection) {
+    // Only a rejected transaction has an index, which identifies the write that failed.
+    writer.optional(rejection.index.map(|index| index as u64));
+    encode_reason(writer, rejection.reason);
 }
 
 fn decode_rejection(reader: &mut Reader) -> Decoded<Rejection> {

@@ -16,7 +16,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-use super::disk::Disk;
+use super::disk::{Disk, sync_folder};
 use super::sector::FORMAT_VERSION;
 use super::{Damage, SnapshotMeta, StorageError};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -101,7 +101,7 @@ pub(super) fn save<D: Disk>(
     // Sync before renaming, so that a crash never leaves an incomplete file under the final name.
     disk.sync(temporary_name)?;
     disk.rename(temporary_name, name)?;
-    Ok(disk.sync_names()?)
+    Ok(sync_folder(disk)?)
 }
 
 /// Reads a file that [`save`] has written, verifies its checksum, and returns its metadata and content.

@@ -62,6 +62,11 @@ pub trait Disk {
     fn sync_names(&mut self) -> Result<(), DiskError>;
 }
 
+/// Syncs the folder, which makes the creation, renaming and removal of files durable.
+pub(super) fn sync_folder<D: Disk + ?Sized>(disk: &mut D) -> Result<(), DiskError> {
+    disk.sync_names()
+}
+
 /// Disk that two threads can use at the same time, as long as they use different files.
 pub trait SharedDisk: Disk + Sized {
     /// Returns a second handle to the same folder, which another thread can use beside this handle.

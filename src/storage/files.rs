@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::disk::Disk;
-use super::{Damage, SnapshotMeta, StorageError, blob, segment, wal};
+use super::{Damage, SnapshotMeta, StorageError, blob, repair, segment, wal};
 
 /// Names of unfinished files. Such files are removed when the folder is opened.
 const TEMPORARY_NAMES: [&str; 5] = [
@@ -11,7 +11,7 @@ const TEMPORARY_NAMES: [&str; 5] = [
     blob::SNAPSHOT_TEMP,
     blob::BACKGROUND_SNAPSHOT_TEMP,
     wal::SPARE,
-    wal::ZEROING_MARKER,
+    repair::ZEROING_MARKER,
 ];
 
 /// Purpose of a file in a data folder. The file's name determines it.
@@ -69,6 +69,11 @@ impl Files {
             }
         }
         Ok(files)
+    }
+
+    /// Returns true if an earlier start did not finish erasing a torn batch.
+    pub fn has_zeroing_marker(&self) -> bool {
+        self.temporary.iter().any(|name| name == repair::ZEROING_MARKER)
     }
 
     pub fn load_identity<D: Disk>(&self, disk: &D) -> Result<Option<Bytes>, StorageError> {

@@ -30,11 +30,11 @@ use file::File;
 pub struct MemDisk {
     files: BTreeMap<FileId, File>,
     /// Current file names.
-    names: BTreeMap<String, FileId>,
+    current_folder: Folder,
     /// File names that are certain to be on disk: those at the last crash or successful sync of the folder.
-    durable_names: BTreeMap<String, FileId>,
+    durable_folder: Folder,
     /// Files that were created, renamed or removed since the last sync of the folder.
-    name_changes: Vec<NameChange>,
+    unsynced_folder_changes: Vec<FolderChange>,
     /// True if a sync of the folder has failed, so a crash may undo the creation or removal of files.
     has_folder_sync_failed: bool,
     next_file: FileId,
@@ -70,9 +70,12 @@ pub enum UnsyncedChange<'a> {
 /// Identity of a file. It stays the same when the file is renamed.
 type FileId = u64;
 
+/// Content of the disk's only folder: the name and id of each file.
+type Folder = BTreeMap<String, FileId>;
+
 /// Change to the folder: a file was created, renamed or removed.
 #[derive(Clone, Debug)]
-enum NameChange {
+enum FolderChange {
     Created { name: String, file: FileId },
     Renamed { from: String, to: String, file: FileId },
     Removed { name: String, file: FileId },
@@ -104,20 +107,25 @@ impl MemDisk {
     ///
     /// This clears all faults. The operation counter keeps its value.
     pub fn crash(&mut self, mut survives: impl FnMut(UnsyncedChange<'_>) -> bool) {
-        // Decide which creations, renames and removals of files had reached the disk.
-        for change in std::mem::take(&mut self.name_changes) {
+        // The folder maps file names to file ids. Each unsynced change to it (a created, renamed or
+        // removed file) may or may not have reached the disk, and `survives` decides which.
+        for change in std::mem::take(&mut self.unsynced_folder_changes) {
             if survives(UnsyncedChange::Name { name: change.name() }) {
-                change.apply_to_folder(&mut self.durable_names);
+                change.apply_to_folder(&mut self.durable_folder);
             }
         }
-        self.names.clone_from(&self.durable_names);
+
+        // After the crash, only the files in the durable folder exist.
+        self.current_folder.clone_from(&self.durable_folder);
         self.free_removed_files();
 
-        // Decide which writes to each remaining file had reached the disk.
-        for (name, file) in &self.names {
-            let file = self.files.get_mut(file).expect("a file with a name exists");
+        // In the same way, each of these files keeps or loses its unsynced writes.
+        for (name, file_id) in &self.current_folder {
+            let file = self.files.get_mut(file_id).expect("a file with a name exists");
             file.crash(name, &mut survives);
         }
+
+        // The machine reboots with a healthy disk, so forget past failures and injected faults.
         self.has_folder_sync_failed = false;
         self.faults = Faults::default();
     }
@@ -196,14 +204,14 @@ impl MemDisk {
     ///
     /// Returns false if the file is missing or too short.
     pub fn corrupt_byte(&mut self, name: &str, offset: usize, xor: u8) -> bool {
-        let file = self.names.get(name).and_then(|file| self.files.get_mut(file));
+        let file = self.current_folder.get(name).and_then(|file| self.files.get_mut(file));
         file.is_some_and(|file| file.corrupt(offset, xor))
     }
 
     /// Returns the total size of all files in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.names.values().map(|file| self.files[file].bytes.len() as u64).sum()
+        self.current_folder.values().map(|file| self.files[file].bytes.len() as u64).sum()
     }
 
     /// Returns a digest of the files that would remain if a power failure lost all unsynced
@@ -213,7 +221,7 @@ impl MemDisk {
         let mut durable = self.clone();
         durable.lose_unsynced();
         let mut digest = Xxh3::new();
-        for (name, file) in &durable.names {
+        for (name, file) in &durable.current_folder {
             let bytes = &durable.files[file].bytes;
             for part in [name.as_bytes(), bytes.as_slice()] {
                 // The length shows where a part ends, so different files give different digests.
@@ -236,7 +244,7 @@ impl MemDisk {
     }
 
     /// Begins a rename or removal. Returns an error if a test has injected a failure for it.
-    fn begin_name_change(&mut self, action: &str, name: &str) -> Result<(), DiskError> {
+    fn begin_folder_change(&mut self, action: &str, name: &str) -> Result<(), DiskError> {
         let operation = self.begin_operation(action, name)?;
         if self.faults.fails_operation(operation) {
             return Err(injected_failure(action, name));
@@ -250,23 +258,23 @@ impl MemDisk {
 
     fn find(&self, name: &str) -> Result<FileId, DiskError> {
         let missing = || DiskError::new(DiskErrorKind::NotFound, name);
-        self.names.get(name).copied().ok_or_else(missing)
+        self.current_folder.get(name).copied().ok_or_else(missing)
     }
 
     fn find_or_create(&mut self, name: &str) -> FileId {
-        if let Some(file) = self.names.get(name) {
+        if let Some(file) = self.current_folder.get(name) {
             return *file;
         }
         let file = self.next_file;
         self.next_file += 1;
         self.files.insert(file, File::default());
-        self.change_names(NameChange::Created { name: name.to_owned(), file });
+        self.change_folder(FolderChange::Created { name: name.to_owned(), file });
         file
     }
 
-    fn change_names(&mut self, change: NameChange) {
-        change.apply_to_folder(&mut self.names);
-        self.name_changes.push(change);
+    fn change_folder(&mut self, change: FolderChange) {
+        change.apply_to_folder(&mut self.current_folder);
+        self.unsynced_folder_changes.push(change);
     }
 
     /// Returns true if the disk has room for the file to grow to `length` bytes.
@@ -277,15 +285,15 @@ impl MemDisk {
 
     /// Frees the content of deleted files, except for files that a power failure could bring back.
     fn free_removed_files(&mut self) {
-        let mut named: BTreeSet<FileId> = self.names.values().copied().collect();
-        named.extend(self.durable_names.values());
+        let mut named: BTreeSet<FileId> = self.current_folder.values().copied().collect();
+        named.extend(self.durable_folder.values());
         self.files.retain(|file, _| named.contains(file));
     }
 }
 
 impl Disk for MemDisk {
     fn names(&self) -> Result<Vec<String>, DiskError> {
-        Ok(self.names.keys().cloned().collect())
+        Ok(self.current_folder.keys().cloned().collect())
     }
 
     fn read(&self, name: &str) -> Result<Bytes, DiskError> {
@@ -327,16 +335,20 @@ impl Disk for MemDisk {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.begin_name_change("renaming", from)?;
+        self.begin_folder_change("renaming", from)?;
         let file = self.find(from)?;
-        self.change_names(NameChange::Renamed { from: from.to_owned(), to: to.to_owned(), file });
+        self.change_folder(FolderChange::Renamed {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            file,
+        });
         Ok(())
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        self.begin_name_change("removing", name)?;
+        self.begin_folder_change("removing", name)?;
         let file = self.find(name)?;
-        self.change_names(NameChange::Removed { name: name.to_owned(), file });
+        self.change_folder(FolderChange::Removed { name: name.to_owned(), file });
         Ok(())
     }
 
@@ -353,8 +365,8 @@ impl Disk for MemDisk {
         if self.has_folder_sync_failed {
             return Ok(());
         }
-        for change in self.name_changes.drain(..) {
-            change.apply_to_folder(&mut self.durable_names);
+        for change in self.unsynced_folder_changes.drain(..) {
+            change.apply_to_folder(&mut self.durable_folder);
         }
         self.free_removed_files();
         Ok(())
@@ -379,7 +391,7 @@ impl Faults {
     }
 }
 
-impl NameChange {
+impl FolderChange {
     fn name(&self) -> &str {
         match self {
             Self::Created { name, .. } | Self::Removed { name, .. } => name,
@@ -387,23 +399,26 @@ impl NameChange {
         }
     }
 
-    /// Applies this creation, rename or removal to a folder's map from file names to files.
-    fn apply_to_folder(&self, names: &mut BTreeMap<String, FileId>) {
-        // A simulated crash loses some changes of the folder and keeps others, so a name can still
-        // belong to an older file. Remove a name only if it refers to the expected file.
-        let mut remove_if_same_file = |name: &String, file| {
-            if names.get(name) == Some(file) {
-                names.remove(name);
-            }
-        };
+    fn apply_to_folder(&self, folder: &mut Folder) {
         match self {
-            Self::Created { name, file } => _ = names.insert(name.clone(), *file),
-            Self::Renamed { from, to, file } => {
-                remove_if_same_file(from, file);
-                names.insert(to.clone(), *file);
+            Self::Created { name, file } => {
+                folder.insert(name.clone(), *file);
             }
-            Self::Removed { name, file } => remove_if_same_file(name, file),
+            Self::Renamed { from, to, file } => {
+                remove_name_if_same_file(folder, from, *file);
+                folder.insert(to.clone(), *file);
+            }
+            Self::Removed { name, file } => remove_name_if_same_file(folder, name, *file),
         }
+    }
+}
+
+fn remove_name_if_same_file(folder: &mut Folder, name: &str, file_id: FileId) {
+    // A simulated crash can lose one change to the folder but keep a later one. For example, say
+    // that a new file replaced "a" and was then removed. If the crash loses the replacement, "a" is
+    // still the old file, and the removal of the new file must leave it alone.
+    if folder.get(name) == Some(&file_id) {
+        folder.remove(name);
     }
 }
 

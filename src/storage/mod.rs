@@ -39,6 +39,7 @@ mod error;
 mod files;
 mod mem;
 mod recovery;
+mod repair;
 mod sector;
 mod segment;
 mod wal;
@@ -56,7 +57,7 @@ pub use mem::{MemDisk, UnsyncedChange};
 use crate::limits::{IDENTITY_BYTES_MAX, SEGMENT_BYTES};
 use batch::Position;
 use files::Files;
-use recovery::RecoveredLog;
+use repair::repair_and_open_wal;
 use wal::Wal;
 
 pub use crate::old_names::storage::*;
@@ -121,7 +122,8 @@ impl<D: Disk> Storage<D> {
         let snapshot_position =
             snapshot.as_ref().map(|(meta, _)| Position { index: meta.index, term: meta.term });
         let is_new_folder = identity.is_none() && snapshot.is_none();
-        let log = recovery::read(&disk, &files.segments, snapshot_position, is_new_folder)?;
+        let log =
+            recovery::read_log_if_any(&disk, &files.segments, snapshot_position, is_new_folder)?;
 
         let wal = repair_and_open_wal(&mut disk, &files, log.as_ref(), options.segment_bytes)?;
 
@@ -340,39 +342,4 @@ impl<D: Disk> SpareSegmentWriter<D> {
     pub fn make(mut self) -> Result<(), StorageError> {
         wal::create_spare(&mut self.disk, self.sectors)
     }
-}
-
-/// Cleans up after a crash, and opens the log for writing. Without `log`, creates a new log.
-fn repair_and_open_wal<D: Disk>(
-    disk: &mut D,
-    files: &Files,
-    log: Option<&RecoveredLog>,
-    segment_bytes: usize,
-) -> Result<Wal, StorageError> {
-    // A marker file exists while a torn (half-written) batch is being overwritten with zeros.
-    let has_zeroing_marker = files.temporary.iter().any(|name| name == wal::ZEROING_MARKER);
-    let has_torn_batch = log.is_some_and(RecoveredLog::has_torn_batch);
-
-    for name in files.temporary.iter().filter(|name| *name != wal::ZEROING_MARKER) {
-        disk.remove(name)?;
-    }
-
-    let wal = if let Some(log) = log {
-        // This creates the marker if needed, and durably overwrites the torn batch.
-        Wal::resume(disk, segment_bytes, log, has_zeroing_marker)?
-    } else {
-        // A crash may have interrupted the creation of the first segment.
-        if !files.segments.is_empty() {
-            disk.remove(&segment::segment_name(segment::FIRST_SEGMENT))?;
-            disk.sync_names()?;
-        }
-        Wal::create(disk, segment_bytes)?
-    };
-
-    // The repair is complete. Remove the marker, and sync the folder to make the removals durable.
-    if has_torn_batch || has_zeroing_marker {
-        disk.remove(wal::ZEROING_MARKER)?;
-    }
-    disk.sync_names()?;
-    Ok(wal)
 }

@@ -1,8 +1,7 @@
 //! Recovery: reads the log of a folder when it is opened, and determines its content.
 //!
-//! This module only reads, so a rejected folder stays unchanged. The caller then makes a few
-//! repairs: it replaces a torn batch with zeros, writes the last batch again, removes a segment
-//! that was never used, or creates the first segment.
+//! This module only reads, so a rejected folder stays unchanged. [`repair`](super::repair) then
+//! cleans up after a crash.
 //!
 //! Invariants:
 //! 1. The recovered entries follow the snapshot without gaps.
@@ -13,7 +12,9 @@ use bytes::Bytes;
 use super::batch::{HardState, Position, StoredBatch, StoredEntry};
 use super::blob::snapshot_name;
 use super::disk::Disk;
-use super::segment::{self, FIRST_SEGMENT, HEADER_SECTOR, SegmentEnd, SegmentFile, segment_name};
+use super::segment::{
+    self, FIRST_SEGMENT, HEADER_SECTOR, Header, SegmentEnd, SegmentFile, segment_name,
+};
 use super::{Damage, StorageError};
 
 /// Log of a Raft member, as read from the files in its data folder.
@@ -35,7 +36,7 @@ pub(super) struct RecoveredLog {
     /// Last index and term of a snapshot that must still replace the log entries, or None.
     ///
     /// This is set if the node crashed after saving the snapshot, but before discarding the old entries.
-    pub interrupted_reset: Option<Position>,
+    pub pending_snapshot: Option<Position>,
 }
 
 /// Segment of the log, which is stored in one file.
@@ -60,9 +61,9 @@ pub(super) struct LastBatch {
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogContent {
     /// Index and term of the log entry just before the first one in `entries`.
-    preceding_entry: Position,
-    /// False if the term of `preceding_entry` is unknown, because compaction removed that entry's log file.
-    is_preceding_term_known: bool,
+    entry_before_log: Position,
+    /// False if the term of `entry_before_log` was lost when compaction removed its segment.
+    is_term_before_log_known: bool,
     entries: Vec<StoredEntry>,
     pub hard_state: HardState,
 }
@@ -77,26 +78,30 @@ enum LogAfterSnapshot {
 
 /// Reads the log from its segment files. Returns None if the log was never used.
 ///
-/// `snapshot` is the last index and term of the newest snapshot. The log may be missing only if
-/// `is_new_folder` is true, which means that the folder contains no other data.
-pub(super) fn read<D: Disk>(
+/// `snapshot` is the last index and term of the newest snapshot.
+pub(super) fn read_log_if_any<D: Disk>(
     disk: &D,
     segment_numbers: &[u64],
     snapshot: Option<Position>,
     is_new_folder: bool,
 ) -> Result<Option<RecoveredLog>, StorageError> {
     check_no_gaps(segment_numbers)?;
+
+    // We create the log before anything else in a data folder. A new folder, which holds no other
+    // data yet, may therefore have no log. We then return None, so that the caller creates one. In
+    // any other folder, a missing log means that data was lost.
     let Some(&last_number) = segment_numbers.last() else {
-        // Only a new folder may lack the log.
         return if is_new_folder { Ok(None) } else { Err(missing_segment(FIRST_SEGMENT)) };
     };
+    let may_be_half_created = is_new_folder && segment_numbers == [FIRST_SEGMENT];
 
+    // Replay the segment files, oldest first.
     let mut log = RecoveredLog::default();
     for &number in segment_numbers {
         let file = SegmentFile::new(number, disk.read(&segment_name(number))?);
 
-        // A crash during the creation of the log leaves one segment without batches. Ignore it.
-        if is_new_folder && segment_numbers == [FIRST_SEGMENT] && file.has_no_batches() {
+        // A crash while creating the log leaves only an empty first segment. That is no log either.
+        if may_be_half_created && file.has_no_batches() {
             return Ok(None);
         }
         log.add_segment(&file)?;
@@ -106,6 +111,8 @@ pub(super) fn read<D: Disk>(
     if log.expects_next_segment() {
         return Err(missing_segment(last_number + 1));
     }
+
+    // Find out which of the replayed entries remain valid after the snapshot.
     log.reconcile_with_snapshot(snapshot)?;
     Ok(Some(log))
 }
@@ -161,28 +168,28 @@ impl RecoveredLog {
 
     /// Replays the batches of entries in the next log file, and adds them to the recovered log.
     fn replay_segment(&mut self, file: &SegmentFile) -> Result<(), StorageError> {
-        // A segment's header repeats the state at the end of the previous segment.
+        // The header describes the state of the log just before this segment.
         let header = file.header()?;
         if self.segments.is_empty() {
+            // This is the oldest segment on disk, so its header is our starting point.
             self.content = LogContent::starting_after(header.previous_entry, header.hard_state);
-            // Batch numbers increase across segments, so all earlier batches have lower numbers.
-            self.max_batch_number = header.next_batch_number.saturating_sub(1);
-        } else if header.previous_entry != self.content.last_entry()
-            || header.hard_state != self.content.hard_state
-        {
+            self.max_batch_number = header.max_earlier_batch_number();
+        } else if !self.content.matches_header(&header) {
             return Err(file.damaged(HEADER_SECTOR, "the header contradicts the previous segment"));
         }
 
-        let summary = segment::read_batches(file, self.max_batch_number, |sector, batch| {
-            self.content.apply(batch).map_err(|what| file.damaged(sector, what))
-        })?;
+        // Apply the segment's batches of log entries, in the order in which they were written.
+        let summary =
+            segment::read_batches(file, self.max_batch_number, |batch| self.content.apply(batch))?;
+
+        // This is now the last segment of the log. Record where it ends, to resume writing there.
         self.segments.push(Segment { number: file.number, previous_entry: header.previous_entry });
         self.last_segment_sectors = header.sectors;
         self.last_segment_end = summary.end;
         self.max_batch_number = summary.max_batch_number;
 
-        // The last batch may have been read from the page cache after a failed sync. Keep its
-        // bytes, so that the caller can write it to the disk again.
+        // The last batch may never have been synced. Keep its bytes, so that the caller can write
+        // it again and make it durable.
         if let Some(sectors) = summary.last_batch_sectors {
             let first_sector = sectors.start;
             let bytes = file.slice(sectors);
@@ -209,22 +216,27 @@ impl RecoveredLog {
         match self.content.entries_after(snapshot)? {
             LogAfterSnapshot::Entries(entries) => self.entries_after_snapshot = entries,
             // The node crashed after saving the snapshot, and before resetting the log to it.
-            LogAfterSnapshot::ReplacedBySnapshot => self.interrupted_reset = snapshot,
+            LogAfterSnapshot::ReplacedBySnapshot => self.pending_snapshot = snapshot,
         }
         Ok(())
     }
 }
 
 impl LogContent {
-    /// Returns an empty log whose first entry will follow `preceding_entry`.
-    pub const fn starting_after(preceding_entry: Position, hard_state: HardState) -> Self {
-        Self { preceding_entry, is_preceding_term_known: true, entries: Vec::new(), hard_state }
+    /// Returns an empty log whose first entry will follow `entry_before_log`.
+    pub const fn starting_after(entry_before_log: Position, hard_state: HardState) -> Self {
+        Self { entry_before_log, is_term_before_log_known: true, entries: Vec::new(), hard_state }
     }
 
     /// Returns the index and term of the last log entry.
     pub fn last_entry(&self) -> Position {
-        let Some(last) = self.entries.last() else { return self.preceding_entry };
+        let Some(last) = self.entries.last() else { return self.entry_before_log };
         Position { index: last.index, term: last.term }
+    }
+
+    /// Returns true if the segment with this header starts exactly where the replayed log ends.
+    fn matches_header(&self, header: &Header) -> bool {
+        header.previous_entry == self.last_entry() && header.hard_state == self.hard_state
     }
 
     /// Replays the next batch. Returns an error if the batch does not continue the log.
@@ -251,13 +263,13 @@ impl LogContent {
 
     /// Removes all entries after `last_index`.
     fn truncate_after(&mut self, last_index: u64) {
-        if last_index >= self.preceding_entry.index {
-            self.entries.truncate((last_index - self.preceding_entry.index) as usize);
+        if last_index >= self.entry_before_log.index {
+            self.entries.truncate((last_index - self.entry_before_log.index) as usize);
         } else {
             // The entry at `last_index` was in a file that compaction removed, so its term is lost.
             self.entries.clear();
-            self.preceding_entry = Position { index: last_index, term: 0 };
-            self.is_preceding_term_known = false;
+            self.entry_before_log = Position { index: last_index, term: 0 };
+            self.is_term_before_log_known = false;
         }
     }
 
@@ -273,16 +285,25 @@ impl LogContent {
             what: what.to_owned(),
         };
 
-        if self.preceding_entry.index > snapshot_index {
+        // The log starts right after `entry_before_log`, so the snapshot must reach that entry. For
+        // example, a log that starts at index 11 needs a snapshot up to index 10 or later.
+        if self.entry_before_log.index > snapshot_index {
             return Err(damage("entries are missing between the snapshot and the log"));
         }
+
+        // Every committed entry must be in the log or in the snapshot.
         if commit_index > self.last_entry().index.max(snapshot_index) {
             return Err(damage("the log ends before its commit index"));
         }
+
+        // Without a snapshot, all entries remain valid.
         let Some(snapshot) = snapshot else {
             return Ok(LogAfterSnapshot::Entries(self.entries.clone()));
         };
-        if snapshot.index == self.preceding_entry.index && !self.is_preceding_term_known {
+
+        // To compare the snapshot with the log, we need the log's term at the snapshot's index. The
+        // term of the entry before the log can be unknown, if compaction has removed its file.
+        if snapshot.index == self.entry_before_log.index && !self.is_term_before_log_known {
             return Err(damage("the log lacks the term of the snapshot's last entry"));
         }
 
@@ -301,10 +322,10 @@ impl LogContent {
 
     /// Returns the term of the entry at `index`, or None if the index is outside the log.
     fn term_at(&self, index: u64) -> Option<u64> {
-        if index == self.preceding_entry.index {
-            return Some(self.preceding_entry.term);
+        if index == self.entry_before_log.index {
+            return Some(self.entry_before_log.term);
         }
-        let offset = index.checked_sub(self.preceding_entry.index + 1)?;
+        let offset = index.checked_sub(self.entry_before_log.index + 1)?;
         self.entries.get(offset as usize).map(|entry| entry.term)
     }
 }

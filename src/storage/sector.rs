@@ -50,37 +50,45 @@ pub(super) struct BatchSectors {
     pub last_sector: u32,
 }
 
+/// Place and number of a batch that is about to be written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchAddress {
+    pub segment_number: u64,
+    pub first_sector: u32,
+    pub batch_number: u64,
+}
+
 /// Returns how many disk sectors are needed to store `bytes` bytes of log data.
-pub(super) const fn count_for(bytes: usize) -> usize {
+pub(super) const fn sectors_needed(bytes: usize) -> usize {
     bytes.div_ceil(PAYLOAD_BYTES)
 }
 
-/// Splits the encoded batch `bytes` into checksummed sectors, and stores them in `output`.
+/// Splits an encoded batch into checksummed sectors, and stores them in `output`.
 ///
 /// The previous content of `output` is discarded.
-pub(super) fn encode(
-    output: &mut Vec<u8>,
-    segment_number: u64,
-    first_sector: u32,
-    batch_number: u64,
-    bytes: &[u8],
-) {
-    let sector_count = count_for(bytes.len());
+pub(super) fn encode(output: &mut Vec<u8>, address: BatchAddress, batch_bytes: &[u8]) {
+    // We split the batch into payloads, and store each one in a disk sector behind a small header.
+    let BatchAddress { segment_number, first_sector, batch_number } = address;
+    let sector_count = sectors_needed(batch_bytes.len());
     let last_sector = first_sector + sector_count as u32 - 1;
     output.clear();
     output.resize(sector_count * SECTOR_BYTES, 0);
 
-    let sectors = output.chunks_exact_mut(SECTOR_BYTES);
-    let payloads = bytes.chunks(PAYLOAD_BYTES);
-    for (index, (sector, payload)) in (first_sector..).zip(sectors.zip(payloads)) {
-        // The position lets a reader detect sectors that the disk has written to a wrong place.
+    for (index_in_batch, payload) in batch_bytes.chunks(PAYLOAD_BYTES).enumerate() {
+        let sector = &mut output[index_in_batch * SECTOR_BYTES..][..SECTOR_BYTES];
+
+        // Record where the sector belongs, so that a reader notices if the disk misplaces it.
+        let index_in_segment = first_sector + index_in_batch as u32;
         sector[SEGMENT_RANGE].copy_from_slice(&segment_number.to_be_bytes());
+        sector[INDEX_RANGE].copy_from_slice(&index_in_segment.to_be_bytes());
+
+        // Record the batch and its range of sectors, so that a reader notices if some are missing.
         sector[BATCH_RANGE].copy_from_slice(&batch_number.to_be_bytes());
-        sector[INDEX_RANGE].copy_from_slice(&index.to_be_bytes());
         sector[FIRST_INDEX_RANGE].copy_from_slice(&first_sector.to_be_bytes());
         sector[LAST_INDEX_RANGE].copy_from_slice(&last_sector.to_be_bytes());
-        sector[PAYLOAD_LENGTH_RANGE].copy_from_slice(&(payload.len() as u16).to_be_bytes());
+
         sector[VERSION_OFFSET] = FORMAT_VERSION;
+        sector[PAYLOAD_LENGTH_RANGE].copy_from_slice(&(payload.len() as u16).to_be_bytes());
         sector[HEADER_BYTES..HEADER_BYTES + payload.len()].copy_from_slice(payload);
 
         // The checksum covers the rest of the sector, so compute it last.

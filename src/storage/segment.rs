@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use super::batch::{self, HardState, Position, StoredBatch};
 use super::disk::SECTOR_BYTES;
-use super::sector::{self, BatchSectors, Sector};
+use super::sector::{self, BatchAddress, BatchSectors, Sector};
 use super::{Damage, StorageError};
 use crate::codec::{DecodeError, Reader, Writer};
 
@@ -80,8 +80,21 @@ pub(super) struct SegmentSummary {
 /// Encoded batch whose sectors have all been written.
 struct CompleteBatch {
     number: u64,
+    sectors: Range<u32>,
     bytes: Bytes,
 }
+
+/// How far [`read_batches`] has read the complete batches of a segment.
+struct ReadProgress {
+    /// First sector after the batches that were read.
+    next_sector: u32,
+    max_batch_number: u64,
+    last_batch_sectors: Option<Range<u32>>,
+    has_end_marker: bool,
+}
+
+/// Description of how a batch is damaged.
+type DamageReason = &'static str;
 
 /// Returns the file name of a segment.
 pub(super) fn segment_name(number: u64) -> String {
@@ -102,7 +115,18 @@ impl Header {
         writer.fixed(u64::from(self.sectors));
         batch::encode_position(&mut writer, self.previous_entry);
         batch::encode_hard_state(&mut writer, self.hard_state);
-        sector::encode(buffer, number, HEADER_SECTOR, self.next_batch_number, writer.as_slice());
+
+        let address = BatchAddress {
+            segment_number: number,
+            first_sector: HEADER_SECTOR,
+            batch_number: self.next_batch_number,
+        };
+        sector::encode(buffer, address, writer.as_slice());
+    }
+
+    /// Returns the highest batch number that was used before this segment was created.
+    pub const fn max_earlier_batch_number(&self) -> u64 {
+        self.next_batch_number.saturating_sub(1)
     }
 
     fn decode(bytes: &[u8], next_batch_number: u64) -> Result<Self, DecodeError> {
@@ -129,17 +153,19 @@ impl SegmentFile {
     pub fn header(&self) -> Result<Header, StorageError> {
         let damaged = |what: &str| self.damaged(HEADER_SECTOR, what);
 
-        // Every sector carries a batch number. In the header's sector, it is the number that the
-        // next batch had when the segment was created.
-        let Sector::Batch(BatchSectors { number: next_batch_number, .. }) =
-            self.check_sector(HEADER_SECTOR)?
-        else {
+        // The segment's header is stored in the same format as a batch of one sector.
+        let Sector::Batch(header_batch) = self.check_sector(HEADER_SECTOR)? else {
             return Err(damaged("the header is missing"));
         };
+
+        // The header needs no batch number of its own, so it keeps `next_batch_number` in that
+        // field. All its other fields are in the sector's payload.
+        let next_batch_number = header_batch.number;
         let payload = sector::payload(self.sector(HEADER_SECTOR));
         let header = Header::decode(payload, next_batch_number)
             .map_err(|error| damaged(&error.to_string()))?;
 
+        // A segment file is created at its full size, so any other length means damage.
         let expected_len = u64::from(header.sectors) * SECTOR_BYTES as u64;
         if self.bytes.len() as u64 != expected_len {
             return Err(damaged("the file's length does not match its header"));
@@ -196,7 +222,7 @@ impl SegmentFile {
         }
     }
 
-    /// Returns the number and content of the batch that starts at a sector.
+    /// Returns the batch that starts at a sector.
     ///
     /// Returns None if no batch starts there, or if some of its sectors were not written.
     fn complete_batch(&self, first: u32) -> Result<Option<CompleteBatch>, StorageError> {
@@ -213,7 +239,8 @@ impl SegmentFile {
             }
             bytes.extend_from_slice(sector::payload(self.sector(index)));
         }
-        Ok(Some(CompleteBatch { number: batch.number, bytes: bytes.into() }))
+        let sectors = first..batch.last_sector + 1;
+        Ok(Some(CompleteBatch { number: batch.number, sectors, bytes: bytes.into() }))
     }
 
     /// Returns an error that reports damage in a sector of this segment.
@@ -227,49 +254,71 @@ impl SegmentFile {
     }
 }
 
-/// Reads a log file, and calls `apply` with the first sector and content of each completely written batch.
-///
-/// `max_batch_number` is the highest batch number in the segments before this one.
+/// Reads a segment file, and calls `apply` with each completely written batch.
 pub(super) fn read_batches(
     file: &SegmentFile,
-    mut max_batch_number: u64,
-    mut apply: impl FnMut(u32, StoredBatch) -> Result<(), StorageError>,
+    max_earlier_batch_number: u64,
+    mut apply: impl FnMut(StoredBatch) -> Result<(), DamageReason>,
 ) -> Result<SegmentSummary, StorageError> {
-    let mut next_sector = FIRST_BATCH_SECTOR;
-    let mut last_batch_sectors = None;
+    let mut progress = ReadProgress {
+        next_sector: FIRST_BATCH_SECTOR,
+        max_batch_number: max_earlier_batch_number,
+        last_batch_sectors: None,
+        has_end_marker: false,
+    };
 
-    while let Some(CompleteBatch { number, bytes }) = file.complete_batch(next_sector)? {
-        let first_sector = next_sector;
-        next_sector += sector::count_for(bytes.len()) as u32;
-        if number <= max_batch_number {
-            return Err(file.damaged(first_sector, "the batch number does not increase"));
+    // The batches of log entries lie one after another in the file. Read all complete ones.
+    while let Some(complete_batch) = file.complete_batch(progress.next_sector)? {
+        let CompleteBatch { number, sectors, bytes } = complete_batch;
+        let damaged = |reason: &str| file.damaged(sectors.start, reason);
+
+        // Batches are numbered in the order in which they were written, across all segments.
+        if number <= progress.max_batch_number {
+            return Err(damaged("the batch number does not increase"));
         }
-        max_batch_number = number;
-
-        let batch =
-            batch::decode(bytes).map_err(|error| file.damaged(first_sector, &error.to_string()))?;
+        let batch = batch::decode(bytes).map_err(|error| damaged(&error.to_string()))?;
         let is_end_marker = batch.is_end_marker;
-        apply(first_sector, batch)?;
-        last_batch_sectors = Some(first_sector..next_sector);
+        apply(batch).map_err(damaged)?;
 
-        // Nothing may follow the end marker, not even a torn (half-written) batch.
+        progress.next_sector = sectors.end;
+        progress.max_batch_number = number;
+        progress.last_batch_sectors = Some(sectors);
+
+        // An end marker is a special last batch, after which the log continues in the next file.
         if is_end_marker {
-            if find_torn_batch(file, next_sector, max_batch_number)?.is_some() {
-                return Err(file.damaged(next_sector, "data follows the segment's end marker"));
-            }
-            let end = SegmentEnd::Sealed;
-            return Ok(SegmentSummary { end, max_batch_number, last_batch_sectors });
+            progress.has_end_marker = true;
+            break;
         }
     }
 
-    let end = match find_torn_batch(file, next_sector, max_batch_number)? {
-        None => SegmentEnd::Open(next_sector),
-        Some(torn_batch) => {
-            // Count its number as used. A new batch with the same number could be confused with
-            // leftover sectors of the torn one.
-            max_batch_number = torn_batch.number;
-            SegmentEnd::Torn(next_sector)
+    // The sectors after the last complete batch show whether the segment ends cleanly.
+    inspect_segment_end(file, progress)
+}
+
+/// Determines how a segment ends, once all its complete batches have been read.
+fn inspect_segment_end(
+    file: &SegmentFile,
+    progress: ReadProgress,
+) -> Result<SegmentSummary, StorageError> {
+    // After the last complete batch, a crash may have left a torn (half-written) one.
+    let ReadProgress { next_sector, mut max_batch_number, last_batch_sectors, has_end_marker } =
+        progress;
+    let torn_batch = find_torn_batch(file, next_sector, max_batch_number)?;
+
+    let end = if has_end_marker {
+        // An end marker seals the segment. We never write after it, so any data there is damage.
+        if torn_batch.is_some() {
+            return Err(file.damaged(next_sector, "data follows the segment's end marker"));
         }
+        SegmentEnd::Sealed
+    } else if let Some(torn_batch) = torn_batch {
+        // Count the torn batch's number as used. A new batch with the same number could be confused
+        // with leftover sectors of the torn one.
+        max_batch_number = torn_batch.number;
+        SegmentEnd::Torn(next_sector)
+    } else {
+        // The rest of the segment is empty, and ready for the next batch.
+        SegmentEnd::Open(next_sector)
     };
     Ok(SegmentSummary { end, max_batch_number, last_batch_sectors })
 }
@@ -283,18 +332,20 @@ fn find_torn_batch(
     start_sector: u32,
     last_complete_batch_number: u64,
 ) -> Result<Option<BatchSectors>, StorageError> {
+    // We sync each batch before writing the next, so a crash can tear (half-write) only a single
+    // batch. A sector of any other batch means that the disk has lost synced data.
     let mut torn_batch: Option<BatchSectors> = None;
     for index in start_sector..file.sector_count() {
+        // Skip empty sectors. The crash may have lost any sectors of the torn batch.
         let Sector::Batch(batch) = file.check_sector(index)? else { continue };
 
-        // Each batch is synced before the next is written, so a crash can tear only the batch that
-        // directly follows the last complete batch. Batch numbers increase, but may have gaps.
-        let follows_last_complete_batch =
-            batch.first_sector == start_sector && batch.number > last_complete_batch_number;
-        let is_only_batch_found = torn_batch.is_none_or(|found| found == batch);
-
-        // A sector of any other batch means that the disk has lost synced data.
-        if !follows_last_complete_batch || !is_only_batch_found {
+        let belongs_to_torn_batch = match torn_batch {
+            // The torn batch must start right after the last complete one, with a higher number.
+            None => batch.first_sector == start_sector && batch.number > last_complete_batch_number,
+            // Once we've found the torn batch, all further sectors must be part of it.
+            Some(torn_batch) => batch == torn_batch,
+        };
+        if !belongs_to_torn_batch {
             return Err(file.damaged(index, "an earlier batch is missing"));
         }
         torn_batch = Some(batch);

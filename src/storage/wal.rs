@@ -20,9 +20,9 @@ use std::ops::Range;
 
 use super::StorageError;
 use super::batch::{self, Batch, HardState, Position, StoredEntry};
-use super::disk::{Disk, SECTOR_BYTES};
-use super::recovery::{LastBatch, RecoveredLog, Segment};
-use super::sector;
+use super::disk::{Disk, SECTOR_BYTES, sync_folder};
+use super::recovery::{RecoveredLog, Segment};
+use super::sector::{self, BatchAddress};
 use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, segment_name};
 use crate::limits::BATCH_BYTES_MAX;
 
@@ -48,13 +48,20 @@ pub(super) struct Wal {
     ///
     /// This is set if the node crashed after saving the snapshot, but before discarding the old
     /// entries. The next write discards them.
-    interrupted_reset: Option<Position>,
+    pending_snapshot: Option<Position>,
     /// True if a batch was written and is not durable yet.
     has_unsynced_batch: bool,
     /// True if the next log file is already preallocated (filled with zeros).
     has_spare: bool,
     /// Buffer in which batches are split into sectors.
     buffer: Vec<u8>,
+}
+
+/// Encoded end marker of a segment, and the place at which it must be written.
+struct EndMarker {
+    file_name: String,
+    offset: u64,
+    bytes: Vec<u8>,
 }
 
 impl Wal {
@@ -66,23 +73,10 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Opens an existing log for writing, after repairing the effects of a crash and syncing the log.
-    ///
-    /// `has_zeroing_marker` is true if an earlier repair was interrupted (see [`ZEROING_MARKER`]).
-    pub fn resume<D: Disk>(
-        disk: &mut D,
-        segment_bytes: usize,
-        log: &RecoveredLog,
-        has_zeroing_marker: bool,
-    ) -> Result<Self, StorageError> {
-        if let Some(number) = log.unused_segment {
-            disk.remove(&segment_name(number))?;
-            disk.sync_names()?;
-        }
-        erase_torn_batch(disk, log, has_zeroing_marker)?;
-        make_tail_durable(disk, log)?;
-
-        Ok(Self {
+    /// Opens an existing log for writing. The log must have been repaired and synced.
+    pub fn resume(segment_bytes: usize, log: &RecoveredLog) -> Self {
+        // Continue exactly where the recovered log ends, with a batch number that was never used.
+        Self {
             segment_sectors: sectors_per_segment(segment_bytes),
             segments: log.segments.iter().copied().collect(),
             last_segment_name: log.last_segment_name(),
@@ -91,9 +85,9 @@ impl Wal {
             next_batch_number: log.max_batch_number + 1,
             hard_state: log.content.hard_state,
             last_entry: log.content.last_entry(),
-            interrupted_reset: log.interrupted_reset,
+            pending_snapshot: log.pending_snapshot,
             ..Self::default()
-        })
+        }
     }
 
     /// Appends a batch of log entries, without syncing it.
@@ -111,41 +105,51 @@ impl Wal {
             "a batch is written only when the one before it was synced"
         );
 
-        // A reset drops all entries, so that the log continues after a snapshot.
-        let reset_position = self.reset_position_for(batch);
-        let log_end = reset_position.unwrap_or(self.last_entry);
-        let new_log_end = log_end_after_appending(log_end, &batch.entries);
+        // The new entries normally follow our last entry. But a batch can also install a snapshot,
+        // which replaces all existing entries, and then they follow the snapshot.
+        let installed_snapshot = self.snapshot_installed_by(batch);
+        let append_after = installed_snapshot.unwrap_or(self.last_entry);
+        let new_last_entry = last_entry_after_appending(append_after, &batch.entries);
 
         // Every committed entry must be in the log or in a snapshot.
         let hard_state = batch.hard_state.unwrap_or(self.hard_state);
         let commit_index = hard_state.commit;
-        let last_index = new_log_end.index.max(snapshot_index);
-        assert!(commit_index <= last_index, "commit {commit_index} is beyond {last_index}");
+        let max_stored_index = new_last_entry.index.max(snapshot_index);
+        assert!(
+            commit_index <= max_stored_index,
+            "commit {commit_index} is beyond {max_stored_index}"
+        );
 
-        let bytes = batch::encode(self.last_entry, hard_state, reset_position, &batch.entries);
+        // Write the batch to the current segment file, or to a new one if it doesn't fit.
+        let bytes = batch::encode(self.last_entry, hard_state, installed_snapshot, &batch.entries);
         assert!(bytes.len() <= BATCH_BYTES_MAX, "the caller keeps batches within their limit");
-
-        // Start a new segment file unless the batch and an end marker fit into the current one.
-        let sectors = sector::count_for(bytes.len()) as u32;
-        if self.next_sector + sectors + END_MARKER_SECTORS > self.last_segment_sectors {
-            self.start_next_segment(disk, sectors)?;
+        let batch_sectors = sector::sectors_needed(bytes.len()) as u32;
+        if !self.has_room_for(batch_sectors) {
+            self.start_next_segment(disk, batch_sectors)?;
         }
         self.append(disk, bytes.as_slice())?;
 
         self.hard_state = hard_state;
-        self.last_entry = new_log_end;
-        self.interrupted_reset = None;
+        self.last_entry = new_last_entry;
         self.has_unsynced_batch = true;
+
+        // If a snapshot was waiting to be installed since a crash, this batch has taken care of it.
+        self.pending_snapshot = None;
         Ok(())
+    }
+
+    /// Returns true if the last segment has room for a batch, and for the end marker after it.
+    const fn has_room_for(&self, batch_sectors: u32) -> bool {
+        self.next_sector + batch_sectors + END_MARKER_SECTORS <= self.last_segment_sectors
     }
 
     /// Returns the last index and term of the snapshot that replaces the log when `batch` is
     /// written, or None.
-    fn reset_position_for(&self, batch: &Batch) -> Option<Position> {
+    fn snapshot_installed_by(&self, batch: &Batch) -> Option<Position> {
         match batch.reset {
             Some((index, term)) => Some(Position { index, term }),
-            // If a crash has interrupted an earlier reset of the log, this batch completes it.
-            None => self.interrupted_reset,
+            // If a crash has interrupted the installation of a snapshot, this batch completes it.
+            None => self.pending_snapshot,
         }
     }
 
@@ -182,8 +186,7 @@ impl Wal {
             if oldest_last_index > index {
                 break;
             }
-            disk.remove(&segment_name(self.segments[0].number))?;
-            disk.sync_names()?;
+            remove_segment_durably(disk, self.segments[0].number)?;
             self.segments.pop_front();
         }
         Ok(())
@@ -191,10 +194,10 @@ impl Wal {
 
     /// Writes an encoded batch to the last segment, which has enough free sectors.
     fn append<D: Disk>(&mut self, disk: &mut D, bytes: &[u8]) -> Result<(), StorageError> {
-        let segment = self.last_segment_number();
-        sector::encode(&mut self.buffer, segment, self.next_sector, self.next_batch_number, bytes);
+        let address = self.next_batch_address();
+        sector::encode(&mut self.buffer, address, bytes);
         disk.write(&self.last_segment_name, sector_offset(self.next_sector), &self.buffer)?;
-        self.next_sector += sector::count_for(bytes.len()) as u32;
+        self.next_sector += sector::sectors_needed(bytes.len()) as u32;
         self.next_batch_number += 1;
         Ok(())
     }
@@ -205,35 +208,35 @@ impl Wal {
         disk: &mut D,
         batch_sectors: u32,
     ) -> Result<(), StorageError> {
-        // Encode the old segment's end marker first, because the marker takes the next batch number.
-        let old_name = self.last_segment_name.clone();
-        let end_marker_offset = sector_offset(self.next_sector);
-        let end_marker = self.encode_end_marker();
-        self.next_batch_number += 1;
+        // We close the old segment with an end marker, which shows that the log continues in the
+        // next file. Prepare the marker now, while the old segment is still the current one.
+        let end_marker = self.prepare_end_marker();
 
+        // Create the new segment. It has the usual size, unless the batch needs more.
         let needed_sectors = HEADER_SECTORS + batch_sectors + END_MARKER_SECTORS;
         let new_number = self.last_segment_number() + 1;
         self.create_segment(disk, new_number, needed_sectors.max(self.segment_sectors))?;
 
         // Write the end marker only now that the new segment is durable. Recovery treats an end
         // marker without a following segment as a lost file.
-        disk.write(&old_name, end_marker_offset, &end_marker)?;
-        Ok(disk.sync(&old_name)?)
+        disk.write(&end_marker.file_name, end_marker.offset, &end_marker.bytes)?;
+        Ok(disk.sync(&end_marker.file_name)?)
     }
 
-    /// Returns the sector that marks the end of the current segment file.
-    fn encode_end_marker(&mut self) -> Vec<u8> {
+    /// Encodes the end marker of the current segment, without writing it.
+    fn prepare_end_marker(&mut self) -> EndMarker {
+        // An end marker closes a segment file, and shows that the log continues in the next file.
+        // It is stored as a batch without entries, so it uses up a batch number like any other.
         let marker = batch::encode_end_marker(self.last_entry, self.hard_state);
-        let segment = self.last_segment_number();
-        let mut output = std::mem::take(&mut self.buffer);
-        sector::encode(
-            &mut output,
-            segment,
-            self.next_sector,
-            self.next_batch_number,
-            marker.as_slice(),
-        );
-        output
+        let address = self.next_batch_address();
+        self.next_batch_number += 1;
+
+        // Wrap the marker in a sector. We reuse our scratch buffer, which `sector::encode` clears.
+        let mut bytes = std::mem::take(&mut self.buffer);
+        sector::encode(&mut bytes, address, marker.as_slice());
+
+        let file_name = self.last_segment_name.clone();
+        EndMarker { file_name, offset: sector_offset(address.first_sector), bytes }
     }
 
     /// Creates and syncs an empty log file, and makes it the file that new batches are written to.
@@ -243,7 +246,8 @@ impl Wal {
         number: u64,
         sectors: u32,
     ) -> Result<(), StorageError> {
-        // The header repeats the state of the log, because earlier segments may be removed.
+        // The header records where the log stands now. Recovery starts from this header once
+        // compaction has removed the earlier segments.
         let header = Header {
             sectors,
             next_batch_number: self.next_batch_number,
@@ -251,9 +255,11 @@ impl Wal {
             hard_state: self.hard_state,
         };
         header.encode(&mut self.buffer, number);
+
+        // A new segment file consists of the header, followed by zeros up to its full size.
         let name = segment_name(number);
         if self.has_spare && sectors == self.segment_sectors {
-            // The spare is a preallocated file of synced zeros, so only the header must be written.
+            // We have a spare: a preallocated file of zeros of this size. It only needs the header.
             self.has_spare = false;
             disk.write(SPARE, 0, &self.buffer)?;
             disk.sync(SPARE)?;
@@ -263,13 +269,24 @@ impl Wal {
             write_zeros(disk, &name, FIRST_BATCH_SECTOR..sectors)?;
             disk.sync(&name)?;
         }
-        disk.sync_names()?;
 
+        // Sync the folder as well, or a crash could lose the file's name.
+        sync_folder(disk)?;
+
+        // From now on, batches go to the new segment.
         self.segments.push_back(Segment { number, previous_entry: self.last_entry });
         self.last_segment_name = name;
         self.last_segment_sectors = sectors;
         self.next_sector = FIRST_BATCH_SECTOR;
         Ok(())
+    }
+
+    fn next_batch_address(&self) -> BatchAddress {
+        BatchAddress {
+            segment_number: self.last_segment_number(),
+            first_sector: self.next_sector,
+            batch_number: self.next_batch_number,
+        }
     }
 
     fn last_segment_number(&self) -> u64 {
@@ -281,7 +298,7 @@ impl Wal {
 ///
 /// # Panics
 /// If the entries have gaps, or would leave a gap after `log_end`.
-fn log_end_after_appending(log_end: Position, entries: &[StoredEntry]) -> Position {
+fn last_entry_after_appending(log_end: Position, entries: &[StoredEntry]) -> Position {
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return log_end };
 
     // The entries may overwrite the end of the log, but must not leave a gap.
@@ -297,39 +314,13 @@ fn log_end_after_appending(log_end: Position, entries: &[StoredEntry]) -> Positi
     Position { index: last.index, term: last.term }
 }
 
-/// Overwrites a torn (half-written) batch with zeros, because new batches need zeroed sectors.
-///
-/// The caller must sync the zeros before [`ZEROING_MARKER`] is removed.
-fn erase_torn_batch<D: Disk>(
+/// Removes a segment file and syncs the folder, so that a crash cannot bring the file back.
+pub(super) fn remove_segment_durably<D: Disk>(
     disk: &mut D,
-    log: &RecoveredLog,
-    has_zeroing_marker: bool,
+    number: u64,
 ) -> Result<(), StorageError> {
-    // A marker file exists until the zeros are durable. If an earlier start has left the marker
-    // behind, write the zeros again, even if no torn batch is visible.
-    if !log.has_torn_batch() && !has_zeroing_marker {
-        return Ok(());
-    }
-    if !has_zeroing_marker {
-        create_zeroing_marker(disk)?;
-    }
-    let rest_of_segment = log.next_sector()..log.last_segment_sectors;
-    write_zeros(disk, &log.last_segment_name(), rest_of_segment)
-}
-
-/// Makes the end of a recovered log durable, by writing its last batch again and syncing it.
-fn make_tail_durable<D: Disk>(disk: &mut D, log: &RecoveredLog) -> Result<(), StorageError> {
-    // After a failed sync, Linux treats the unwritten pages as clean, and no later sync writes
-    // them. Only the last batch can be affected, so write that batch again.
-    if let Some(LastBatch { segment, first_sector, bytes }) = &log.last_batch {
-        disk.write(&segment_name(*segment), sector_offset(*first_sector), bytes)?;
-    }
-
-    // Sync the last two segments: if the newest one is still empty, the last batch is in the other.
-    for segment in log.segments.iter().rev().take(2) {
-        disk.sync(&segment_name(segment.number))?;
-    }
-    Ok(())
+    disk.remove(&segment_name(number))?;
+    Ok(sync_folder(disk)?)
 }
 
 /// Preallocates the next log file by filling it with zeros.
@@ -340,17 +331,8 @@ pub(super) fn create_spare<D: Disk>(disk: &mut D, sectors: u32) -> Result<(), St
     Ok(disk.sync(SPARE)?)
 }
 
-/// Creates and syncs the file [`ZEROING_MARKER`], which shows that a half-written batch is being erased.
-///
-/// If the repair is interrupted, the file makes the next start repeat it.
-fn create_zeroing_marker<D: Disk>(disk: &mut D) -> Result<(), StorageError> {
-    disk.write(ZEROING_MARKER, 0, b"cutting")?;
-    disk.sync(ZEROING_MARKER)?;
-    Ok(disk.sync_names()?)
-}
-
 /// Replaces sectors of a file with zeros.
-fn write_zeros<D: Disk>(
+pub(super) fn write_zeros<D: Disk>(
     disk: &mut D,
     file_name: &str,
     sectors: Range<u32>,
@@ -367,7 +349,7 @@ fn write_zeros<D: Disk>(
 }
 
 /// Returns the offset of a sector in its segment, in bytes.
-fn sector_offset(sector: u32) -> u64 {
+pub(super) fn sector_offset(sector: u32) -> u64 {
     u64::from(sector) * SECTOR_BYTES as u64
 }
 
@@ -386,11 +368,5 @@ const END_MARKER_SECTORS: u32 = 1;
 
 /// Name of the preallocated file that becomes the next log segment.
 pub(super) const SPARE: &str = "spare.new";
-
-/// Name of the marker file that exists while recovery overwrites a half-written batch with zeros.
-///
-/// If the sync of the zeros fails, the next start may read zeros from the page cache although the
-/// disk still has the batch. The marker makes that start write the zeros again.
-pub(super) const ZEROING_MARKER: &str = "cutting.new";
 
 static ZEROS: [u8; 1 << 18] = [0; 1 << 18];

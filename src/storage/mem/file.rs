@@ -65,38 +65,69 @@ impl File {
 
     /// Simulates a power failure. `survives` decides for each unsynced sector whether it remains.
     pub fn crash(&mut self, name: &str, survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool) {
-        // Go back to the durable content.
-        let bytes_before = std::mem::replace(&mut self.bytes, Arc::clone(&self.durable_bytes));
-        let mut writes = std::mem::take(&mut self.unsynced_writes);
+        // A power failure resets the file to its durable content.
+        let bytes_before_crash = Arc::clone(&self.bytes);
+        self.bytes = Arc::clone(&self.durable_bytes);
 
-        // A failed sync forgets its writes without making them durable, so any sector may be
-        // unsynced. Treat the whole file as one write.
-        let has_sync_failed = std::mem::take(&mut self.has_sync_failed);
-        if has_sync_failed {
-            writes = vec![(0, bytes_before.to_vec())];
+        // Some unsynced data may have reached the disk anyway, and `survives` decides which.
+        if self.has_sync_failed {
+            // A failed sync discards our list of unsynced writes, so we can't replay them. Instead,
+            // we look for the sectors that differ from the durable content.
+            self.restore_surviving_changed_sectors(name, &bytes_before_crash, survives);
+        } else {
+            self.replay_surviving_writes(name, survives);
         }
 
-        // Each sector of each write can survive or be lost.
-        for (write_index, (offset, bytes)) in writes.iter().enumerate() {
-            for range in split_into_sectors(*offset, bytes.len()) {
-                let written = &bytes[range.start - offset..range.end - offset];
-                let is_already_durable =
-                    has_sync_failed && self.bytes.get(range.clone()) == Some(written);
-                if is_already_durable {
-                    continue;
-                }
-                let sector = range.start / SECTOR_BYTES;
+        // If the file had grown, its new length can survive without the data, which reads as zeros.
+        let len_before_crash = bytes_before_crash.len();
+        if self.bytes.len() < len_before_crash && survives(UnsyncedChange::Length { name }) {
+            Arc::make_mut(&mut self.bytes).resize(len_before_crash, 0);
+        }
+
+        // Everything that has survived is on the disk, so the file starts out fully synced.
+        self.durable_bytes = Arc::clone(&self.bytes);
+        self.unsynced_writes.clear();
+        self.has_sync_failed = false;
+    }
+
+    fn replay_surviving_writes(
+        &mut self,
+        name: &str,
+        survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool,
+    ) {
+        // A disk only writes single sectors atomically, so a simulated crash can keep some sectors
+        // of an unsynced write and lose others.
+        for (write_index, (write_offset, write_bytes)) in self.unsynced_writes.iter().enumerate() {
+            for file_range in split_into_sectors(*write_offset, write_bytes.len()) {
+                let sector = file_range.start / SECTOR_BYTES;
                 if survives(UnsyncedChange::Sector { name, write: write_index, sector }) {
-                    write_at(Arc::make_mut(&mut self.bytes), range.start, written);
+                    let start_in_write = file_range.start - write_offset;
+                    let sector_bytes = &write_bytes[start_in_write..][..file_range.len()];
+                    write_at(Arc::make_mut(&mut self.bytes), file_range.start, sector_bytes);
                 }
             }
         }
+    }
 
-        // The length of a file can survive without the data. The missing bytes are then zeros.
-        if self.bytes.len() < bytes_before.len() && survives(UnsyncedChange::Length { name }) {
-            Arc::make_mut(&mut self.bytes).resize(bytes_before.len(), 0);
+    fn restore_surviving_changed_sectors(
+        &mut self,
+        name: &str,
+        bytes_before_crash: &[u8],
+        survives: &mut impl FnMut(UnsyncedChange<'_>) -> bool,
+    ) {
+        for (sector, sector_bytes) in bytes_before_crash.chunks(SECTOR_BYTES).enumerate() {
+            // A sector that equals its durable content has nothing to lose in the crash.
+            let offset = sector * SECTOR_BYTES;
+            let durable_sector_bytes = self.durable_bytes.get(offset..offset + sector_bytes.len());
+            if durable_sector_bytes == Some(sector_bytes) {
+                continue;
+            }
+
+            // We don't know which write changed the sector, so we attribute it to write number 0.
+            if survives(UnsyncedChange::Sector { name, write: 0, sector }) {
+                write_at(Arc::make_mut(&mut self.bytes), offset, sector_bytes);
+            }
         }
-        self.durable_bytes = Arc::clone(&self.bytes);
     }
 }
 
