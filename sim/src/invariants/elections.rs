@@ -83,9 +83,4 @@ impl CampaignMonitor {
             member_names(status.voters.iter().map(|id| id.0))
         )))
     }
-
-    #[deprecated(note = "renamed to `check_campaign_has_reason`")] // TEMPORARY
-    pub fn check(&mut self, node: &Node, election_timeout_ticks: u64) -> Result<(), Violation> {
-        self.check_campaign_has_reason(node, election_timeout_ticks)
-    }
 }

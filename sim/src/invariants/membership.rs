@@ -99,11 +99,6 @@ impl MembershipChecker {
         Ok(has_entered_joint_consensus)
     }
 
-    #[deprecated(note = "renamed to `check_voters_and_detect_joint`")] // TEMPORARY
-    pub fn check(&mut self, node: &Node, change_indexes: &[u64]) -> Result<bool, Violation> {
-        self.check_voters_and_detect_joint(node, change_indexes)
-    }
-
     /// Returns true if `voters` at log index `index` are newer than, and differ from, the last known voters.
     fn is_new_configuration(&self, index: u64, voters: &Voters) -> bool {
         // A node that has just joined does not know the voters yet.

@@ -68,11 +68,12 @@ impl World {
         storage: Storage<MemDisk>,
         identity: Identity,
     ) -> Result<(), Violation> {
-        // Before a new cluster starts, each of its nodes saves a pledge: a final promise to start
-        // this cluster and no other. If the node saved one before a restart, it must still have it.
+        // A pledge is a node's promise to start one particular cluster. If the simulated node saved
+        // a pledge before it restarted, the pledge must still be on its disk.
         self.checker.bootstraps.check_and_record_pledge(&identity)?;
         let has_pledge = identity.pledge.is_some();
         if has_pledge {
+            // The coverage report shows whether the simulations reach this rare case.
             self.run.coverage.count_situation(Situation::PledgedStart);
         }
 
@@ -90,36 +91,41 @@ impl World {
 
     /// Creates the state of the bootstrap protocol for a node that has just started.
     fn new_bootstrap_protocol(&self, index: HostIndex, identity: Identity) -> Bootstrap {
-        // Each node proposes two random numbers for the new cluster: its id, and its epoch. The
-        // epoch is part of every key's version, so that no two clusters issue the same versions.
-        let mut rng = self.rng_for_node_start(index);
-        let cluster_id = ClusterId(rng.next());
-        let epoch = rng.next();
-        let proposal = (cluster_id, epoch);
-
         // The node will wait until it has found enough peers for a cluster of the planned size.
-        let own_member = self.hosts[index].member();
         let cluster_size = self.initial_member_count();
+        let proposal = self.propose_cluster_id_and_epoch(index);
+        let own_member = self.hosts[index].member();
         let mut protocol =
             Bootstrap::new(own_member, identity, cluster_size, proposal, PEER_TIMEOUT_MS);
 
-        // Give it the addresses of all bootstrapping nodes. Some runs start one node more than the
-        // cluster needs, to test that the nodes cope with this mistake.
+        // The node finds its peers by contacting them, so the protocol needs to know all nodes that
+        // take part in the bootstrap.
         for peer in self.hosts.iter().take(self.bootstrap_node_count()) {
             protocol.handle_peer(peer.member());
         }
         protocol
     }
 
-    /// Passes a message or a timer tick to a bootstrapping node, and processes the node's outputs.
+    /// Returns the two random numbers that a node proposes to identify a new cluster.
+    fn propose_cluster_id_and_epoch(&self, index: HostIndex) -> (ClusterId, u64) {
+        let mut rng = self.rng_for_node_start(index);
+        let cluster_id = ClusterId(rng.next());
+        let epoch = rng.next();
+        (cluster_id, epoch)
+    }
+
     pub(super) fn call_bootstrap_node(
         &mut self,
         index: HostIndex,
         handle_input: impl FnOnce(&mut Bootstrap, Now),
     ) -> Result<(), Violation> {
+        // A bootstrap node is a node that is still looking for a cluster. If the host is down or
+        // already has a cluster, it runs no bootstrap node, and we drop the input.
         let host = &mut self.hosts[index];
         let now = host.now(self.run.now_us);
         let Some(node) = host.bootstrap_node.as_mut() else { return Ok(()) };
+
+        // Pass the input to the node, and carry out the sends and disk writes that result.
         handle_input(&mut node.protocol, now);
         self.process_bootstrap_outputs(index)
     }
@@ -139,22 +145,12 @@ impl World {
             self.schedule_bootstrap_save(index);
         }
 
-        // With hello messages, nodes find each other and agree on the cluster to start.
+        // With hello messages, nodes find each other and agree on the cluster to start. The checker
+        // verifies that a hello only announces state that its sender has saved.
         for (receiver, hello) in hellos {
-            self.check_and_send_hello(index, receiver.id, hello)?;
+            self.checker.bootstraps.check_hello(&hello)?;
+            self.send(index, Packet::Hello { to: receiver.id, hello: Box::new(hello) });
         }
-        Ok(())
-    }
-
-    fn check_and_send_hello(
-        &mut self,
-        sender: HostIndex,
-        receiver: RaftId,
-        hello: Hello,
-    ) -> Result<(), Violation> {
-        // If the hello promises to start a cluster, the sender must have saved that promise first.
-        self.checker.bootstraps.check_hello(&hello)?;
-        self.send(sender, Packet::Hello { to: receiver, hello: Box::new(hello) });
         Ok(())
     }
 
@@ -168,8 +164,8 @@ impl World {
     /// Writes the pending state of a bootstrapping node to its disk. A random fault may crash the
     /// node instead.
     pub(super) fn save_bootstrap_state(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // Decide at random whether the disk fails during this save. A bootstrapping node saves only
-        // twice, so we raise the fault rate, or hardly any run would test a failure here.
+        // Decide at random whether the disk fails during this save. Saves are rare during a
+        // bootstrap, so we raise the fault rate to get enough failures.
         let fault = self.run.draw_next_disk_fault(index, BOOTSTRAP_FAULT_RATE_FACTOR);
 
         let host = &mut self.hosts[index];
@@ -180,10 +176,9 @@ impl World {
             return self.handle_saved_bootstrap_state(index, state);
         }
 
-        // The save has failed, so the node goes down. Either it has lost power, or it stops itself
-        // because its storage returned an error. The coverage report counts the second case.
-        let has_storage_error = !is_power_failure(fault);
-        if has_storage_error {
+        // The save has failed, so the node goes down. Unless the power has failed, the node has
+        // seen a storage error and stopped itself, which we count for the coverage report.
+        if !is_power_failure(fault) {
             self.run.coverage.count_situation(Situation::StorageStopped);
         }
         self.crash_after_disk_failure(index, fault)
@@ -196,11 +191,11 @@ impl World {
     ) -> Result<(), Violation> {
         match state {
             // The node has saved its pledge, which is its promise to start one particular cluster.
-            // It may now send the pledge to its peers, and waits until they have made it too.
+            // We notify the protocol of the save, so that it can send the pledge to the peers.
             BootstrapState::PledgedToBootstrap(identity) => {
                 self.checker.bootstraps.check_and_record_pledge(&identity)?;
                 self.trace_saved_pledge(index, &identity);
-                self.call_bootstrap_node(index, Bootstrap::handle_saved)
+                self.call_bootstrap_node(index, |protocol, now| protocol.handle_saved(now))
             }
             // All nodes of the new cluster have made the same pledge, so the cluster can start.
             BootstrapState::InNewCluster(identity, ..) => {
@@ -210,7 +205,7 @@ impl World {
             // The node has found a running cluster, and joins it instead of starting a new one.
             BootstrapState::InExistingCluster(identity) => {
                 self.trace_saved_cluster(index, "joins the existing cluster", &identity);
-                self.run.coverage.count_situation(Situation::JoinsInstead);
+                self.run.coverage.count_join_of_existing_cluster();
                 self.restart_as_member(index)
             }
         }
@@ -241,41 +236,42 @@ impl World {
         let mut disk = host.close_storage();
         let is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
         host.disk = Some(disk.clone());
-        let identity = self.check_identity_after_crash(index, disk, is_power_lost)?;
+
+        // The node's identity file holds its progress in the bootstrap. Check what has survived.
+        let identity = self.read_identity_from_disk(index, disk)?;
+        if is_power_lost {
+            self.check_pledge_survived(&identity)?;
+        }
 
         if let Some(delay_us) = restart_delay_us {
             self.schedule_start(index, delay_us);
         }
 
-        // Count the crash for the coverage report, which calls the bootstrap "founding".
-        self.run.coverage.count_situation(Situation::CrashInFounding);
-        self.stability.mark_unstable_until(self.run.now_us);
+        // Record the crash for the coverage report, the availability check and the trace.
+        self.run.coverage.count_crash_during_bootstrap();
+        self.mark_cluster_unstable();
         self.trace_bootstrap_node_crash(index, &identity, is_power_lost, crash_seed);
         Ok(())
     }
 
-    /// Checks and returns the identity on the disk of a node that has crashed while bootstrapping.
-    fn check_identity_after_crash(
-        &mut self,
+    fn read_identity_from_disk(
+        &self,
         index: HostIndex,
         disk: MemDisk,
-        is_power_lost: bool,
     ) -> Result<Identity, Violation> {
-        // Read the node's identity from the disk, as its next start will.
         let opened = Storage::open(disk, self.run.plan.storage_options());
-        let (_, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
-        let identity = self.recover_identity(index, &recovered)?;
+        let (_storage, recovered) = opened.map_err(|error| disk_does_not_open(index, &error))?;
+        self.recover_identity(index, &recovered)
+    }
 
-        // A bootstrapping node promises to start one particular cluster, and saves this "pledge" in
-        // its identity. If a crash lost the pledge, the node could start a second cluster.
-        //
-        // We only check after a power failure. If just the process was killed, the identity that we
-        // have read may be unsynced, and the checker must not record it as durable.
-        let is_still_bootstrapping = identity.cluster.is_none();
-        if is_power_lost && is_still_bootstrapping {
-            self.checker.bootstraps.check_and_record_pledge(&identity)?;
+    /// Call this only after a power failure. Otherwise, an unsynced pledge would count as durable.
+    fn check_pledge_survived(&mut self, identity: &Identity) -> Result<(), Violation> {
+        // A pledge is a node's promise to start one particular cluster. A node without a cluster
+        // must never lose its pledge, or it could start a second cluster.
+        if identity.cluster.is_none() {
+            self.checker.bootstraps.check_and_record_pledge(identity)?;
         }
-        Ok(identity)
+        Ok(())
     }
 
     pub(super) fn handle_hello(&mut self, index: HostIndex, hello: Hello) -> Result<(), Violation> {
@@ -310,11 +306,11 @@ impl World {
         cluster: ClusterId,
     ) -> Result<(), Violation> {
         // If the cluster has started without this node, the node isn't a member yet. The simulated
-        // operator adds missing members while it watches the cluster, so we make sure that it does.
+        // operator will add the node during its maintenance of the cluster.
         let host = &mut self.hosts[index];
         if self.checker.bootstraps.joins_existing_cluster(host.id, cluster) {
             host.should_bootstrap = false;
-            self.operator.start_watching_cluster();
+            self.operator.enable_maintenance();
             return Ok(());
         }
 
@@ -330,9 +326,16 @@ impl World {
             return Ok(());
         }
 
-        // A new cluster starts only once all of its nodes have promised to start it, and a promise
-        // is final. For example, if A has promised {A, B} but B has promised {B, C}, then A waits
-        // forever. So does a node whose peer no longer exists. We wipe such nodes, to start over.
+        // Some runs start one node more than the new cluster needs, so the nodes may disagree about
+        // its members. We repair both the effect (stuck nodes) and the cause (the extra node).
+        self.wipe_stuck_nodes()?;
+        self.maybe_remove_extra_node()
+    }
+
+    fn wipe_stuck_nodes(&mut self) -> Result<(), Violation> {
+        // A new cluster starts only once all of its members have promised to start it, and a
+        // promise is final. For example, if A has promised {A, B} but B has promised {B, C}, then A
+        // is stuck forever. A is also stuck if B no longer exists.
         for index in self.hosts.indexes() {
             let host = &self.hosts[index];
             let node_exists = |id| self.hosts.with_id(id).is_some();
@@ -342,9 +345,7 @@ impl World {
                 self.wipe_and_restart_stuck_node(index)?;
             }
         }
-
-        // Such conflicts arise in runs that start one node more than the cluster needs.
-        self.maybe_remove_extra_node()
+        Ok(())
     }
 
     fn maybe_remove_extra_node(&mut self) -> Result<(), Violation> {
@@ -364,19 +365,22 @@ impl World {
             return Ok(());
         }
 
-        // Leave the node alone if it has left the bootstrap, for example because we've already
-        // removed it, or if some node has agreed to start a cluster with it and now depends on it.
-        let has_left_bootstrap = !extra_host.should_bootstrap;
-        if has_left_bootstrap || self.checker.bootstraps.is_in_any_agreement(extra_host.id) {
+        // There is nothing to do if the node no longer tries to bootstrap a cluster.
+        if !extra_host.should_bootstrap {
+            return Ok(());
+        }
+
+        // The node must stay if any node has agreed to start a cluster that includes it.
+        let is_needed_for_cluster = self.checker.bootstraps.is_in_any_agreement(extra_host.id);
+        if is_needed_for_cluster {
             return Ok(());
         }
         self.stop_and_wipe(extra_host.index)
     }
 
     fn wipe_and_restart_stuck_node(&mut self, index: HostIndex) -> Result<(), Violation> {
-        // The node is stuck, because it has promised to start a cluster that its peers will never
-        // start. Count this split for the coverage report.
-        self.run.coverage.count_situation(Situation::FoundersSplit);
+        // The node is stuck, because it has promised to start a cluster that can never start.
+        self.run.coverage.count_stuck_bootstrap();
 
         // With an empty disk, the node forgets its promise. Wiping also takes it off the list of
         // desired members, so we put it back.
@@ -384,11 +388,10 @@ impl World {
         let host = &mut self.hosts[index];
         host.should_be_member = true;
 
-        // There are two ways to become a member. If other nodes have started a cluster meanwhile,
-        // the simulated operator adds the node, once it watches the cluster for missing members.
-        // Otherwise, the node takes part in the bootstrap again.
+        // If other nodes have started a cluster meanwhile, the simulated operator will add the node
+        // during its maintenance. Otherwise, the node takes part in the bootstrap again.
         if self.checker.bootstraps.has_cluster() {
-            self.operator.start_watching_cluster();
+            self.operator.enable_maintenance();
         } else {
             host.should_bootstrap = true;
         }

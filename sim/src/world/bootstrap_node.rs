@@ -35,26 +35,30 @@ impl BootstrapNode {
 
     /// Returns the next state that the node must save, or None if there is nothing new to save.
     pub fn poll_state_to_save(&mut self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
-        // To start a new cluster, a node first promises ("pledges") to start it with certain peers.
-        // The pledge is part of the node's identity, which the protocol hands us once for saving.
+        // To start a new cluster, a node first saves a pledge: a promise to start the cluster with
+        // certain peers. A new pledge comes as an update of the node's identity.
         if let Some(identity_with_pledge) = self.protocol.poll_save() {
             return Some(BootstrapState::PledgedToBootstrap(identity_with_pledge));
         }
 
-        // The bootstrap can end in two ways. The protocol keeps reporting its result each time we
-        // ask, so we don't ask during a save, or we could save the same result twice.
-        let is_saving = self.pending_save.is_some();
-        if is_saving {
+        // Otherwise, only the outcome of the bootstrap remains to be saved. We wait for a pending
+        // save to finish, so that we don't save the same outcome twice.
+        if self.pending_save.is_some() {
             return None;
         }
+        self.bootstrap_outcome(own_id, now)
+    }
 
-        // Either the node has found an existing cluster to join.
+    /// Returns the cluster that the node will belong to, or None if the bootstrap is not over.
+    fn bootstrap_outcome(&self, own_id: RaftId, now: Now) -> Option<BootstrapState> {
+        // If the node has found an existing cluster, it joins that cluster.
         if let BootstrapStatus::Join { cluster, .. } = self.protocol.status(now) {
             let identity = Identity { cluster: Some(cluster), ..Identity::new(own_id) };
             return Some(BootstrapState::InExistingCluster(identity));
         }
 
-        // Or all its peers have made the same pledge, and the new cluster has an initial state.
+        // Otherwise, the node starts a new cluster. The initial state of the new cluster is
+        // available once all of its members have agreed to start it.
         let (identity, snapshot_meta, snapshot_bytes) = self.protocol.initial_state()?;
         Some(BootstrapState::InNewCluster(identity, snapshot_meta, snapshot_bytes))
     }

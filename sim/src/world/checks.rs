@@ -23,17 +23,16 @@ impl World {
             return Err(NO_UNEXPECTED_STOP.broken(format!("{name} stopped: {reason}")));
         }
 
-        // A node may campaign only for a reason, such as an election timeout.
-        host.campaign_monitor.check(node, self.run.plan.election_ticks)?;
+        // A node must not start a needless election, for example while it hears from a leader.
+        host.campaign_monitor.check_campaign_has_reason(node, self.run.plan.election_ticks)?;
 
-        // Check the node against the other nodes, and against its own state at the last check. As
-        // the checker tracks the leader of each term, it also reports if this node is a new leader.
+        // Check the node against the other nodes, and against its own state at the last check. The
+        // comparison also reveals whether the node has won an election since the last check.
         let applied_before = host.last_check.applied;
         let applied_now = node.applied();
-        let is_new_leader = match self.checker.check_node(node, &mut host.last_check) {
-            Ok(is_new_leader) => is_new_leader,
-            Err(violation) => return Err(self.add_state_details(violation, applied_now)),
-        };
+        let comparison = self.checker.check_node(node, &mut host.last_check);
+        let is_new_leader =
+            comparison.map_err(|violation| self.add_state_details(violation, applied_now))?;
 
         // Newly applied log entries may have changed the membership.
         if applied_now != applied_before {
@@ -94,10 +93,12 @@ impl World {
             return Ok(());
         }
 
-        // Check that the node agrees with the other nodes about the voters. As the checker tracks
-        // the cluster's configuration, it also reports if joint consensus has just begun.
-        let has_joint_consensus_begun = self.checker.membership.check(node, &change_log_indexes)?;
-        self.stability.mark_unstable_until(self.run.now_us);
+        // Check that the node agrees with the other nodes about the voters.
+        let has_joint_consensus_begun =
+            self.checker.membership.check_voters_and_detect_joint(node, &change_log_indexes)?;
+
+        // Reads are allowed to fail while the membership changes.
+        self.mark_cluster_unstable();
 
         // Joint consensus is brief, so random crashes would rarely hit it. We aim some at it.
         if has_joint_consensus_begun {
@@ -129,20 +130,20 @@ impl World {
         host.leader_since_us = self.run.now_us;
         let term = host.last_term_as_leader();
 
-        // A cluster is unstable during an election, so reads that were waiting are allowed to fail.
-        self.stability.mark_unstable_until(self.run.now_us);
+        // Reads are allowed to fail during an election.
+        self.mark_cluster_unstable();
 
-        // Keys with a time to live expire by the timestamps that the leader writes to the log. To
-        // check that they expire on time, we need to know how far these may lag behind real time.
-        self.record_max_timestamp_lag(leader, term);
+        // The new leader's timestamps may lag behind real time, which makes keys expire late.
+        // Record the lag, so that the expiry checks can allow for it.
+        self.record_leader_timestamp_lag(leader, term);
 
         // Add the election to the coverage report and to the trace.
-        self.count_rare_elections(leader);
+        self.count_election_for_coverage(leader);
         self.trace_new_leader(leader, term);
     }
 
     /// Counts an election for the coverage report, which shows that the runs reach the rare cases.
-    fn count_rare_elections(&mut self, new_leader: HostIndex) {
+    fn count_election_for_coverage(&mut self, new_leader: HostIndex) {
         // If another node won an election only a moment ago, its leadership was unusually short.
         let election_timeout_us = self.run.plan.election_us();
         let was_elected_just_before = |host: &Host| {

@@ -44,7 +44,7 @@ struct SecondCrash {
 
 impl SecondCrash {
     /// Decides at random whether a second crash occurs. The same seed gives the same answer.
-    fn draw(first_crash_seed: u64) -> Option<Self> {
+    fn maybe_draw(first_crash_seed: u64) -> Option<Self> {
         // The salt keeps these random numbers independent of those that the first crash has used.
         let mut rng = Rng::for_purpose(first_crash_seed, SECOND_CRASH_SALT);
         let crash = Self { seed: rng.next(), uptime_us: rng.below(SECOND_CRASH_DELAY_MAX_US) };
@@ -92,7 +92,7 @@ impl World {
         host.cancel_scheduled_events();
         host.pause = None;
         host.open_requests.clear();
-        host.request_count = 0;
+        host.last_local_request_id = 0;
 
         // The next start must find all data that the node had synced.
         let disk_before = host.close_storage();
@@ -112,7 +112,7 @@ impl World {
                 self.maybe_crash_after_restart(host_index, delay_us, crash_seed);
             }
         }
-        self.stability.mark_unstable_until(self.run.now_us);
+        self.mark_cluster_unstable();
         self.run.add_to_hash(crash_seed);
         self.call_workload(|workload, context| workload.end_node(host_index, context));
         Ok(())
@@ -129,9 +129,8 @@ impl World {
         // writes stay in the page cache.
         let mut is_power_lost = crash_and_maybe_lose_power(&mut disk, crash_seed);
 
-        // If a fault has sent a write to a wrong file offset, the caller must find out whether the
-        // disk is damaged for good. That is undecided while the write may be in the page cache, so
-        // we always cut the power in this case.
+        // A misdirected write has gone to a wrong file offset. We want to see its lasting damage,
+        // so we force a power failure, which either keeps the write for good or discards it.
         let host = &mut self.hosts[host_index];
         if host.disk_faults.has_misdirected_write && !is_power_lost {
             cut_power(&mut disk, crash_seed);
@@ -161,18 +160,12 @@ impl World {
             return self.trace_remark(host_index, "crashes, and its disk cannot be opened");
         };
 
-        // The node had written everything that was durable, plus perhaps one unsynced batch.
-        let mut written_state = self.hosts[host_index].durable;
-        if let Some(batch) = &disk.unsynced_batch {
-            written_state.record_batch(batch);
-        }
-
         // The trace shows how much of the Raft log the crash has cost. For example, the node had
         // entries up to 12 in memory and had written them up to 10, but the disk kept only 8.
         let crash = Crash {
             is_power_lost: disk.is_power_lost,
             in_memory: last_index_in_memory,
-            written: written_state.last_index,
+            written: last_written_index(self.hosts[host_index].durable, disk),
             kept: DurableState::from_recovered(recovered).last_index,
         };
         self.run.record(Some(host_index), EventKind::Crash(crash));
@@ -186,12 +179,13 @@ impl World {
         first_crash_seed: u64,
     ) {
         // The first crash has only killed the process, which leaves unsynced data in the page
-        // cache. A second crash tests that the restarted process syncs this data before using it.
-        let Some(second_crash) = SecondCrash::draw(first_crash_seed) else { return };
+        // cache. The restarted process must sync this data before using it. To test that, we decide
+        // at random whether to crash the node a second time.
+        let Some(second_crash) = SecondCrash::maybe_draw(first_crash_seed) else { return };
         let fault = Fault { node: host_index, ..Fault::new(FaultKind::Crash) };
         let fault = fault.with_crash_seed(second_crash.seed).lasting(SECOND_CRASH_DOWN_MS);
 
-        // Each event belongs to one process, here to the one that the restart will create.
+        // Schedule the crash for the process that the restart will create.
         let restarted_process = self.hosts[host_index].next_process();
         let event = Event::Process(restarted_process, ProcessEvent::Crash(fault));
         self.schedule_after(restart_delay_us + second_crash.uptime_us, event);
@@ -225,13 +219,10 @@ impl World {
         let recovered =
             disk.recovered.as_ref().map_err(|error| disk_does_not_open(host_index, error))?;
 
-        // All synced data must have survived, except for log entries that the node was overwriting.
-        // For example, if entries 1-10 were synced and an unsynced batch from a new leader starts
-        // at 8, we can only require the log up to 7. None means that we require the whole log.
-        let last_intact_index = match &disk.unsynced_batch {
-            Some(batch) => last_index_left_intact_by(batch),
-            None => None,
-        };
+        // All synced data must have survived, except for log entries that an unsynced batch was
+        // overwriting. For example, if entries 1-10 were synced and the batch starts at 8, then the
+        // last intact index is 7.
+        let last_intact_index = disk.unsynced_batch.as_ref().and_then(last_index_left_intact_by);
         let host = &mut self.hosts[host_index];
         let durable_before = host.durable;
         durable_before.check_recovered(host_index, recovered, last_intact_index)?;
@@ -241,26 +232,45 @@ impl World {
             // All data that has survived a power failure is durable.
             DurableState::from_recovered(recovered)
         } else {
-            // Only the process has ended, so the batch is still unsynced. A later power failure may
-            // yet destroy entries 8-10 of our example, so we no longer count them as durable.
+            // Only the process has ended, so a later power failure may still destroy the entries
+            // that the batch was overwriting, if there are any. They no longer count as durable.
             durable_before.without_entries_after(last_intact_index)
         };
         host.durable = durable_now;
-        host.received_entries = ReceivedEntries::default();
 
-        // Count for the coverage report what has become of the unsynced batch.
-        if let Some(batch) = &disk.unsynced_batch {
-            let situation = if !disk.is_power_lost {
-                Situation::UnsyncedLeft // Left in the page cache.
-            } else if has_batch_survived(batch, durable_before, durable_now) {
-                Situation::UnsyncedSurvived
-            } else {
-                Situation::UnsyncedLost
-            };
-            self.run.coverage.count_situation(situation);
-        }
+        // We track received log entries for each process, so the next process starts with none.
+        host.received_entries = ReceivedEntries::default();
+        self.count_fate_of_unsynced_batch(disk, durable_before, durable_now);
         Ok(())
     }
+
+    fn count_fate_of_unsynced_batch(
+        &mut self,
+        disk: &DiskAfterCrash,
+        before_crash: DurableState,
+        after_crash: DurableState,
+    ) {
+        // The coverage report shows whether the simulated crashes reach all three cases.
+        let Some(batch) = &disk.unsynced_batch else { return };
+        let situation = if !disk.is_power_lost {
+            Situation::UnsyncedLeft // The batch is left in the page cache.
+        } else if has_batch_survived(batch, before_crash, after_crash) {
+            Situation::UnsyncedSurvived
+        } else {
+            Situation::UnsyncedLost
+        };
+        self.run.coverage.count_situation(situation);
+    }
+}
+
+/// Returns the index of the last log entry that a node had written before a crash, synced or not.
+fn last_written_index(synced_state: DurableState, disk: &DiskAfterCrash) -> u64 {
+    // Start from the synced state, and add the batch that was still waiting for its sync.
+    let mut written_state = synced_state;
+    if let Some(batch) = &disk.unsynced_batch {
+        written_state.record_batch(batch);
+    }
+    written_state.last_index
 }
 
 /// Returns true if an unsynced batch is still on the disk after a power failure.

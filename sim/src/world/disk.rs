@@ -40,10 +40,8 @@ impl World {
             self.run.coverage.count_situation(Situation::LogCut);
         }
 
-        // A key's time to live begins when its log entry is proposed, so the checker needs that
-        // time. A node normally requests the write at once. But it holds its writes back while the
-        // disk queue is full, so the entries may be as old as the moment when the queue filled up.
-        let earliest_proposal_us = host.disk_queue.full_since_us.unwrap_or(self.run.now_us);
+        // Tell the invariant checker about the new log entries, and how old they can be.
+        let earliest_proposal_us = host.disk_queue.earliest_proposal_us(self.run.now_us);
         let node = host.node.as_ref().expect("only a running node writes");
         let entries = self.checker.raft.record_entries(node, &write.batch, earliest_proposal_us);
 
@@ -66,6 +64,7 @@ impl World {
     pub(super) fn write_batch(&mut self, host_index: HostIndex) -> Result<(), Violation> {
         // Decide at random how long the sync will take, and whether the write or the sync fails.
         let (sync_duration_us, fault) = self.draw_sync_duration_and_fault(host_index);
+        self.hosts[host_index].disk_queue.has_attempted_write = true;
 
         // Merge the waiting writes into one batch. If the queue is empty, the disk becomes idle.
         let host = &mut self.hosts[host_index];
@@ -93,11 +92,9 @@ impl World {
         // Each disk operation has an id, which seeds its random choices so that they're repeatable.
         let operation_id = self.run.next_disk_operation(host_index);
 
-        // Some writes get more faults than usual, such as the first one after a start. From now on,
-        // the node is past its first write.
-        let host = &mut self.hosts[host_index];
+        // Decide whether the disk fails. Critical writes get a higher fault rate than usual.
+        let host = &self.hosts[host_index];
         let fault_rate_factor = host.next_write_fault_factor();
-        host.disk_queue.has_attempted_write = true;
         let fault = self.run.draw_disk_fault(host_index, operation_id, fault_rate_factor);
 
         let slow_disk_delay_us = host.disk_faults.delay_us;
@@ -119,10 +116,11 @@ impl World {
         let Some(synced) = host.disk_queue.unsynced_batch.take() else { return Ok(()) };
         host.durable.record_batch(&synced.batch);
 
-        // A node numbers its writes in sequence, and the batch covers all writes up to its number.
-        // Check that their log entries match those of other nodes with the same index and term.
+        // Writes are numbered, and a batch may merge several writes. For example, a batch with
+        // write number 7 completes all writes up to 7. Check that the log entries of each completed
+        // write match the entries that other nodes have at the same index and term.
         let last_synced_write = synced.write_number;
-        while let Some(entries) = host.disk_queue.pop_entries_of_write_up_to(last_synced_write) {
+        while let Some(entries) = host.disk_queue.pop_synced_entries(last_synced_write) {
             self.checker.raft.check_entries(&entries)?;
         }
 
@@ -188,7 +186,8 @@ impl World {
         // If the fault is a power failure, a real node would be dead before it saw any error.
         let node_sees_error = !is_power_failure(injected_fault);
 
-        // A node that sees the error stops itself, and we process its last outputs.
+        // A node that sees the error stops itself. We give it a fixed text as the reason, so that
+        // our checks can recognize this stop as expected. Then we process its last outputs.
         if node_sees_error {
             let node = self.hosts[host_index].node.as_mut().expect("only a running node writes");
             node.handle_storage_error(STORAGE_FAILED);
@@ -196,10 +195,12 @@ impl World {
             self.process_outputs(host_index)?;
         }
 
-        // In either case the process ends. A full disk is still full when the node restarts.
+        // Remember if the disk is full, so that the restarted node finds it full too.
         if matches!(error, StorageError::Full(_)) {
             self.hosts[host_index].disk_faults.is_full = true;
         }
+
+        // Whether or not the node has seen the error, its process ends now.
         self.crash_after_disk_failure(host_index, injected_fault)
     }
 
@@ -266,11 +267,10 @@ fn take_merged_writes(waiting: &mut VecDeque<DiskWrite>) -> Option<DiskWrite> {
     // Merge as many writes as possible, so that one sync makes all of them durable.
     let mut merged = waiting.pop_front()?;
     while let Some(next) = waiting.pop_front() {
-        // `join` absorbs the next write and leaves nothing over, unless one of the two writes has a
-        // snapshot. Such writes must stay separate, so the leftover waits for the next batch.
-        let leftover = merged.join(next);
-        if let Some(leftover) = leftover {
-            waiting.push_front(leftover);
+        // `join` can't merge two writes if one of them has a snapshot. It then hands `next` back,
+        // and we return that write to the queue for the next batch.
+        if let Some(unmerged) = merged.join(next) {
+            waiting.push_front(unmerged);
             break;
         }
     }

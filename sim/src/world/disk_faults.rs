@@ -26,6 +26,9 @@ pub(crate) const DOWN_MIN_MS: u64 = 300;
 /// Maximum time for which a node stays down after a storage failure, in milliseconds.
 const DOWN_MAX_MS: u64 = 3_000;
 
+/// True if an unsynced change is still on the disk after a power failure.
+type Survives = bool;
+
 /// Decides at random whether a disk operation fails. Returns the fault, or None if it succeeds.
 pub(super) fn draw_sync_error_or_power_failure(
     rates: &Rates,
@@ -35,9 +38,8 @@ pub(super) fn draw_sync_error_or_power_failure(
     // A disk operation can fail in two ways. Both take the node down for a random time, and carry a
     // seed that decides which unsynced data survives.
     //
-    // First, its sync may return an error. Callers raise the rates by `rate_factor`, and use the
-    // highest factors to test power failures at critical moments. We cap the factor here, so that
-    // sync errors don't take the place of those power failures.
+    // First, its sync may return an error. `rate_factor` multiplies the usual fault rates. We cap
+    // it for sync errors, so that a high factor mainly produces power failures (see below).
     let sync_error_factor = rate_factor.min(SYNC_ERROR_FACTOR_MAX);
     if rng.chance(rates.per_million(FaultKind::SyncError) * sync_error_factor) {
         let down_ms = rng.between(DOWN_MIN_MS, DOWN_MAX_MS);
@@ -126,8 +128,10 @@ pub(crate) fn cut_power(disk: &mut MemDisk, crash_seed: u64) {
 pub(super) fn cut_power_and_report(
     disk: &mut MemDisk,
     crash_seed: u64,
-    mut report: impl FnMut(UnsyncedChange<'_>, bool),
+    mut report: impl FnMut(UnsyncedChange<'_>, Survives),
 ) {
+    // A power failure may keep all unsynced changes, none of them, or a random part. To test each
+    // case, we first pick a survival rate, and then decide for each change whether it survives.
     let mut rng = Rng::new(crash_seed);
     let survival_rate = rng.pick(&SURVIVAL_RATES_PER_MILLION);
     disk.crash(|change: UnsyncedChange<'_>| {

@@ -30,23 +30,30 @@ pub(super) struct ClockErrors {
 }
 
 impl ClockErrors {
+    /// Returns how far the timestamps of the last leader before `term` may lag, in microseconds.
+    fn lag_us_before_term(&self, term: u64) -> u64 {
+        let previous_leader = self.timestamp_lag_us_by_term.range(..term).next_back();
+        previous_leader.map_or(0, |(_term, lag_us)| *lag_us)
+    }
+
+    /// Returns how far the timestamps of a term's leader may lag, in microseconds.
+    fn lag_us_in_term(&self, term: u64) -> u64 {
+        // If we have no record of the term, we allow any lag.
+        self.timestamp_lag_us_by_term.get(&term).copied().unwrap_or(UNLIMITED_LAG_US)
+    }
+
     /// Returns true if wrong clocks may have kept keys from expiring on time.
     pub const fn may_have_delayed_expiry(&self) -> bool {
         self.has_lost_correct_majority || self.elections_without_agreed_time > 0
     }
 }
 
-/// Facts about the keys that a command has expired, for the coverage report.
-pub(super) struct ExpiredKeys {
-    /// True if one of the keys was written under an earlier leader than the command.
-    pub has_key_of_earlier_leader: bool,
-}
-
 impl World {
     /// Makes the wall clock of a host jump by `jump_ms` milliseconds, or less if necessary.
     pub(super) fn jump_clock(&mut self, index: HostIndex, jump_ms: i64) {
         // A clock counts as wrong if its error exceeds a tolerance. The cluster only has to cope
-        // with wrong clocks on a minority of the voters. If it can take this one, jump all the way.
+        // with wrong clocks on a minority of the voters. If one more wrong clock still leaves a
+        // correct majority, we make the full jump.
         if self.tolerates_wrong_clock_on(index) {
             self.hosts[index].clock.step(jump_ms);
             return;
@@ -83,74 +90,55 @@ impl World {
         (self.run.plan.clock_bound_ms / 4).cast_signed()
     }
 
-    pub(super) fn record_max_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
-        // Keys expire by the timestamps that the leader writes to the log. To check expiry later,
-        // we record how far the timestamps of this new leader may lag behind the true time.
+    pub(super) fn record_leader_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
+        // A leader writes timestamps to the log, and they may lag behind the true time. If most
+        // clocks agreed at its election, the leader starts from the agreed time, and has no lag.
         let node = self.hosts[leader].node().expect("the leader is running");
-        let lag_us_by_term = &mut self.clock_errors.timestamp_lag_us_by_term;
-
-        // At its election, a leader compares the clocks of the voters. If a majority of the clocks
-        // agree, its timestamps start from their time, and there is no lag.
         if has_found_agreeing_clocks(node) {
-            lag_us_by_term.insert(term, 0);
+            self.clock_errors.timestamp_lag_us_by_term.insert(term, 0);
             return;
         }
         self.clock_errors.elections_without_agreed_time += 1;
         self.run.coverage.count_situation(Situation::ClockUnresolved);
 
-        // Otherwise, it continues from the last timestamp in the log, as if no time had passed. For
-        // example, if that timestamp lagged by 2 s and was written 3 s ago, the lag is now 5 s. The
-        // expiry checker knows when the last command was applied, and adds a safety margin.
-        let previous_term = lag_us_by_term.range(..term).next_back();
-        let previous_lag_us = previous_term.map_or(0, |(_term, lag_us)| *lag_us);
+        // Without an agreed time, the leader counts on from the previous leader's last timestamp.
+        // So it inherits the previous lag, and `tolerated_lag_us` adds the time that has passed
+        // since that timestamp.
+        let previous_lag_us = self.clock_errors.lag_us_before_term(term);
         let lag_us = self.checker.expiry.tolerated_lag_us(previous_lag_us, self.run.now_us);
-        lag_us_by_term.insert(term, lag_us);
+        self.clock_errors.timestamp_lag_us_by_term.insert(term, lag_us);
     }
 
     /// Checks that a command expires keys neither too early nor too late.
-    pub(super) fn check_key_expiry(
-        &mut self,
-        applied: &AppliedCommand,
-    ) -> Result<ExpiredKeys, Violation> {
+    ///
+    /// Returns true if the command expires a key that was written under an earlier leader.
+    pub(super) fn check_key_expiry(&mut self, applied: &AppliedCommand) -> Result<bool, Violation> {
         // If too many clocks are wrong, a leader may adopt a wrong time. Its timestamps stay in the
         // log, so we remember this for the rest of the run.
         if !self.has_majority_of_correct_clocks() {
             self.clock_errors.has_lost_correct_majority = true;
         }
 
-        // The checker allows for the clock errors so far. It also reports one rare case.
+        // Wrong clocks make keys expire early or late, so the checker must know the clock errors.
         let conditions = self.expiry_conditions(applied);
-        let has_key_of_earlier_leader = self.checker.expiry.check_applied(applied, conditions)?;
-        Ok(ExpiredKeys { has_key_of_earlier_leader })
+        self.checker.expiry.check_applied(applied, conditions)
     }
 
     /// Collects the times and clock errors that decide how early or late a command may expire keys.
     fn expiry_conditions(&self, applied: &AppliedCommand) -> ExpiryConditions {
-        // Keys expire by the timestamps that leaders write to the log, so the expiry checker must
-        // know how wrong those can be. A new leader adopts the time on which most clocks agree. The
-        // error of that time has a limit only if a majority of the clocks has always been correct.
-        let errors = &self.clock_errors;
-        let leader_clock_error_max_us = if errors.has_lost_correct_majority {
-            None
-        } else {
-            Some(self.leader_clock_error_max_us())
-        };
-
-        // If the clocks don't agree at an election, the leader continues from the last timestamp in
-        // the log, and so lags behind the true time. We've counted such elections, and recorded the
-        // lag of each term. If we have no record of the command's term, we allow any lag.
-        let elections_without_agreed_time = errors.elections_without_agreed_time;
-        let recorded_lag_us = errors.timestamp_lag_us_by_term.get(&applied.term).copied();
-        let timestamp_lag_us = recorded_lag_us.unwrap_or(UNLIMITED_LAG_US);
-
-        let proposed_us = self.checker.raft.proposed_us(applied.index, applied.term);
+        // A key's time to live starts when its command is proposed. If we have no record of the
+        // proposal, we use the current time, which is the latest possible one.
+        let now_us = self.run.now_us;
+        let recorded_proposal_us = self.checker.raft.proposed_us(applied.index, applied.term);
         ExpiryConditions {
-            now_us: self.run.now_us,
-            proposed_us: proposed_us.unwrap_or(self.run.now_us),
+            now_us,
+            proposed_us: recorded_proposal_us.unwrap_or(now_us),
             term: applied.term,
-            leader_clock_error_max_us,
-            elections_without_agreed_time,
-            timestamp_lag_us,
+
+            // Keys expire by the leader's time, so these errors make them expire early or late.
+            leader_clock_error_max_us: self.leader_clock_error_max_us(),
+            elections_without_agreed_time: self.clock_errors.elections_without_agreed_time,
+            timestamp_lag_us: self.clock_errors.lag_us_in_term(applied.term),
         }
     }
 
@@ -161,12 +149,19 @@ impl World {
         wrong_clocks == 0 || 2 * wrong_clocks < membership.voters().count()
     }
 
-    /// Returns how wrong a new leader's time can be, in microseconds, provided that most clocks are correct.
-    fn leader_clock_error_max_us(&self) -> u64 {
-        // The leader uses the time of a majority of agreeing clocks. At least one is correct.
+    /// Returns how wrong a new leader's time can be in microseconds, or None if there is no limit.
+    fn leader_clock_error_max_us(&self) -> Option<u64> {
+        // A new leader adopts the time on which a majority of the clocks agree. If half of the
+        // clocks have ever been wrong at once, that time may be arbitrarily wrong.
+        if self.clock_errors.has_lost_correct_majority {
+            return None;
+        }
+
+        // Otherwise, at least one of the agreeing clocks is correct, and the others are close to
+        // it. Reading the clocks over the network adds up to one round trip.
         let correct_clock_error_ms = self.clock_tolerance_ms().unsigned_abs();
         let agreeing_clocks_spread_ms = self.run.plan.clock_bound_ms;
-        (correct_clock_error_ms + agreeing_clocks_spread_ms + ROUND_TRIP_MAX_MS) * 1_000
+        Some((correct_clock_error_ms + agreeing_clocks_spread_ms + ROUND_TRIP_MAX_MS) * 1_000)
     }
 }
 

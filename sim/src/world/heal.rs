@@ -39,16 +39,18 @@ impl World {
     /// Ends all injected faults, and gives the cluster a deadline for electing a leader.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         // Each run ends with a phase without faults, in which the cluster must recover. Inject no
-        // more faults, and cancel a loss of disks that is still waiting for its moment to strike.
+        // more faults, and cancel a pending fault that would destroy the majority of the disks.
         self.run.is_healed = true;
         self.pending_majority_loss = None;
         self.trace_end_of_all_faults();
 
-        // Repair the network, which releases the packets that it was holding back, and the hosts.
+        // Repair the network, and deliver the packets that it was holding back.
         let released_packets = self.network.heal();
         for packet in released_packets {
             self.schedule_after(SHORTEST_DELAY_US, Event::Deliver(packet));
         }
+
+        // Repair each host's disk, clock rate and process.
         for index in self.hosts.indexes() {
             self.heal_host(index)?;
         }
@@ -176,6 +178,9 @@ impl World {
     }
 
     fn check_removed_nodes_do_not_vote(&self) -> Result<(), Violation> {
+        // A removed node may never receive the log entry that removes it, so its list of voters may
+        // be stale. That is harmless if another member has notified it of its removal, because it
+        // then no longer starts elections.
         let removed_hosts = self.hosts.iter().filter(|host| host.removal_decided_us.is_some());
         for host in removed_hosts {
             let Some(status) = host.node().map(Node::status) else { continue };

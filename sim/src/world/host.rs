@@ -50,8 +50,8 @@ pub struct Host {
     pub(super) pause: Option<Pause>,
     /// Requests that the node has not answered yet, keyed by the node's own request ids.
     pub(super) open_requests: BTreeMap<RequestId, OpenRequest>,
-    /// Number of requests since the last start. The node identifies each request by its number.
-    pub(super) request_count: u64,
+    /// Id under which the node received its latest request. Each process counts from 1.
+    pub(super) last_local_request_id: u64,
 
     /// The running process's storage, which owns the disk. None while the process is down.
     pub(super) storage: Option<Storage<MemDisk>>,
@@ -156,12 +156,17 @@ impl DiskQueue {
         self.full_since_us = is_full.then_some(now_us);
     }
 
-    /// Removes the log entries of the oldest write, unless its number is above `last_number`.
-    pub fn pop_entries_of_write_up_to(
-        &mut self,
-        last_number: u64,
-    ) -> Option<Vec<EntryFingerprint>> {
-        let oldest = self.entries_to_check.pop_front_if(|(number, _)| *number <= last_number);
+    /// Returns the earliest time at which the log entries of a new write can have been proposed.
+    pub fn earliest_proposal_us(&self, now_us: u64) -> u64 {
+        // A node normally writes an entry as soon as the entry is proposed. But while this queue is
+        // full, the node holds its entries back. For example, if the queue filled up 3 ms ago, the
+        // entries may have waited for 3 ms.
+        self.full_since_us.unwrap_or(now_us)
+    }
+
+    /// Removes and returns the log entries of the oldest write, if that write is synced.
+    pub fn pop_synced_entries(&mut self, last_synced_write: u64) -> Option<Vec<EntryFingerprint>> {
+        let oldest = self.entries_to_check.pop_front_if(|(number, _)| *number <= last_synced_write);
         oldest.map(|(_number, entries)| entries)
     }
 }
@@ -191,9 +196,9 @@ impl Host {
             generation: 0, // Grows with each start and crash, which invalidates scheduled events.
             pause: None,
             open_requests: BTreeMap::new(),
-            request_count: 0,
+            last_local_request_id: 0,
 
-            // The disk is empty. It moves into the storage while a process runs.
+            // The disk is empty. A process opens the storage engine on the disk when it starts.
             disk: Some(MemDisk::new()),
             storage: None,
             disk_faults: DiskFaults::default(),
@@ -203,7 +208,7 @@ impl Host {
             durable: DurableState::default(),
             received_entries: ReceivedEntries::default(),
             last_check: LastCheck::default(),
-            campaign_monitor: CampaignMonitor::default(),
+            campaign_monitor: CampaignMonitor::default(), // Detects needless Raft elections.
             leader_since_us: 0,
 
             // The host is a spare until the simulator gives it a role in the cluster.
@@ -250,6 +255,12 @@ impl Host {
     /// Returns true if the node should bootstrap a cluster and belongs to no cluster yet.
     pub(super) const fn is_waiting_for_cluster(&self) -> bool {
         self.should_bootstrap && !self.has_bootstrapped
+    }
+
+    /// Returns true if the host is free for a new node.
+    pub(super) const fn is_spare(&self) -> bool {
+        let is_being_removed = self.removal_decided_us.is_some();
+        !self.should_be_member && !self.is_up() && !is_being_removed
     }
 
     /// Returns true if the node is paused.

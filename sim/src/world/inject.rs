@@ -38,12 +38,13 @@ impl World {
 
         match self.inject(fault)? {
             Injection::Done => {
+                // Reads are allowed to fail for as long as the fault lasts.
                 self.stability.mark_unstable_until(self.run.now_us + fault.duration_us());
                 self.run.coverage.count_fault(fault.kind);
                 self.trace_injected_fault(fault);
             }
-            // The fault is impossible right now, such as a crash of a node that is down. Each
-            // chosen fault is recorded for replays of the run, so we take this one off the record.
+            // The fault is impossible right now, such as a crash of a node that is already down.
+            // `choices` lists the faults of this run, so we remove the fault from that list.
             Injection::Skipped => self.run.choices.skip(slot_id),
         }
         Ok(())
@@ -62,8 +63,16 @@ impl World {
     fn inject(&mut self, fault: Fault) -> Result<Injection, Violation> {
         let index = fault.node;
         let Some(host) = self.hosts.get(usize::from(index)) else { return Ok(Injection::Skipped) };
+
+        // A network fault is always possible, and lasts until its scheduled end.
+        if fault.kind.is_network_fault() {
+            self.network.begin_fault(fault);
+            self.schedule_after(fault.duration_us(), Event::EndFault(fault));
+            return Ok(Injection::Done);
+        }
+
+        // Most other faults are only possible in certain states of the host.
         let is_running = host.is_up_or_bootstrapping();
-        let is_network_fault = fault.kind.has_links();
         let can_damage_disk = || host.is_up() && self.tolerates_disk_loss_of(index);
 
         match fault.kind {
@@ -75,10 +84,6 @@ impl World {
             FaultKind::Remove => return Ok(self.remove_member(index)),
 
             // The remaining handlers always inject their fault.
-            _ if is_network_fault => {
-                self.network.begin_fault(fault);
-                self.schedule_after(fault.duration_us(), Event::EndFault(fault));
-            }
             FaultKind::Pause if is_running && !host.is_paused() => {
                 self.pause(index, fault.duration_us());
             }
@@ -186,7 +191,7 @@ impl World {
     fn lose_disk(&mut self, fault: Fault) -> Result<(), Violation> {
         self.stop_node(fault.node)?;
         self.start_on_new_disk(fault.node, fault.duration_us());
-        self.operator.start_watching_cluster();
+        self.operator.enable_maintenance();
         Ok(())
     }
 
@@ -203,9 +208,9 @@ impl World {
         // A node reads its files only when it starts, so crash it to make it detect the damage.
         self.schedule_for_process(index, CRASH_AFTER_MISDIRECTION_US, ProcessEvent::Crash(fault));
 
-        // The node will then refuse to start. Have the simulated operator watch the cluster from
-        // now on, so that it replaces the damaged disk when that happens.
-        self.operator.start_watching_cluster();
+        // The node will then refuse to start, until the simulated operator replaces the damaged
+        // disk during its maintenance.
+        self.operator.enable_maintenance();
     }
 
     /// Stops a node, corrupts a synced sector of its log, and checks that the storage detects it.
@@ -216,8 +221,8 @@ impl World {
             return Ok(Injection::Skipped);
         }
 
-        // Stop the node, and flip bits in a random sector of its log. Stopping may discard unsynced
-        // writes, so the log may be empty after all, and then no sector is corrupted.
+        // Stop the node, and flip bits in a random sector of its log. There may be no such sector,
+        // because stopping the node can discard unsynced writes.
         self.stop_node(index)?;
         let host = &mut self.hosts[index];
         let disk = host.disk.as_mut().expect("a stopped host has its disk");
@@ -232,11 +237,11 @@ impl World {
         }
         host.disk_faults.is_damaged = corrupted_sector.is_some();
 
-        // Try to restart the node later. It will refuse to start on a damaged disk, so have the
-        // simulated operator watch the cluster and replace the disk.
+        // Try to restart the node later. If its disk is damaged, the node refuses to start until
+        // the simulated operator replaces the disk during its maintenance.
         host.cancel_scheduled_events();
         self.schedule_start(index, fault.duration_us());
-        self.operator.start_watching_cluster();
+        self.operator.enable_maintenance();
         Ok(Injection::Done)
     }
 }

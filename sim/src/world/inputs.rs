@@ -103,7 +103,7 @@ impl World {
         self.trace_resume(index);
 
         // Reads are allowed to time out while the cluster is unstable, as it was during the pause.
-        self.stability.mark_unstable_until(self.run.now_us);
+        self.mark_cluster_unstable();
 
         // Catch up on the messages, requests and disk operations that waited during the pause.
         for event in pause.postponed_events {
@@ -160,29 +160,29 @@ impl World {
         receiver: HostIndex,
         envelope: Envelope,
     ) -> Result<(), Violation> {
-        // The coverage report counts some rare kinds of messages.
-        self.count_message_if_rare(&envelope);
+        // The simulator observes the message before the node handles it.
+        self.count_message_for_coverage(&envelope);
 
         // If the message appends log entries, remember how far they reach. We'll need that to check
         // the node's acknowledgement.
         let host = &mut self.hosts[receiver];
         host.received_entries.record_append(&envelope);
 
-        // If the message comes from a leader, remember that too. A node that has just heard from a
-        // leader must not campaign, unless the leader asks it to take over.
+        // The campaign monitor checks that the node doesn't start an election while it hears from a
+        // leader. So the monitor must see the message too.
         let node = host.node.as_ref().expect("only a running node receives messages");
         host.campaign_monitor.record_message(&envelope, node);
 
         self.call_node(receiver, |node, now| node.handle_message(envelope, now))
     }
 
-    /// Counts a message for the coverage report if its kind is rare, such as a forwarded request.
-    fn count_message_if_rare(&mut self, envelope: &Envelope) {
+    fn count_message_for_coverage(&mut self, envelope: &Envelope) {
+        // The coverage report shows whether the simulations reach rare situations. Three kinds of
+        // messages indicate such a situation, and we ignore the rest.
         match &envelope.body {
             Body::Forward { .. } => self.run.coverage.count_situation(Situation::Forwarded),
             Body::Decline { .. } => self.run.coverage.count_situation(Situation::Declined),
-            // A removed node learns of its removal.
-            Body::NotMember { .. } => self.run.coverage.count_situation(Situation::RemovedTold),
+            Body::NotMember { .. } => self.run.coverage.count_removal_notice(),
             Body::Raft(_)
             | Body::ForwardChange { .. }
             | Body::Chunk { .. }
@@ -212,11 +212,11 @@ impl World {
         let open_request = self.new_open_request(index, &sent);
         let deadline_ms = open_request.deadline_ms;
 
-        // As in production, the node doesn't see the sender's request id. It gets a local id, which
-        // starts at 1 in each process, and by which we find the open request again.
+        // The node doesn't see the sender's request id. We give it a local id instead, and store
+        // the open request under that id until the response arrives.
         let host = &mut self.hosts[index];
-        host.request_count += 1;
-        let local_id = RequestId(host.request_count);
+        host.last_local_request_id += 1;
+        let local_id = RequestId(host.last_local_request_id);
         host.open_requests.insert(local_id, open_request);
         self.call_node(index, |node, now| {
             node.handle_request(local_id, sent.request, deadline_ms, now);
@@ -230,9 +230,10 @@ impl World {
         OpenRequest {
             id: sent.id,
             deadline_ms: node_now_ms + sent.timeout_ms,
-            // A read in a stable cluster must succeed, unless faults occur after its arrival. To
-            // detect those, we note the time, and how many messages faults have hit so far.
             is_read_that_must_succeed: self.is_read_that_must_succeed(index, sent),
+
+            // Any request may fail if faults occur while it waits. To tell later whether new faults
+            // have occurred, we note the current time and the current fault count.
             received_us: self.run.now_us,
             message_faults_at_arrival: self.stability.message_faults,
         }

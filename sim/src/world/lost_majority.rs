@@ -50,11 +50,13 @@ impl World {
     }
 
     /// Injects the loss of a majority that is waiting for an election, if one is under way.
+    ///
+    /// The survivor may then have voted in term 6 while its log ends in term 5. If the recovery
+    /// took the term from the log, the survivor could vote in term 6 again.
     pub(super) fn inject_pending_majority_loss(&mut self) -> Result<(), Violation> {
-        // A pending fault wants to destroy all disks but one in the middle of an election, and then
-        // recover the cluster from the survivor. That's a tricky moment: the survivor may have
-        // voted in term 6 while its log ends in term 5. If the recovery took the term from the log,
-        // the survivor could vote in term 6 again.
+        // This fault destroys all disks but one, and recovers the cluster from the surviving node.
+        // It stays pending until an election is under way, to test that the recovery keeps the
+        // survivor's new term.
         let Some(fault) = self.pending_majority_loss else { return Ok(()) };
 
         // Keep waiting until some node is in an election and has all data that the recovery needs.
@@ -82,29 +84,33 @@ impl World {
             return Ok(Injection::Skipped);
         };
 
-        // The recovery will apply the survivor's whole log, even commands that no node has applied
-        // yet. The checkers and clients must learn of their effects, so we compute those first.
+        // The recovery will apply all commands in the survivor's log, including commands that no
+        // node has applied yet. Our checks need their results, so we compute the results first.
         let recovered_commands = self.preview_unapplied_commands(survivor);
         self.stop_all_and_wipe_disks_except(survivor)?;
 
-        // Make the survivor the only member of a new cluster. The cluster gets a new id and a new
-        // epoch, a random number that invalidates the old key versions and client sessions.
+        // Make the survivor the only member of a new cluster. Two random numbers, the cluster id
+        // and the epoch, distinguish the new cluster from the old one.
         let mut rng = Rng::new(seed);
         self.cluster = ClusterId(rng.next());
         let epoch = rng.next();
         let first_snapshot = self.recover_cluster_on_disk(survivor, epoch)?;
         self.update_checks_after_recovery(first_snapshot.index, epoch, &recovered_commands)?;
 
-        // Start all nodes. The wiped ones aren't members of the new cluster, so have the simulated
-        // operator watch the cluster and add them.
-        self.operator.start_watching_cluster();
+        self.restart_nodes_after_recovery(&mut rng);
+        self.run.coverage.count_situation(Situation::Recovered);
+        Ok(Injection::Done)
+    }
+
+    fn restart_nodes_after_recovery(&mut self, rng: &mut Rng) {
+        // The recovered cluster has only one member. The simulated operator will add the other
+        // nodes during its maintenance.
+        self.operator.enable_maintenance();
         for host_index in self.hosts.indexes() {
             if self.hosts[host_index].should_be_member {
                 self.schedule_start(host_index, rng.between(1, RESTART_DELAY_MAX_US));
             }
         }
-        self.run.coverage.count_situation(Situation::Recovered);
-        Ok(Injection::Done)
     }
 
     /// Returns a node whose disk has all committed entries, or None. Tries `preferred` first.
@@ -140,8 +146,8 @@ impl World {
 
     /// Returns the commands in a node's log that no node has applied yet, with their results.
     fn preview_unapplied_commands(&self, host: HostIndex) -> Vec<AppliedCommand> {
-        // To learn the results without affecting the node, apply the rest of its log to a copy of
-        // its state machine.
+        // We want the result of each command that the node has in its log but hasn't applied. We
+        // apply the commands to a copy of the state machine, so that the node stays unchanged.
         let node = self.hosts[host].node().expect("the node is running");
         let mut machine_copy = node.machine().clone();
         let mut commands = Vec::new();
@@ -167,8 +173,8 @@ impl World {
             });
         }
 
-        // Other nodes may be ahead of this one. The checker of the state machines has seen every
-        // command that any node has applied, so we keep only the commands that are new to it.
+        // Other nodes may have applied some of these commands, which we have then already checked.
+        // Keep only the new commands, which no node has applied.
         commands.retain(|command| self.checker.machines.is_new(command));
         commands
     }
@@ -182,7 +188,8 @@ impl World {
             let host = &mut self.hosts[host_index];
             host.cancel_scheduled_events();
 
-            // Forget pending removals, which concern the old cluster.
+            // If we had decided to remove the node from the cluster, drop that decision. The
+            // cluster is about to be replaced by a new one.
             host.removal_decided_us = None;
             if host_index != survivor {
                 host.replace_disk();
@@ -199,8 +206,9 @@ impl World {
     ) -> Result<SnapshotMeta, Violation> {
         // Make the survivor the only member of a new cluster. This writes two things to its disk:
         // a snapshot with all its data, and a batch with its Raft hard state (term and vote).
-        let Recovery { snapshot: (snapshot_meta, _), batch, .. } =
-            self.rewrite_disk_for_new_cluster(survivor, new_epoch)?;
+        let recovery = self.rewrite_disk_for_new_cluster(survivor, new_epoch)?;
+        let (snapshot_meta, _snapshot_bytes) = recovery.snapshot;
+        let batch = recovery.batch;
 
         // A node must never return to an earlier term, because it could vote twice in a term.
         let host = &mut self.hosts[survivor];
@@ -210,12 +218,14 @@ impl World {
             return Err(term_was_forgotten(old_term, new_term));
         }
 
-        // Our observations of the node belong to the old cluster, so we start afresh. From now on,
-        // the batch and the snapshot are the durable state that must survive every crash.
+        // The simulator tracks which state must survive a crash of the node. From now on, that is
+        // only the batch and the snapshot.
         let mut durable = DurableState::default();
         durable.record_batch(&batch);
         durable.record_snapshot(snapshot_meta);
         host.durable = durable;
+
+        // Later checks must not compare the node with its state in the old cluster.
         host.last_check = LastCheck::default();
         Ok(snapshot_meta)
     }
@@ -250,25 +260,26 @@ impl World {
         epoch: u64,
         recovered_commands: &[AppliedCommand],
     ) -> Result<(), Violation> {
-        // Most disks were lost, and a recovery has built a new cluster from one surviving node. On
-        // the way, it applied the remaining commands in that node's log. Like any other command,
-        // they must not expire keys too early or too late.
+        // A recovery builds a new cluster from one node, and applies the remaining commands in that
+        // node's log. Commands can expire keys, so we check that each expiry was on time.
         for command in recovered_commands {
             self.check_key_expiry(command)?;
         }
 
-        // The new cluster continues from the log time (the timestamp of the last command).
+        // The new cluster's log continues from the timestamp of the last applied command.
         let log_time = match recovered_commands.last() {
             Some(last_command) => last_command.log_time,
             None => self.checker.machines.log_time(),
         };
 
-        // The new cluster has its own log and members, so these checks start again.
+        // The new cluster has its own log and members, so we reset the checkers of the Raft log, of
+        // the state machines and of the membership.
         self.checker.raft.reset_after_recovery(first_log_index);
         self.checker.machines.reset_after_recovery(first_log_index, log_time);
         self.checker.membership.reset_after_recovery();
 
         // Report the commands, and where the new cluster's log starts, to the simulated clients.
+        // The epoch is a random number by which they tell the new cluster from the old one.
         let start = LogPosition { index: first_log_index, log_time, epoch };
         self.call_workload(|workload, context| {
             workload.recover(recovered_commands, start, context)

@@ -16,7 +16,7 @@
 //!
 //! The submodules:
 //! - `run` and `events` contain the time, the random choices and the trace, also for CRDT clusters.
-//! - `trace_events` records the events of a Raft cluster in the trace.
+//! - `trace_events` and `situations` record events for the trace and the coverage report.
 //! - `host`, `network` and `clock` simulate the environment of a node.
 //! - `inputs`, `outputs` and `disk` drive a running node. `start` and `crash` start and stop it.
 //! - `bootstrap` and `bootstrap_node` start a cluster, and `operator` changes its membership.
@@ -43,6 +43,7 @@ mod operator;
 mod outputs;
 mod random_faults;
 mod run;
+mod situations;
 mod stability;
 mod start;
 mod trace_events;
@@ -106,8 +107,8 @@ pub struct World {
     cluster: ClusterId,
     /// Number of times that the cluster has entered Raft's joint consensus.
     joint_configuration_count: u32,
-    /// Id of the last request sent by any simulated client or by the simulated operator.
-    last_request_id: u64,
+    /// Number of requests from the simulated clients and the operator, and the id of the last one.
+    request_count: u64,
     workload: Box<dyn Workload>,
     /// Requests and timers of the simulated clients that are not in the event queue yet.
     client_actions: Vec<ClientAction>,
@@ -145,7 +146,7 @@ impl World {
             network: Network::new(),
             cluster,
             joint_configuration_count: 0,
-            last_request_id: 0,
+            request_count: 0,
             workload,
             client_actions: Vec::new(),
             operator: Operator::default(),
@@ -257,8 +258,8 @@ impl World {
             return Ok(());
         }
 
-        // A paused process can't use its disk, so disk operations wait until it resumes. Other
-        // events go ahead: a paused process can still crash or resume, and `tick` ignores it.
+        // A paused process can't use its disk, so disk operations wait until the process resumes.
+        // Other events, such as a crash, don't have to wait.
         if self.hosts[index].is_paused() && event.is_disk_operation() {
             self.hosts[index].postpone(Event::Process(process, event));
             return Ok(());
@@ -295,8 +296,8 @@ impl World {
     }
 
     fn call_workload(&mut self, call: impl FnOnce(&mut dyn Workload, &mut Context<'_>)) {
-        // The workload (the simulated clients) has no access to the world. We lend it a context,
-        // through which it can see the time and the nodes, and make random choices.
+        // The workload consists of the simulated clients. We lend it a context, through which it
+        // can see the time and the nodes, and make random choices.
         let mut context = Context {
             now_us: self.run.now_us,
             step: self.run.steps,
@@ -304,10 +305,10 @@ impl World {
             nodes: &*self.hosts,
             choices: &mut self.run.choices,
             coverage: &mut self.run.coverage,
-            // To send a request or set a timer, a client places an order, which we carry out later.
+            // The clients queue their actions (sending a request or setting a timer) in this list.
             orders: &mut self.client_actions,
-            // This counts the requests so far. Each new request takes the next number as its id.
-            requests: &mut self.last_request_id,
+            // The clients increment this count to get an id for each new request.
+            requests: &mut self.request_count,
         };
         call(self.workload.as_mut(), &mut context);
     }

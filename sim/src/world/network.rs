@@ -243,6 +243,12 @@ impl<M> Network<M> {
     }
 }
 
+impl FaultKind {
+    pub(super) const fn is_network_fault(self) -> bool {
+        self.has_links()
+    }
+}
+
 const fn has_bit(bits: u64, position: usize) -> bool {
     (bits >> position) & 1 == 1
 }

@@ -39,13 +39,13 @@ pub(super) struct Operator {
     /// Number of membership changes requested so far.
     change_count: u32,
     /// True if the operator regularly replaces damaged disks and adjusts the membership.
-    is_watching_cluster: bool,
+    is_maintenance_enabled: bool,
 }
 
 impl Operator {
     /// Makes the simulated operator replace damaged disks and adjust the membership from now on.
-    pub const fn start_watching_cluster(&mut self) {
-        self.is_watching_cluster = true;
+    pub const fn enable_maintenance(&mut self) {
+        self.is_maintenance_enabled = true;
     }
 
     /// Returns true if the simulated operator has sent this request and still awaits the response.
@@ -80,11 +80,11 @@ impl World {
         // If the nodes can't agree on how to start a new cluster, the operator steps in.
         self.repair_stuck_bootstrap()?;
 
-        // The remaining work only arises once a fault has damaged a disk or changed which nodes
-        // should be members. The first such fault makes the operator watch the cluster.
-        if self.operator.is_watching_cluster {
+        // Maintenance means replacing damaged disks and adjusting the membership. It is disabled as
+        // long as nothing has happened that could require it.
+        if self.operator.is_maintenance_enabled {
             self.replace_damaged_disks();
-            self.stop_removed_nodes()?;
+            self.stop_nodes_after_removal()?;
             self.request_next_membership_change();
         }
         Ok(())
@@ -109,18 +109,21 @@ impl World {
     }
 
     /// Stops the nodes that were removed from the cluster some time ago, and empties their disks.
-    fn stop_removed_nodes(&mut self) -> Result<(), Violation> {
+    fn stop_nodes_after_removal(&mut self) -> Result<(), Violation> {
         // Once all faults have ended, the final checks are near. They inspect the removed nodes
         // too, so we keep those running.
         if self.run.have_faults_ended() {
             return Ok(());
         }
         for index in self.hosts.indexes() {
-            // We let a node run for a while after deciding to remove it. The removal itself may
-            // take even longer, and until it's done the cluster may still need the node's vote.
+            // After we decide to remove a node from the cluster, we let it run for a while.
             let Some(decided_us) = self.hosts[index].removal_decided_us else { continue };
-            let has_run_long_enough = self.run.now_us >= decided_us + REMOVED_NODE_LIFETIME_US;
-            if !has_run_long_enough || self.is_voter(index) {
+            if self.run.now_us < decided_us + REMOVED_NODE_LIFETIME_US {
+                continue;
+            }
+
+            // If the node is still a voter, its removal isn't complete, and we may need its vote.
+            if self.is_voter(index) {
                 continue;
             }
 
@@ -173,9 +176,10 @@ impl World {
             (Some(learner), Some(member)) if voters.len() > 1 => {
                 vec![MemberChange::Promote(learner), MemberChange::Remove(member)]
             }
-            // With a sole voter, a removal waits for the next change. That voter is the leader, and
-            // before it can leave, it needs another voter to hand its leadership to.
-            (Some(learner), _) => vec![MemberChange::Promote(learner)],
+            // A sole voter can't leave before another voter exists, so we promote first.
+            (Some(learner), Some(_)) => vec![MemberChange::Promote(learner)],
+            // If only one change is due, we request it. The leader may still reject it.
+            (Some(learner), None) => vec![MemberChange::Promote(learner)],
             (None, Some(member)) => vec![MemberChange::Remove(member)],
             (None, None) => Vec::new(),
         }
@@ -186,7 +190,8 @@ impl World {
     }
 
     fn request_changes(&mut self, changes: Vec<MemberChange>) {
-        // The coverage report shows whether the runs test changes in a partition, and promotions.
+        // Count two cases for the coverage report: a change during a network partition, and the
+        // promotion of a learner to a voter.
         if self.network.has_cuts() {
             self.run.coverage.count_situation(Situation::ChangeInPartition);
         }
@@ -212,15 +217,14 @@ impl World {
     ///
     /// Does nothing if the cluster is full or not bootstrapped yet, or if all hosts are in use.
     pub(super) fn add_member(&mut self) -> Injection {
-        // We inject a new member like a fault, at a random time. Skip it if the cluster is full or
-        // hasn't started yet, or if there is no spare host for the new node.
+        // The simulator adds members at random times. We skip the addition if the cluster is full
+        // or hasn't started yet.
         if self.desired_members().count() >= MEMBERS_MAX || self.is_bootstrapping() {
             return Injection::Skipped;
         }
-        let is_spare = |host: &&Host| {
-            !host.should_be_member && !host.is_up() && host.removal_decided_us.is_none()
-        };
-        let Some(index) = self.hosts.iter().find(is_spare).map(Host::index) else {
+
+        // The new node needs a host that is not in use.
+        let Some(index) = self.hosts.iter().find(|host| host.is_spare()).map(Host::index) else {
             return Injection::Skipped;
         };
 
@@ -228,9 +232,8 @@ impl World {
         self.hosts[index].should_be_member = true;
         self.start_on_new_disk(index, SHORTEST_DELAY_US);
 
-        // The simulated operator requests the actual membership change. While it watches the
-        // cluster, it adds every node that should be a member.
-        self.operator.start_watching_cluster();
+        // The simulated operator will request the actual membership change during its maintenance.
+        self.operator.enable_maintenance();
         Injection::Done
     }
 
@@ -238,21 +241,23 @@ impl World {
     ///
     /// Does nothing during the bootstrap, or if too few members would remain.
     pub(super) fn remove_member(&mut self, index: HostIndex) -> Injection {
-        // We inject a removal like a fault, at a random time. Skip it if too few members would
-        // remain, if the cluster hasn't started yet, or if the node is a spare or already leaving.
+        // The simulator removes members at random times. We skip the removal if too few members
+        // would remain, or if the cluster hasn't started yet.
         if self.desired_members().count() <= MEMBERS_MIN || self.is_bootstrapping() {
             return Injection::Skipped;
         }
+
+        // We can only remove a node that is currently meant to be a member.
         let host = &mut self.hosts[index];
         if !host.should_be_member {
             return Injection::Skipped;
         }
 
-        // We only mark the node. The simulated operator requests the actual membership change:
-        // while it watches the cluster, it removes every node that shouldn't be a member.
+        // We only mark the node. The simulated operator will request the actual membership change
+        // during its maintenance.
         host.should_be_member = false;
         host.removal_decided_us = Some(self.run.now_us);
-        self.operator.start_watching_cluster();
+        self.operator.enable_maintenance();
         Injection::Done
     }
 
@@ -267,8 +272,8 @@ impl World {
     }
 
     fn send_operator_request(&mut self, receiver: HostIndex, request: Request) {
-        self.last_request_id += 1;
-        let id = RequestId(self.last_request_id);
+        self.request_count += 1;
+        let id = RequestId(self.request_count);
         self.operator.open_requests.insert(id);
         let request = Box::new(SentRequest { id, request, timeout_ms: REQUEST_TIMEOUT_MS });
         self.schedule_after(SHORTEST_DELAY_US, Event::ReceiveRequest { node: receiver, request });

@@ -26,8 +26,9 @@ impl World {
             self.enqueue_disk_write(index, write);
         }
 
-        // A message may only confirm a term, vote or log entry that the node has already synced. We
-        // send the message even if it fails this check, so that the trace of the failure shows it.
+        // Peers rely on a node's votes and acknowledgements, so the node must sync its state before
+        // it confirms that state in a message. We send the message even if this check fails, so
+        // that the failure report shows the message.
         while let Some(envelope) = self.poll_node(index, Node::poll_transmit) {
             let check_result = self.hosts[index].check_confirms_only_synced_state(&envelope);
             self.send(index, Packet::Member(Box::new(envelope)));
@@ -42,11 +43,13 @@ impl World {
             self.handle_response(index, response)?;
         }
 
-        // Put the disk to work, and finally check the node's invariants.
+        // Schedule the save of a new snapshot, if there is one, and the next queued disk write.
         if let Some(job) = self.poll_node(index, Node::poll_snapshot) {
             self.schedule_snapshot(index, job);
         }
         self.schedule_disk_write(index);
+
+        // Finally, check the node's invariants.
         self.check_node(index)
     }
 
@@ -75,8 +78,8 @@ impl World {
             StateChange::Applied(command) => {
                 self.trace_applied_command(host, command);
 
-                // Every node applies the same commands, so we check each command only once: while
-                // it is still new to the checker, because no other node has applied it.
+                // Every node applies the same commands, so we check each command only once. A
+                // command is new if this node is the first one to apply it.
                 is_new_command = self.checker.machines.is_new(command);
                 if is_new_command {
                     self.check_new_command(host, command)?;
@@ -97,17 +100,18 @@ impl World {
         index: HostIndex,
         applied: &AppliedCommand,
     ) -> Result<(), Violation> {
-        // Check the command's timestamp and the versions that it gives to keys.
+        // Check the command's result, for example that the log's timestamps never go backwards.
         let node = self.hosts[index].node().expect("only a running node applies commands");
-        self.checker.machines.check_applied(applied, node.machine().epoch())?;
+        let cluster_epoch = node.machine().epoch(); // Changes when a cluster is restored.
+        self.checker.machines.check_applied(applied, cluster_epoch)?;
 
         // Check that the command expires keys neither too early nor too late.
-        let expired_keys = self.check_key_expiry(applied)?;
+        let has_expired_under_later_leader = self.check_key_expiry(applied)?;
 
-        // Expiry is hardest if a key expires under another leader than the one that wrote it, since
-        // their clocks differ. Count that case for the coverage report.
-        if expired_keys.has_key_of_earlier_leader {
-            self.run.coverage.count_situation(Situation::ExpiredUnderOther);
+        // Expiry is hardest if one leader writes a key and a later leader expires it, because their
+        // clocks differ. Count that case for the coverage report.
+        if has_expired_under_later_leader {
+            self.run.coverage.count_expiry_under_later_leader();
         }
         Ok(())
     }
@@ -121,7 +125,7 @@ impl World {
             return Ok(());
         };
 
-        // Requests may fail, but reads in a stable cluster need a good reason.
+        // If the request has failed, check that it was allowed to fail.
         if let Err(failure) = &response.result {
             self.check_failure_is_justified(index, failure, &request)?;
         }
@@ -184,15 +188,15 @@ impl World {
             return None;
         }
 
-        // Nodes send hellos only in the short time before their cluster starts. We raise the fault
-        // rate for hellos, or too few of them would be hit.
+        // A hello is a packet with which nodes find each other to start a cluster. Hellos are rare,
+        // so we raise their fault rate.
         let is_hello = matches!(packet, Packet::Hello { .. });
         let rate_factor = if is_hello { HELLO_FAULT_RATE_FACTOR } else { 1 };
         let fault = self
             .run
             .draw_fault(packet_id, |rates, rng| draw_message_fault(rates, rate_factor, rng))?;
 
-        // Count the fault, since reads are allowed to fail if faults hit too many packets.
+        // Record the fault for the availability check, the coverage report and the trace.
         self.stability.message_faults += 1;
         self.run.coverage.count_fault(fault.kind);
         self.trace_packet_fault(from, packet, fault);

@@ -100,7 +100,7 @@ pub(crate) fn draw_slot_fault(
     let is_hit = |kind: &FaultKind| rng.chance(rates.per_million(*kind) * rate_factor);
     let kind = SLOT_FAULT_KINDS.iter().copied().find(is_hit)?;
 
-    // The victim is a random node, but we often take the leader, whose faults matter most.
+    // Choose the victim: often the leader, whose faults matter most, and otherwise a random node.
     let random_node = draw_node(node_count, rng);
     let victim = match leader {
         Some(leader) if rng.chance(LEADER_PER_MILLION) => leader,
@@ -112,22 +112,27 @@ pub(crate) fn draw_slot_fault(
         // A partition may be complete, one-way, or leave one node as a bridge between its sides.
         FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge => {
             let duration_ms = rng.pick(&[300, 1_000, 2_000, 4_000]);
-            fault.with_links(draw_cut_links(kind, node_count, victim, rng)).lasting(duration_ms)
+            fault
+                .with_links(choose_links_to_cut(kind, node_count, victim, rng))
+                .lasting(duration_ms)
         }
         // A clogged link holds its messages until the fault ends. A slow link delays each message.
         FaultKind::Clog | FaultKind::SlowLink => {
-            let peer = draw_node(node_count, rng);
-            let delay_us = rng.between(5_000, 300_000);
-            let duration_ms = rng.between(200, 3_000);
-
-            // The fault affects the path victim -> peer -> random node. Usually the victim is that
-            // random node, so both directions of one connection suffer. If we took the leader as
-            // the victim instead, the path may lead on to a third node.
-            let links = link(victim, peer) | link(peer, random_node);
-            fault.with_links(links).with_delay_us(delay_us).lasting(duration_ms)
+            draw_delay_parameters(fault, random_node, node_count, rng)
         }
         _ => draw_host_fault_parameters(fault, rng),
     })
+}
+
+/// Adds random parameters to a fault that delays messages.
+fn draw_delay_parameters(fault: Fault, destination: u8, node_count: u64, rng: &mut Rng) -> Fault {
+    // The fault affects two one-way links: from the faulty node to a random peer, and from that
+    // peer to `destination`. If `destination` is the faulty node, they form a round trip.
+    let peer = draw_node(node_count, rng);
+    let links = link(fault.node, peer) | link(peer, destination);
+    let delay_us = rng.between(5_000, 300_000);
+    let duration_ms = rng.between(200, 3_000);
+    fault.with_links(links).with_delay_us(delay_us).lasting(duration_ms)
 }
 
 /// Adds random parameters to a fault of a process, a disk or a clock.
@@ -139,7 +144,7 @@ fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
             let pause_ms = rng.pick(&[100, 500, 1_500, 4_000]);
             fault.lasting(pause_ms)
         }
-        // The node's messages straggle: they arrive only after their receiver has restarted.
+        // For a short time, the messages that the node sends are set aside, to arrive much later.
         FaultKind::Straggle => {
             let duration_ms = rng.between(10, 500);
             fault.lasting(duration_ms)
@@ -221,7 +226,7 @@ fn draw_clock_drift_ppm(rng: &mut Rng) -> i64 {
 }
 
 /// Chooses the links that a network partition cuts, as a set with one bit for each link.
-fn draw_cut_links(kind: FaultKind, node_count: u64, victim: u8, rng: &mut Rng) -> u64 {
+fn choose_links_to_cut(kind: FaultKind, node_count: u64, victim: u8, rng: &mut Rng) -> u64 {
     // Split the nodes into two sides. A set of nodes has one bit per node, so a random number from
     // 1 to `all_nodes` is a random nonempty subset. For example, 0b101 stands for nodes 0 and 2.
     let all_nodes = (1_u64 << node_count) - 1;
@@ -237,7 +242,8 @@ fn draw_cut_links(kind: FaultKind, node_count: u64, victim: u8, rng: &mut Rng) -
             let cuts_left_to_right = rng.chance(FIFTY_PERCENT);
             if cuts_left_to_right { links_between(left, right) } else { links_between(right, left) }
         }
-        // The victim belongs to neither side, so it can still reach both, like a bridge.
+        // We take the victim out of its side, so that it can reach both sides, like a bridge. If
+        // the victim was alone on its side, no link is cut.
         FaultKind::Bridge => {
             let left = left & !only_victim;
             let right = right & !only_victim;

@@ -94,9 +94,10 @@ impl Run {
     /// Creates the state at the start of a run. Events that match the filter are printed as they
     /// occur.
     pub fn new(plan: Plan, fault_source: FaultSource, print_filter: Option<Filter>) -> Self {
-        // `Choices` makes all random decisions of the run, and has two seeds. One is only for the
-        // faults, so that we can vary them while all else, such as message delays, stays the same.
+        // `Choices` makes all random decisions of the run.
         let (choices, rates) = match fault_source {
+            // A new run draws its faults at random. The faults have their own seed, so that we can
+            // vary them while everything else, such as message delays, stays the same.
             FaultSource::Drawn(seed_for_faults, rates) => {
                 let seed_for_all_else = plan.fault_free_seed();
                 (Choices::random(seed_for_all_else, seed_for_faults), rates)
@@ -114,8 +115,8 @@ impl Run {
             disk_operations: [0; HOSTS_MAX as usize],
             coverage: Coverage::default(),
             trace: Trace::new(print_filter),
-            hash: 0,
-            is_healed: false,
+            hash: 0,          // Covers all events, to check that a repeated run is identical.
+            is_healed: false, // Becomes true when all faults are repaired, near the end.
             is_over: false,
         }
     }
@@ -192,15 +193,15 @@ impl Run {
         node: u8,
         event: EventKind,
         event_hash: u64,
-        describe_payload: impl FnOnce(Payload) -> Option<String>,
+        describe_contents: impl FnOnce(Payload) -> Option<String>,
     ) {
         // We combine all events into one hash, to check that the same seed gives the same run.
         self.add_to_hash(event_hash);
 
-        // The event refers to its payload (a request or a command) only by number. If the trace
-        // prints the event, it calls `describe_payload` to turn that number into text.
+        // The event doesn't store the contents of its request or command, but only a number that
+        // refers to them. To print the event, the trace calls `describe_contents` for the text.
         let entry = self.new_trace_entry(Some(node), event);
-        self.trace.record(entry, describe_payload);
+        self.trace.record(entry, describe_contents);
     }
 
     const fn new_trace_entry(&self, node: Option<u8>, event: EventKind) -> Note {
@@ -216,11 +217,12 @@ impl Run {
             kind => kind,
         };
 
-        // We're only called for network faults and for full or slow disks. A network fault affects
-        // links rather than one node, and a disk fault affects one node and no links.
-        let is_network_fault = kind.has_links();
-        let (node, links) =
-            if is_network_fault { (None, fault.links()) } else { (Some(fault.node), NO_LINKS) };
+        // A network fault affects links rather than a node. Any other fault affects one node.
+        let (node, links) = if kind.is_network_fault() {
+            (None, fault.links())
+        } else {
+            (Some(fault.node), NO_LINKS)
+        };
         self.record(node, EventKind::FaultEnds { kind, links });
     }
 
@@ -274,8 +276,7 @@ impl Run {
             return None;
         }
 
-        // A new run decides at random, with the usual fault rates multiplied by `rate_factor`. A
-        // replay looks up the fault that was recorded for this operation instead.
+        // Decide whether the operation fails, with the usual fault rates times `rate_factor`.
         let fault = self.draw_fault(operation_id, |rates, rng| {
             draw_sync_error_or_power_failure(rates, rate_factor, rng)
         })?;

@@ -42,6 +42,11 @@ impl Stability {
 }
 
 impl World {
+    /// Records a disturbance such as a crash, which allows current and imminent reads to fail.
+    pub(super) fn mark_cluster_unstable(&mut self) {
+        self.stability.mark_unstable_until(self.run.now_us);
+    }
+
     pub(super) fn is_read_that_must_succeed(&self, index: HostIndex, sent: &SentRequest) -> bool {
         // Requests may fail while faults occur, but a stable cluster has to serve reads. We only
         // demand this if the read gives the node enough time, for example to retry a lost message.
@@ -78,8 +83,8 @@ impl World {
         failure: &Failure,
         request: &OpenRequest,
     ) -> Result<(), Violation> {
-        // Most requests may fail. The exception is a read that arrived while the cluster was
-        // stable: it must not time out or find no leader.
+        // In general, a request is allowed to fail. But a read that arrived while the cluster was
+        // stable must not time out or find no leader.
         let was_unavailable =
             matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader);
         if !request.is_read_that_must_succeed || !was_unavailable {
@@ -97,6 +102,7 @@ impl World {
             return Ok(());
         }
 
+        // Nothing excuses the failure, so it breaks the invariant that reads are served.
         let waited_ms = (self.run.now_us - request.received_us) / 1_000;
         Err(READS_SERVED.broken(format!(
             "{} failed to answer the read request {} within {waited_ms} ms",

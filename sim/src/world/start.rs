@@ -49,13 +49,14 @@ impl World {
                 Err(error) => return self.handle_failed_open(host_index, disk, &error, fault),
             };
 
-        // If a fault has corrupted a synced sector, the storage should have refused to open.
+        // The open has succeeded. That is a violation if we had damaged a synced sector of the
+        // disk, because the storage must detect such damage.
         if self.hosts[host_index].disk_faults.is_damaged {
             return Err(undetected_damage(host_index, "a synced sector"));
         }
 
-        // If we injected a power failure, the open has finished before it struck. It was only meant
-        // for the open, so we cancel it.
+        // An injected power failure may still be waiting for a later disk operation. We only meant
+        // to interrupt the open, so we cancel the power failure.
         cancel_power_failure(storage.disk_mut());
         self.start_with_storage(host_index, storage, recovered)
     }
@@ -66,10 +67,13 @@ impl World {
         host_index: HostIndex,
         disk: &mut MemDisk,
     ) -> Option<Fault> {
-        // A damaged disk must fail to open because of the damage alone.
+        // We want to test that the storage refuses a damaged disk. An injected fault would make the
+        // open fail anyway and spoil that test.
         if self.hosts[host_index].disk_faults.is_damaged {
             return None;
         }
+
+        // Opens are much rarer than writes, so we multiply the usual fault rate by a factor.
         let fault = self.run.draw_next_disk_fault(host_index, RARE_OPERATION_FAULT_FACTOR)?;
         arm_disk_fault(disk, fault);
         Some(fault)
@@ -133,14 +137,14 @@ impl World {
             return self.start_bootstrap_node(host_index, storage, identity);
         };
 
-        // A bootstrap ends when the node saves the id of its cluster and restarts. So if we still
-        // list the node as waiting for a cluster, this is that restart.
+        // The disk has a cluster id. If the node was waiting for a cluster until now, it has just
+        // completed its bootstrap.
         if self.hosts[host_index].is_waiting_for_cluster() {
             self.finish_bootstrap(host_index, cluster)?;
         }
 
-        // Increment the start counter on disk, so that request ids differ from those of earlier
-        // processes. If the disk fails or is full, we try the whole start again later.
+        // `identity.start` counts the node's starts. We increment and save it, so that request ids
+        // differ from those of earlier processes. If the save fails, we retry the start later.
         identity.start += 1;
         if storage.save_identity(&identity.encode()).is_err() {
             self.hosts[host_index].disk = Some(storage.into_disk());
@@ -176,7 +180,7 @@ impl World {
         storage: Storage<MemDisk>,
         recovered: Recovered,
     ) -> Result<(), Violation> {
-        // Count for the coverage report if the node starts from both a snapshot and log entries.
+        // The coverage report counts the starts that combine a snapshot with log entries.
         let last_log_index = recovered.entries.last().map_or(0, |entry| entry.index);
         let has_snapshot = recovered.snapshot.as_ref().is_some_and(|(meta, _)| meta.index > 0);
         if last_log_index > 0 && has_snapshot {
@@ -192,10 +196,10 @@ impl World {
                 start_violation(&format!("{} does not start: {why}", NodeName(host_index)))
             })?;
 
-        // Set it running. It needs time to catch up, so reads are allowed to fail for a while.
+        // Set the node running. It needs time to catch up, so the cluster isn't stable yet.
         self.hosts[host_index].install_node(node, storage);
         self.schedule_tick(host_index);
-        self.stability.mark_unstable_until(self.run.now_us);
+        self.mark_cluster_unstable();
         self.trace_member_start(host_index, identity, last_log_index, seed);
         self.process_outputs(host_index)
     }

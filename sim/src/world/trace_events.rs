@@ -23,14 +23,15 @@ impl World {
         last_log_index: u64,
         node_seed: u64,
     ) {
-        // The identity on a disk counts the starts from that disk. If this is the first start from
-        // a replacement disk, we point that out, since it explains why the node's data is gone.
+        // Starts are numbered from 1 on each disk. At the first start on a replacement disk, we add
+        // a remark, since the replacement explains why the node's data is gone.
         let start_number = identity.start;
         if start_number == 1 && self.hosts[host].has_replacement_disk() {
             self.trace_remark(host, "has a new, empty disk");
         }
 
-        // We also hash each event, to check that a repeated run does exactly the same.
+        // All events go into one hash, which shows whether a repeated run is identical. Any number
+        // that characterizes the event will do, so we combine the seed and the log index.
         let event = EventKind::node_start(start_number, last_log_index);
         let event_hash = node_seed ^ last_log_index;
         self.run.record_and_hash(Some(host), event, event_hash);
@@ -98,8 +99,8 @@ impl World {
             "loses power before it joins a cluster; its disk has no pledge"
         };
 
-        // The seed goes into a hash of all events, which checks that a repeated run does the same.
-        self.run.record_text(Some(host), text, crash_seed);
+        // The seed determines all random details of the crash, so it serves as the event's hash.
+        self.run.record_and_hash(Some(host), EventKind::Word(text), crash_seed);
     }
 }
 
