@@ -216,27 +216,31 @@ fn check_mutant<G: ModelGroup>(
     let buggy_model = model_with_bug::<G>(test.mutant, custom_bounds.unwrap_or(test.bounds));
     let options = SearchOptions { threads: 1, ..args.search_options() };
     let result = search(buggy_model.clone(), options);
-    let summary = format!("{} mutant={} {}", test.model, test.name, format_statistics(&result));
+    let model_name = test.model;
+    let summary = format!("{model_name} mutant={} {}", test.name, format_statistics(&result));
     let mutant_option = format!(" --mutant {}", test.name);
 
     // If no invariant is violated, the checker has overlooked the bug.
     let Some(violation) = &result.violation else {
         println!("{summary} {BUG_UNDETECTED}");
-        print_rerun_command(test.model, &mutant_option);
+        print_rerun_command(model_name, &mutant_option);
         return Verdict::Failed;
     };
     print_counterexample(&buggy_model, violation);
 
     // The counterexample must also be the one that the test expects. Custom bounds can lead to a
     // different one, so with custom bounds we accept any counterexample.
-    let is_wrong_counterexample = custom_bounds.is_none()
-        && compare_with_expected(test, violation.invariant, result.depth) == Verdict::Failed;
+    let verdict = match custom_bounds {
+        Some(_) => Verdict::Passed,
+        None => compare_with_expected(test, violation.invariant, result.depth),
+    };
+
+    // Even with an unexpected counterexample, the checker has detected the bug.
     println!("{summary} {BUG_DETECTED}");
-    if is_wrong_counterexample {
-        print_rerun_command(test.model, &mutant_option);
-        return Verdict::Failed;
+    if verdict == Verdict::Failed {
+        print_rerun_command(model_name, &mutant_option);
     }
-    Verdict::Passed
+    verdict
 }
 
 /// Creates a model without a deliberate bug.

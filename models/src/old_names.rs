@@ -151,11 +151,11 @@ impl collection::weakened_rules::Rules {
 }
 
 impl exchange::state::History {
-    /// Former name of [`Self::same_key_up_to`].
-    #[deprecated(note = "renamed to `same_key_up_to`")]
+    /// Former name of [`Self::write_and_overwritten_writes`].
+    #[deprecated(note = "renamed to `write_and_overwritten_writes`")]
     #[must_use]
     pub fn up_to(&self, write: Stamp) -> WriteSet {
-        self.same_key_up_to(write)
+        self.write_and_overwritten_writes(write)
     }
 }
 

@@ -91,7 +91,7 @@ impl RunMode {
     /// A search hides all violations after the first. The checker runs on briefly, and would otherwise
     /// overwrite the first counterexample with a longer one.
     #[must_use]
-    pub fn check_invariant(&self, invariant_holds: bool) -> bool {
+    pub fn hide_later_violations(&self, invariant_holds: bool) -> bool {
         if invariant_holds {
             return true;
         }

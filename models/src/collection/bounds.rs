@@ -103,7 +103,8 @@ impl Bounds {
 
     /// Checks that the writes and the delayed messages fit into the model's state.
     fn validate_capacity(&self) -> Result<(), String> {
-        // The model tracks a single expiry deadline, so only one put can expire.
+        // These bounds limit the size of the cluster model that we check. The model's state has
+        // room for only one expiry deadline, so at most one put can expire.
         if self.expiring_puts > 1 {
             return Err(format!(
                 "too many expiring puts; set their option `{EXPIRING_PUTS_OPTION}` to 0 or 1"

@@ -3,7 +3,7 @@
 //! A request and its answer are a single event. The answer contains a copy of the request, so that the
 //! requester can recognize a delayed answer to a request from before its last data loss.
 
-use super::events::{Event, RestartData};
+use super::events::{Event, RestartData, epoch_of_answer};
 use super::late_writes;
 use super::mutants::Mutant;
 use super::rule::{has_exchanged_with_all, restart_with_latest_state};
@@ -84,18 +84,20 @@ fn accept_write(state: &mut State, author: usize, kind: WriteKind, stamp: Stamp)
     let write = Write::new(&state.replicas[author], author, kind);
     state.insert_write(stamp, write);
 
-    // The author stores the write at once. There is only one key, so it replaces any earlier write.
+    // The author stores the write at once. All writes in this model go to the same key, so the new
+    // write replaces the stored one.
     let author_replica = &mut state.replicas[author];
     author_replica.set_stored_write(Some(stamp));
     author_replica.mark_received(WriteSet::single(stamp));
 
-    // To keep the model finite, clients may only make a limited number of writes of each kind.
+    // Clients may only make a limited number of writes of each kind, so count this one.
     let remaining = &mut state.remaining_budget;
     match kind {
         WriteKind::Put => remaining.puts -= 1,
         WriteKind::ExpiringPut => remaining.expiring_puts -= 1,
         WriteKind::Delete => remaining.deletes -= 1,
-        WriteKind::ExpiryDelete => {} // No client makes this write.
+        // A member makes this delete itself when a value expires, so it has no limit.
+        WriteKind::ExpiryDelete => {}
     }
 }
 
@@ -120,16 +122,15 @@ fn answer_state_request(
 ) -> Message {
     let request = Request::new(&state.replicas[requester], requester);
 
-    // The server first records how often the requester has lost its data. After a new loss, the
-    // server must stop assuming that the requester still has the writes that it had before.
+    // The requester may have restarted and lost its data. The server records any such loss first,
+    // so that it stops assuming that the requester still has its earlier writes.
     let data_loss_count = state.replicas[requester].data_loss_count(requester);
     rules.record_requester_data_losses(&mut state.replicas[server], requester, data_loss_count);
 
     // The answer carries the server's state, labelled with an epoch (a version number of the member
     // list). The requester will only accept an answer from its own epoch.
     let mut server_state = copy_sender_state(state, rules, server);
-    let requester_epoch = state.replicas[requester].membership_epoch();
-    server_state.epoch = rules.answer_epoch(&state.replicas[server], requester, requester_epoch);
+    server_state.epoch = epoch_of_answer(state, rules, server, requester);
     Message { sender_state: server_state, answered_request: Some(request) }
 }
 
@@ -146,7 +147,8 @@ fn copy_sender_state(state: &State, rules: Rules, sender_index: usize) -> Sender
         member: index_as_u8(sender_index),
         epoch: sender.membership_epoch(),
 
-        // The sender's data: the one write that it stores, and the ids of all that it has received.
+        // The sender's data. We model a single key, so the sender stores a single entry. Its
+        // coverage is the set of all writes that it has received, including overwritten ones.
         entry: sender.stored_write(),
         coverage: sender.received_writes(),
 
@@ -207,7 +209,7 @@ fn receive_message(state: &mut State, rules: Rules, to: usize, payload: Payload,
 
 fn receive_forwarded_write(state: &mut State, rules: Rules, to: usize, sender_state: &SenderState) {
     let receiver = &mut state.replicas[to];
-    rules.record_incarnation(receiver, sender_state.index(), sender_state.incarnation());
+    rules.record_data_loss_count(receiver, sender_state.index(), sender_state.incarnation());
 
     // The sender forwards the write that it stores, if any.
     if let Some(write) = sender_state.entry {
@@ -235,7 +237,7 @@ fn receive_full_state(state: &mut State, rules: Rules, to: usize, message: Messa
 
 fn receive_write_from_author(state: &mut State, rules: Rules, to: usize, stamp: Stamp) {
     let write = state.write(stamp);
-    rules.record_incarnation(&mut state.replicas[to], write.author(), write.incarnation);
+    rules.record_data_loss_count(&mut state.replicas[to], write.author(), write.incarnation);
     merge_write(state, rules, to, stamp);
 }
 
@@ -251,17 +253,17 @@ fn merge_write(state: &mut State, rules: Rules, to: usize, write: Stamp) {
 
 /// Takes a snapshot of a member, from which the member can restart later.
 fn take_snapshot(state: &mut State, rules: Rules, member: usize) {
+    // Copy the member's state, and clear the fields that a restart never restores. Otherwise, the
+    // model checker would explore snapshots that differ only in these fields as separate cases.
     let mut replica = state.replicas[member];
-
-    // Clear the fields that a restart never restores. Otherwise, the model checker would explore
-    // snapshots that differ only in these fields as separate cases.
     replica.forget_writes_reported_by_peers();
     replica.list = MemberList::default();
 
-    // A correct restart also forgets whose state the member has copied. But tests can inject a bug
-    // that restores this set of peers, and then the snapshot has to keep it.
-    if !rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
-        replica.set_copied_peers(MemberSet::default());
+    // One more field lists the peers from which the member has copied data. A restart restores this
+    // field only if a test has injected the bug below. Otherwise, we clear the field too.
+    let is_restored = rules.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss);
+    if !is_restored {
+        replica.set_peers_copied_from(MemberSet::default());
     }
 
     state.snapshot = Some(Snapshot { member: index_as_u8(member), replica });
@@ -287,13 +289,14 @@ fn restart(state: &mut State, rules: Rules, member: usize, surviving_data: Resta
 }
 
 fn restart_with_data_loss(state: &mut State, rules: Rules, member: usize, snapshot: &Replica) {
-    // Deliberate bug: fall back to an outdated member list.
+    // A member keeps its member list even when it loses its data. To verify that the model checker
+    // notices mistakes, a test can inject a bug that falls back to an old member list instead.
+    let before_restart = state.replicas[member];
     let member_list = if rules.has_injected_bug(Mutant::OldListRestored) {
         oldest_list_containing(state, member)
     } else {
-        state.replicas[member].list
+        before_restart.member_list()
     };
-    let before_restart = state.replicas[member];
     state.replicas[member] =
         rules.restart_with_data_loss(&before_restart, snapshot, member, member_list);
 }
@@ -326,17 +329,21 @@ fn commit_member_list(state: &mut State, members: MemberSet) {
 
 /// Switches a member to a newer version of the member list.
 pub fn adopt_list(state: &mut State, rules: Rules, member: usize, new_member_list: MemberList) {
-    rules.set_member_list(&mut state.replicas[member], member, new_member_list);
+    let replica = &mut state.replicas[member];
+    rules.set_member_list(replica, member, new_member_list);
 
-    // Each version of the member list has a number, its epoch, and peers reject messages from other
-    // epochs. So the member resends its own writes in the new epoch.
-    //
-    // A member that loses its data restarts as a new incarnation. It only resends the writes of its
-    // current incarnation, since the loss wiped out any older writes that were waiting to be sent.
+    // Each version of the member list has a number, its epoch. Peers reject messages from other
+    // epochs, so the member resends its own writes in the new epoch.
+    resend_own_writes(state, member, new_member_list.epoch);
+}
+
+fn resend_own_writes(state: &mut State, member: usize, epoch: u8) {
+    // A member that loses its data restarts as a new incarnation. The loss wipes out the writes
+    // that were waiting to be sent, so the member resends only those of its current incarnation.
     let current_incarnation = state.current_incarnation(member);
-    for write in state.writes.iter_mut().flatten() {
+    for write in state.writes_mut() {
         if write.author() == member && write.incarnation == current_incarnation {
-            write.record_resend_in_epoch(new_member_list.epoch);
+            write.record_resend_in_epoch(epoch);
         }
     }
 }
@@ -346,21 +353,20 @@ fn record_fully_replicated_delete(state: &mut State) {
     // Once a delete is fully replicated, no member may serve an older value again. We record the
     // newest such delete, so that the model checker can verify this in all later states.
 
-    // No delete counts while a member is still joining, since it may yet copy a deleted value.
+    // A joining member may yet copy a deleted value, so we wait until all members have joined.
     if state.current_replicas().any(|replica| !replica.has_joined) {
         return;
     }
-    // No delete counts while a member uses an outdated member list, since that member still accepts
-    // old messages, which may carry a deleted value.
+    // A member with an outdated member list still accepts old messages, which may carry a deleted
+    // value. So we also wait until all members use the latest list.
     if state.current_replicas().any(|replica| replica.membership_epoch() != state.epoch) {
         return;
     }
 
-    // Otherwise, a delete is fully replicated once all members have received its tombstone.
-    let is_received_by_all =
-        |write: Stamp| state.current_replicas().all(|replica| replica.has_received(write));
-    let all_writes = state.stamped_writes().map(|(stamp, _)| stamp);
-    let tombstones = all_writes.filter(|write| state.is_tombstone(*write));
-    let newest_delete = tombstones.filter(|tombstone| is_received_by_all(*tombstone)).max();
+    // Now, a delete is fully replicated if all members have received it.
+    let newest_delete = state
+        .all_deletes()
+        .filter(|delete| state.current_replicas().all(|replica| replica.has_received(*delete)))
+        .max();
     state.replicated_delete_stamp = state.replicated_delete_stamp.max(newest_delete);
 }

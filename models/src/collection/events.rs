@@ -134,8 +134,8 @@ fn add_possible_pushes(state: &State, rules: Rules, receiver: usize, events: &mu
     let receiver_replica = &state.replicas[receiver];
     for (stamp, write) in state.stamped_writes() {
         let is_own_write = write.author() == receiver;
-        let push_header = MessageHeader::for_write(write);
-        if !is_own_write && push_header.is_single_write_accepted_by(receiver_replica, rules) {
+        let header = MessageHeader::for_write(write);
+        if !is_own_write && header.is_accepted_by(receiver_replica, rules, Payload::Push) {
             events.push(Event::Push { stamp, to: receiver });
         }
     }
@@ -149,19 +149,19 @@ fn add_possible_arrivals_of_delayed_messages(
     events: &mut Vec<Event>,
 ) {
     let receiver = &state.replicas[to];
-    for (index, slot) in state.delayed_messages.iter().enumerate() {
+    for (message_index, slot) in state.delayed_messages.iter().enumerate() {
         let Some(message) = slot else { continue };
         if !message.is_addressed_to(to) {
             continue;
         }
 
-        // A delayed message has no fixed payload. It holds a copy of its sender's state, from which
-        // we can deliver a single write (push), the full state (sync), or the ids of the received
-        // writes (digest). Add an event for each payload that the receiver would accept.
+        // The sender could have sent any of three payloads: a single write (push), its full state
+        // (sync), or the ids of its received writes (digest). To save states, we don't choose the
+        // payload until the message arrives. Add an event for each one that the receiver accepts.
         let header = MessageHeader::for_delayed_message(&message.sender_state);
         for payload in [Payload::Push, Payload::Sync, Payload::Digest] {
             if header.is_accepted_by(receiver, rules, payload) {
-                events.push(Event::ReceiveDelayed { message: index, to, payload });
+                events.push(Event::ReceiveDelayed { message: message_index, to, payload });
             }
         }
     }
@@ -185,15 +185,16 @@ fn add_possible_undelayed_messages(
         events.push(Event::Exchange { from, to });
     }
 
-    // A test can turn the other messages off, so that the model checker has fewer states to
-    // explore. They also only travel between members that have finished joining the cluster.
+    // Three more kinds of messages follow. They only travel between members that have joined the
+    // cluster. A test can also turn them off, so that the model checker has fewer states to
+    // explore.
     if !state.bounds().includes_all_messages() || !sender.has_joined || !receiver.has_joined {
         return;
     }
 
-    // Relay: the sender passes on the write that it stores, whichever member made that write.
+    // Relay: the sender pushes the write that it stores, whichever member made that write.
     let header = MessageHeader::for_sender(sender, from);
-    if sender.stored_write().is_some() && header.is_single_write_accepted_by(receiver, rules) {
+    if sender.stored_write().is_some() && header.is_accepted_by(receiver, rules, Payload::Push) {
         events.push(Event::Relay { from, to });
     }
     // Partial exchange: the connection fails halfway through an exchange.
@@ -226,14 +227,19 @@ fn would_requester_accept_answer(
     server: usize,
     requester: usize,
 ) -> bool {
-    // The server labels its answer with an epoch, which is a version number of the member list.
-    let requester_replica = &state.replicas[requester];
-    let requester_epoch = requester_replica.membership_epoch();
-    let answer_epoch = rules.answer_epoch(&state.replicas[server], requester, requester_epoch);
+    // The server labels its answer with an epoch, which is a version number of the member list. The
+    // requester accepts the answer if it is in the same epoch, and has the server on its member
+    // list.
+    let answer_epoch = epoch_of_answer(state, rules, server, requester);
+    rules.accepts_answer(&state.replicas[requester], server, answer_epoch)
+}
 
-    // The requester accepts the answer (a sync message) if it is in that same epoch, and has the
-    // server on its member list. The check takes a set of epochs, as writes are resent in several.
-    rules.accepts_sender(requester_replica, server, EpochSet::single(answer_epoch), Payload::Sync)
+/// Returns the version of the member list with which the server labels its answer.
+pub(super) fn epoch_of_answer(state: &State, rules: Rules, server: usize, requester: usize) -> u8 {
+    // A correct server labels its answer with its own epoch (its version of the member list). We
+    // also pass the requester's epoch, because a test can inject a bug that echoes it instead.
+    let requester_epoch = state.replicas[requester].membership_epoch();
+    rules.answer_epoch(&state.replicas[server], requester, requester_epoch)
 }
 
 /// Appends the event that `server` sends its state to `requester` with a delay, if that can happen.
@@ -299,11 +305,12 @@ fn add_possible_deletes_of_expired_value(
         return;
     }
 
-    // Deliberate bug: the member writes a delete once its stored value has expired.
+    // With the injected bug, the member writes a delete once its stored value has expired on the
+    // clocks of all members.
     let Some(stored_write) = state.replicas[member].stored_write() else { return };
     if state.has_expired_on_all_clocks(stored_write) {
-        // The delete's stamp is its position among all writes in timestamp order. Clocks differ, so
-        // we let the model checker try every possible position.
+        // Clocks differ, so the delete may be older or newer than the writes of other members. We
+        // add one event for each stamp (logical timestamp) that the delete could get.
         for stamp in state.next_stamps(member) {
             events.push(Event::DeleteExpired { member, stamp });
         }
@@ -394,10 +401,6 @@ impl MessageHeader {
             incarnation: sender_state.incarnation(),
             epochs: EpochSet::single(sender_state.epoch),
         }
-    }
-
-    fn is_single_write_accepted_by(&self, receiver: &Replica, rules: Rules) -> bool {
-        self.is_accepted_by(receiver, rules, Payload::Push)
     }
 
     fn is_accepted_by(&self, receiver: &Replica, rules: Rules, payload: Payload) -> bool {

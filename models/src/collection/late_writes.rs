@@ -32,9 +32,11 @@ pub fn strip_late_writes_if_bug_injected(
     receiver: usize,
     sender_state: &mut SenderState,
 ) {
-    // Deliberate bug: the receiver ignores late writes. A write is late if it first arrives when
-    // the receiver already knows that the write's author has restarted and lost its data. We model
-    // the bug by removing the late writes from the sender's state before the receiver merges it.
+    // A write is late in this case: its author makes the write and then loses its data, and the
+    // receiver learns of the loss before the write arrives. A correct receiver merges late writes.
+    //
+    // A test can inject a bug that rejects them, to verify that the model checker notices. We
+    // simulate the bug by removing the late writes from the message before the receiver merges it.
     if rules.has_injected_bug(Mutant::LateWritesRejected) {
         let late_writes = missing_writes_of_restarted_authors(state, receiver);
         sender_state.remove_writes(late_writes);

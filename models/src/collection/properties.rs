@@ -74,34 +74,35 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<TombstoneModel>> {
 }
 
 fn invariants() -> Vec<Property<TombstoneModel>> {
-    // The model checker evaluates each of these properties in every state that it reaches. We pass
-    // each result through `check_invariant`, which lets only the first violation through, so that
-    // a later one can't replace the shortest counterexample.
+    // The model checker evaluates each of these properties in every state that it reaches.
+    //
+    // The search is breadth-first, so the first violation that it finds has the shortest
+    // counterexample. We hide later violations, which would replace that counterexample.
     vec![
         // These properties examine the state as it is.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &TombstoneModel, state| {
-            model.run_mode.check_invariant(is_newest_write_stored(state))
+            model.run_mode.hide_later_violations(is_newest_write_stored(state))
         }),
         Property::always(NO_DELETED_VALUE_RETURNS, |model: &TombstoneModel, state| {
-            model.run_mode.check_invariant(!has_deleted_value_returned(state))
+            model.run_mode.hide_later_violations(!has_deleted_value_returned(state))
         }),
         // These properties check that the cluster can always recover. Starting from the state, we
         // simulate a recovery without further writes or faults, and examine its outcome.
         Property::always(ALL_MEMBERS_JOIN, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
-            model.run_mode.check_invariant(recovery.have_all_joined)
+            model.run_mode.hide_later_violations(recovery.have_all_joined)
         }),
         Property::always(REPLICAS_CONVERGE, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
-            model.run_mode.check_invariant(recovery.are_all_equal)
+            model.run_mode.hide_later_violations(recovery.are_all_equal)
         }),
         Property::always(NEWEST_WRITE_SURVIVES, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
-            model.run_mode.check_invariant(recovery.is_newest_write_kept)
+            model.run_mode.hide_later_violations(recovery.is_newest_write_kept)
         }),
         Property::always(ALL_TOMBSTONES_ARE_DROPPED, |model: &TombstoneModel, state| {
             let recovery = cached_recovery(model.rules, state);
-            model.run_mode.check_invariant(recovery.are_tombstones_dropped)
+            model.run_mode.hide_later_violations(recovery.are_tombstones_dropped)
         }),
     ]
 }

@@ -51,7 +51,7 @@
 //! The functions use plainer words than the rules: a *report* is a digest, a member's *received writes* are its
 //! coverage, and a whole member [has exchanged with all](has_exchanged_with_all). The engine's
 //! counterpart of [`merge_data_loss_counts`] is `record_incarnations`, and that of
-//! [`restart_with_data_loss`] is `new_incarnation`.
+//! [`restart_with_data_loss`] is `new_incarnation`. A *data loss count* is an incarnation.
 //!
 //! Rule 4 needs two rounds of requests to detect a new cluster, because one peer can join and accept writes
 //! while the member asks the next peer.
@@ -78,12 +78,11 @@ pub fn set_member_list(replica: &mut Replica, own_index: usize, new_list: Member
     // Our peers report which writes they have received, and whether they have joined the cluster.
     // Reports from the old member list no longer count, so we forget both kinds.
     replica.forget_writes_reported_by_peers();
-    replica.forget_unjoined_peers();
+    replica.forget_not_joined_answers();
 
-    // We also track the peers whose state we have copied. Those copies still count, so we only
-    // take out the peers that are no longer members.
-    let remaining_copied_peers = replica.copied_peers().intersection(new_list.members);
-    replica.set_copied_peers(remaining_copied_peers);
+    // We also record the peers whose state we have copied. Keep those that are still members.
+    let remaining_peers = replica.peers_copied_from().intersection(new_list.members);
+    replica.set_peers_copied_from(remaining_peers);
 
     // We normally join the cluster by copying a peer's state. With no peer left, we join at once.
     if is_alone(replica, own_index) {
@@ -129,9 +128,9 @@ pub fn accepts_message(
 /// Records how many times a peer has lost its data.
 ///
 /// After a new data loss, the peer's earlier reports of received writes no longer count.
-pub fn record_incarnation(replica: &mut Replica, peer: usize, incarnation: Incarnation) {
-    if incarnation > replica.incarnations[peer] {
-        replica.incarnations[peer] = incarnation;
+pub fn record_data_loss_count(replica: &mut Replica, peer: usize, count: Incarnation) {
+    if count > replica.incarnations[peer] {
+        replica.incarnations[peer] = count;
         // The peer has lost its data, so it may no longer have the writes that it reported.
         replica.reported_writes[peer] = WriteSet::default();
     }
@@ -144,11 +143,11 @@ pub fn merge_data_loss_counts(
     own_index: usize,
     sender: &SenderState,
 ) {
-    // Each member counts how often it has lost its data, and this count is called its incarnation.
-    // The sender passes on all the counts that it knows. If a peer's count is higher than we knew,
-    // `record_incarnation` stores it, and forgets which writes that peer had before the loss.
+    // Each member counts how often it has lost its data, so that its peers can recognize messages
+    // from before a loss. The sender passes on all the counts that it knows. We skip our own count,
+    // because no other member can know it better than we do.
     for peer in (0..MEMBERS_MAX).filter(|peer| *peer != own_index) {
-        rules.record_incarnation(replica, peer, sender.incarnations[peer]);
+        rules.record_data_loss_count(replica, peer, sender.data_loss_count(peer));
     }
 }
 
@@ -165,8 +164,9 @@ pub fn merge_state(
     peer_stored_write: Option<Stamp>,
     peer_received_writes: WriteSet,
 ) {
-    // If the peer has received our stored write, but stores neither that write nor a newer one, it
-    // must have deleted the key and dropped the tombstone. We then delete the key too.
+    // We model a single key, so we and the peer each store at most one write. If the peer has
+    // deleted our write and already dropped the tombstone, it has no delete to send us. So we
+    // remove our write ourselves.
     if let Some(own_write) = replica.stored_write()
         && has_peer_deleted(own_write, peer_stored_write, peer_received_writes)
     {
@@ -199,9 +199,12 @@ pub fn merge_partial_state(
     own_index: usize,
     sender: &SenderState,
 ) {
-    // The connection failed while we were copying the sender's state. Two parts have arrived, and
-    // we merge them: how often each member has lost its data, and the sender's stored write.
+    // The connection failed while we were copying the sender's state, so we merge only what has
+    // arrived. First, we learn which members have lost their data. That lets us reject the messages
+    // that they sent before the loss.
     rules.merge_data_loss_counts(replica, own_index, sender);
+
+    // We model a single key, so the sender stores at most one write. Merge that write.
     if let Some(write) = sender.stored_write() {
         rules.merge_entry(replica, write);
     }
@@ -217,9 +220,9 @@ pub fn record_requester_data_losses(
     rules: Rules,
     server: &mut Replica,
     requester: usize,
-    incarnation: Incarnation,
+    data_loss_count: Incarnation,
 ) {
-    rules.record_incarnation(server, requester, incarnation);
+    rules.record_data_loss_count(server, requester, data_loss_count);
 }
 
 /// Merges a peer's full state, and lets the receiver join the cluster if it has now caught up.
@@ -255,21 +258,22 @@ fn receive_state_as_joined_member(
     sender: &SenderState,
     was_requested: bool,
 ) {
-    // Learn from the sender how often each member has lost its data.
+    // A peer has sent us its full state. From it, we learn which members have lost their data. That
+    // lets us reject the messages that they sent before the loss.
     rules.merge_data_loss_counts(receiver, own_index, sender);
 
-    // We may only drop tombstones once we have copied the state of every peer. A state only counts
-    // as a copy if we requested it, since an unrequested one may be very old.
+    // Before we drop a tombstone, we need a fresh copy of every peer's state. An answer to our own
+    // request is fresh, whereas an unrequested message may have been delayed for a long time.
     if was_requested {
-        receiver.add_copied_peer(sender.index());
+        receiver.record_state_copied_from(sender.index());
     }
 
     // A sender that is still joining the cluster may have restarted from an old snapshot, with a
-    // value that has been deleted since. So we only merge data from senders that have joined.
+    // value that has been deleted since. So we only merge writes from senders that have joined.
     if !sender.has_joined {
         return;
     }
-    rules.merge_state(receiver, sender.stored_write(), sender.received_writes());
+    merge_senders_writes(rules, receiver, sender);
 
     // Record which writes the sender reports having. We keep a tombstone until all peers have it.
     rules.record_reported_writes(receiver, sender);
@@ -283,25 +287,40 @@ fn receive_state_while_joining(
     sender: &SenderState,
     request: &Request,
 ) {
-    // To join the cluster, we have requested the sender's state, and this is its answer. Copy that
-    // state: how often each member has lost its data, and the sender's writes.
+    // The receiver must catch up before it can join the cluster, so it has requested the sender's
+    // state. It now copies that state: which members have lost their data, and the sender's writes.
     rules.merge_data_loss_counts(receiver, own_index, sender);
-    rules.merge_state(receiver, sender.stored_write(), sender.received_writes());
-    receiver.add_copied_peer(sender.index());
+    merge_senders_writes(rules, receiver, sender);
+    receiver.record_state_copied_from(sender.index());
 
-    // If the sender has joined, we now have the cluster's data and may join too. But in a new
-    // cluster, no member has joined, and all would wait for each other forever. So we record each
-    // "not joined" answer, and may also join once all of our peers have confirmed that answer.
-    if !sender.has_joined {
-        record_not_joined_answer(receiver, own_index, sender, request);
-    }
-    if rules.may_join(receiver, own_index, sender) {
-        receiver.has_joined = true;
-        receiver.forget_unjoined_peers();
-    }
+    join_if_caught_up(rules, receiver, own_index, sender, request);
 
-    // Record which writes the sender reports having. We keep a tombstone until all peers have it.
+    // The receiver also records which writes the sender reports having. It needs these reports
+    // later, because it may only garbage-collect a delete that all peers have received.
     rules.record_reported_writes(receiver, sender);
+}
+
+fn merge_senders_writes(rules: Rules, receiver: &mut Replica, sender: &SenderState) {
+    rules.merge_state(receiver, sender.stored_write(), sender.received_writes());
+}
+
+fn join_if_caught_up(
+    rules: Rules,
+    replica: &mut Replica,
+    own_index: usize,
+    sender: &SenderState,
+    request: &Request,
+) {
+    // We have just copied the sender's state. If the sender has joined the cluster, we may join
+    // too. But in a new cluster, no member has joined yet. So we record each "not joined" answer,
+    // and may also join once these answers prove that the cluster is new.
+    if !sender.has_joined {
+        record_not_joined_answer(replica, own_index, sender, request);
+    }
+    if rules.may_join(replica, own_index, sender) {
+        replica.has_joined = true;
+        replica.forget_not_joined_answers();
+    }
 }
 
 /// Returns true if a member may join the cluster after it has copied the sender's state.
@@ -322,20 +341,16 @@ fn record_not_joined_answer(
     sender: &SenderState,
     request: &Request,
 ) {
-    // We want to know whether the cluster is new, meaning that no peer has joined it. Asking each
-    // peer once isn't enough: A may answer "not joined", and then join while we ask B. So we ask
-    // in two rounds. The first round lists the unjoined peers, and the second confirms each one.
-    //
-    // Any answer is good enough for the first round. But if the list has changed since we sent the
-    // request, the answer may be older than the list, and then it can't confirm anything.
-    let may_be_older_than_list = replica.have_unjoined_peers_changed_since(request);
+    // We want to prove that no peer has joined the cluster. One "not joined" answer from each peer
+    // isn't enough: A may answer, and then join while we ask B. So a peer only counts as confirmed
+    // if we asked it after all other peers had answered. For example, we ask A, then B (which
+    // confirms B), and then A again (which confirms A).
+    let was_asked_after_other_answers = !replica.have_unjoined_peers_changed_since(request);
     add_unjoined_peer(replica, sender);
 
-    // The second round begins with the answer that completes the list. From then on, each answer
-    // confirms its own sender. For example, we ask A, then B (confirmed), then A (confirmed).
-    let is_list_complete =
+    let have_all_peers_answered =
         peers(replica, own_index).all(|peer| replica.has_not_joined_answer_from(peer));
-    if is_list_complete && !may_be_older_than_list {
+    if have_all_peers_answered && was_asked_after_other_answers {
         replica.confirmed_unjoined_peers.insert(sender.index());
     }
 }
@@ -371,7 +386,7 @@ pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeySta
         return false;
     }
 
-    // A tombstone is a write like any other, and is the one that we store for a deleted key.
+    // The key is deleted, so our stored write is its tombstone.
     let Some(tombstone_write) = replica.stored_write() else { return false };
 
     // Each peer reports which writes it has received. Every report must pass two checks.
@@ -394,25 +409,27 @@ pub fn restart_with_data_loss(
     own_index: usize,
     member_list: MemberList,
 ) -> Replica {
-    // The member has lost its data, and starts out empty. All that it keeps from before the restart
-    // is the count of its earlier data losses.
-    let earlier_losses = before_restart.data_loss_count(own_index);
+    // The member has lost its data. It starts out empty, unless it may restore its snapshot.
     let mut replica = Replica { list: member_list, ..Replica::default() };
-
-    // The member may restore a snapshot, but only one with the same count. For example, after
-    // "snapshot, data loss, data loss", the snapshot is too old for the second restart, where it
-    // could bring back a deleted value.
-    let is_snapshot_recent = snapshot.data_loss_count(own_index) == earlier_losses;
-    if is_snapshot_recent {
+    if may_restore_snapshot(before_restart, snapshot, own_index) {
         replica.restore_from(snapshot);
     }
 
     // Count this loss, so that the peers can recognize messages that were sent before it.
+    let earlier_losses = before_restart.data_loss_count(own_index);
     replica.set_data_loss_count(own_index, earlier_losses.next());
 
     // The member must copy a peer's state before it rejoins the cluster, unless it has no peers.
     replica.has_joined = is_alone(&replica, own_index);
     replica
+}
+
+fn may_restore_snapshot(before_restart: &Replica, snapshot: &Replica, own_index: usize) -> bool {
+    // Suppose that the snapshot holds a put which no peer has received. While the member reports
+    // having that put, its peers keep their tombstones. But once the member has lost the put, they
+    // may drop them, and restoring the put would revive a deleted key. So the member must not have
+    // lost its data between taking the snapshot and this restart.
+    snapshot.data_loss_count(own_index) == before_restart.data_loss_count(own_index)
 }
 
 /// Returns a member's state after a restart without data loss.
@@ -421,7 +438,7 @@ pub fn restart_with_latest_state(before_restart: &Replica) -> Replica {
     // What the peers have reported is kept only in memory, so it is lost.
     let mut replica = *before_restart;
     replica.forget_writes_reported_by_peers();
-    replica.forget_unjoined_peers();
+    replica.forget_not_joined_answers();
     replica
 }
 

@@ -100,7 +100,7 @@ impl State {
             // In a running cluster, each member has already joined and copied its peers' state.
             if !bounds.is_new_cluster() {
                 replica.has_joined = true;
-                replica.set_copied_peers(members);
+                replica.set_peers_copied_from(members);
             }
         }
 
@@ -111,8 +111,9 @@ impl State {
             writes: [None; WRITES_MAX],
             delayed_messages: [None; DELAYED_MAX],
             snapshot: None,
+            // No delete has been replicated to all members yet.
             replicated_delete_stamp: None,
-            // No member's clock has passed the deadline at which the key's value expires.
+            // A put can have an expiry deadline. No member's clock has passed one yet.
             members_past_deadline: MemberSet::default(),
             // The bounds limit how many writes and faults may happen. We count down from them.
             remaining_budget: *bounds,
@@ -174,6 +175,15 @@ impl State {
         stamps.zip(self.writes.iter().flatten().copied())
     }
 
+    pub(super) fn writes_mut(&mut self) -> impl Iterator<Item = &mut Write> {
+        self.writes.iter_mut().flatten()
+    }
+
+    /// Returns all deletes so far, and any put that has expired on every member's clock.
+    pub(super) fn all_deletes(&self) -> impl Iterator<Item = Stamp> + '_ {
+        self.stamped_writes().map(|(stamp, _)| stamp).filter(|stamp| self.is_tombstone(*stamp))
+    }
+
     /// Returns every position in the timestamp order of all writes that a member's next write could get.
     ///
     /// Clocks differ, so the new write may be older than writes that the member has not received yet.
@@ -222,7 +232,9 @@ impl State {
 
     /// Inserts a write into the timestamp order at the rank `stamp`. All newer writes move up by one rank.
     pub fn insert_write(&mut self, stamp: Stamp, write: Write) {
-        // `writes` is sorted by timestamp, and a stamp identifies a write by its position there.
+        // `writes` is ordered from oldest to newest. A stamp is simply a write's position in this
+        // array, and serves as the write's id.
+        //
         // Make room by moving the newer writes one slot to the right. The last slot is free, so
         // inserting X between A and B goes [A, B, free] -> [A, free, B] -> [A, X, B].
         self.writes[stamp.index()..].rotate_right(1);

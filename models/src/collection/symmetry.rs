@@ -33,21 +33,24 @@ impl State {
         let replicas = self.replicas.map(|replica| replica.permuted(permutation));
         state.replicas = permute_array(&replicas, permutation);
 
-        // Permute the ids in every other field that refers to members.
+        // Permute the ids in each version of the member list.
         state.lists = self.lists.map(|member_list| member_list.permuted(permutation));
+
+        // Permute the ids in every other field that refers to members.
         state.members_past_deadline = self.members_past_deadline.permuted(permutation);
         if let Some(snapshot) = &mut state.snapshot {
             snapshot.member = permute_id(snapshot.member, permutation);
             snapshot.replica = snapshot.replica.permuted(permutation);
         }
-        for write in state.writes.iter_mut().flatten() {
+        for write in state.writes_mut() {
             write.member = permute_id(write.member, permutation);
         }
         for message in state.delayed_messages.iter_mut().flatten() {
             message.permute(permutation);
         }
 
-        // Sort the delayed messages again, because their order depends on the member ids.
+        // Equivalent states must compare equal, so bring the result back into its normal form. For
+        // example, the new member ids may have changed the sort order of the delayed messages.
         state.normalize();
         state
     }

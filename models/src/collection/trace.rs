@@ -28,10 +28,10 @@ pub fn describe(
     let mut state = counterexample[0].clone();
     let mut lines = vec![step_line(INITIAL_STEP, describe_initial_state(&state))];
 
-    // The model checker treats the members as interchangeable, so member 0 of one state may be
-    // member 2 of the next. We replay each step ourselves, so that every member keeps its number.
-    for (step, target) in counterexample.iter().enumerate().skip(1) {
-        let (event, next_state) = replay_step(model, &state, target);
+    // The model checker renumbers the members after each step, which would make the printed trace
+    // hard to follow. So we replay each recorded step, and let every member keep its number.
+    for (step, recorded_state) in counterexample.iter().enumerate().skip(1) {
+        let (event, next_state) = replay_step(model, &state, recorded_state);
         let event_text = formatter.describe_event(&state, event);
 
         // If the event made a write, give it a short name such as "X1" for use in later lines.
@@ -42,7 +42,8 @@ pub fn describe(
         state = next_state;
     }
 
-    // Clocks differ, so a later write may have an older timestamp. Show the timestamp order too.
+    // Clocks differ, so a later write may have an older stamp (logical timestamp). We therefore
+    // also list the writes in the order of their stamps.
     let write_names = &formatter.write_names_by_stamp;
     if write_names.len() > 1 {
         lines.push(format!("      stamps in order: {}", write_names.join(" < ")));
@@ -165,17 +166,21 @@ impl TraceFormatter {
     /// Describes an event in which a member sends or receives a message.
     fn describe_message_event(&self, state: &State, event: Event) -> String {
         match event {
-            // A member receives a message. `from` and `to` are the sender and the receiver.
+            // Member `to` receives a write from its author. The write's stamp serves as its id.
             Event::Push { stamp, to } => self.describe_push(state, stamp, to),
+            // Member `from` forwards its stored write to member `to`.
             Event::Relay { from, to } => self.describe_relay(state, from, to),
+            // Member `from` reports which writes it has received.
             Event::Digest { from, to } => describe_digest(state, from, to),
+            // Member `to` copies the state of member `from`, either fully or in part.
             Event::Exchange { from, to } => describe_exchange(state, from, to),
             Event::PartialExchange { from, to } => {
                 format!("{}, and is cut off", describe_exchange(state, from, to))
             }
 
-            // A member sends a message, and the network delays it.
+            // Member `from` broadcasts its full state, and the network delays the message.
             Event::DelaySync { from } => self.describe_delayed_sync(state, from),
+            // Member `from` answers a request for its state, and the network delays the answer.
             Event::DelayAnswer { from, to } => describe_delayed_answer(state, from, to),
 
             // A delayed message arrives. The event refers to it by its index in `delayed_messages`.
@@ -217,8 +222,9 @@ impl TraceFormatter {
         let sender = &message.sender_state;
         let sender_name = member_name(sender.index(), sender.incarnation());
 
+        // The message holds a copy of the sender's state. `payload` selects the part that arrives.
         let message_kind = match payload {
-            // A single write.
+            // The one write that the sender stored when it sent the message.
             Payload::Push => format!("push of {}", self.entry_name(sender.stored_write())),
             // The sender's full state, either in answer to a request or unrequested.
             Payload::Sync if message.answered_request.is_some() => "answer".to_owned(),
@@ -231,9 +237,9 @@ impl TraceFormatter {
 
     /// Describes the members that an event changed.
     fn describe_changes(&self, event: Event, before: &State, after: &State) -> String {
-        // A new write only changes the member that made it, so we describe only that member. We
-        // can't find it by comparing replicas as below: writes are numbered in timestamp order, so
-        // a new write can renumber others, and make unchanged replicas look different.
+        // Two events make a new write: a client's write, and the delete of an expired value. Either
+        // one changes only the member that makes the write. We can't compare replicas to find that
+        // member, because a new write also shifts the ids of other writes in unchanged replicas.
         if let Event::Write { member, .. } | Event::DeleteExpired { member, .. } = event {
             return self.describe_member(after, member);
         }
@@ -259,8 +265,9 @@ impl TraceFormatter {
         }
         let mut parts = vec![format!("{name} {}", self.describe_data(replica))];
 
-        // Add what each peer has reported to this member. For example, "n1.0: {X1}" means that the
-        // peer n1.0 has reported receiving the write X1.
+        // Add which writes each peer has reported to this member. A peer's name consists of its
+        // number and its data loss count. For example, "n1.0: {X1}" means that member 1, which has
+        // lost its data 0 times, has reported receiving the write X1.
         for peer in 0..MEMBERS_MAX {
             let peer_writes = replica.writes_reported_by(peer);
             if !peer_writes.is_empty() {

@@ -134,6 +134,10 @@ impl Replica {
         self.list.epoch
     }
 
+    pub(super) fn member_list(&self) -> MemberList {
+        self.list
+    }
+
     /// Returns all writes that the member has received, including overwritten ones.
     #[must_use]
     pub fn received_writes(&self) -> WriteSet {
@@ -175,6 +179,11 @@ impl Replica {
         self.incarnations[member] = count;
     }
 
+    /// Makes it look as if `member` had never lost its data. Only a deliberate bug does this.
+    pub(super) fn forget_data_losses_of(&mut self, member: usize) {
+        self.set_data_loss_count(member, Incarnation(0));
+    }
+
     /// Copies the key's data from a snapshot, and the data loss counts of all members.
     pub(super) fn restore_from(&mut self, snapshot: &Self) {
         self.set_stored_write(snapshot.stored_write());
@@ -183,17 +192,17 @@ impl Replica {
     }
 
     /// Returns the peers whose full state this member has copied since its last data loss.
-    pub(super) fn copied_peers(&self) -> MemberSet {
+    pub(super) fn peers_copied_from(&self) -> MemberSet {
         self.exchanged_with
     }
 
     /// Replaces the record of the peers whose full state this member has copied.
-    pub(super) fn set_copied_peers(&mut self, peers: MemberSet) {
+    pub(super) fn set_peers_copied_from(&mut self, peers: MemberSet) {
         self.exchanged_with = peers;
     }
 
     /// Records that this member has copied the full state of `peer`.
-    pub(super) fn add_copied_peer(&mut self, peer: usize) {
+    pub(super) fn record_state_copied_from(&mut self, peer: usize) {
         self.exchanged_with.insert(peer);
     }
 
@@ -218,7 +227,7 @@ impl Replica {
     }
 
     /// Forgets which peers have reported that they have not joined the cluster yet.
-    pub(super) fn forget_unjoined_peers(&mut self) {
+    pub(super) fn forget_not_joined_answers(&mut self) {
         self.unjoined_peer_incarnations = Default::default();
         self.confirmed_unjoined_peers = MemberSet::default();
     }
@@ -235,6 +244,11 @@ impl SenderState {
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnations[self.index()]
+    }
+
+    /// Returns how many times `member` has lost its data, as far as the sender knows.
+    pub(super) fn data_loss_count(&self, member: usize) -> Incarnation {
+        self.incarnations[member]
     }
 
     /// Returns all writes that the sender has received, including overwritten ones.

@@ -30,17 +30,17 @@ impl Rules {
 
     /// Calls [`rule::set_member_list`] and applies any injected bug.
     pub fn set_member_list(self, replica: &mut Replica, own_index: usize, list: MemberList) {
-        // Apply the correct rule. A test may have injected a bug, which then spoils the result.
+        // This method wraps the correct rule in the module `rule`, so that a test can inject a bug.
+        // One bug needs the writes that the peers have reported so far, so we save them first.
         let old_reported_writes = replica.reported_writes;
         rule::set_member_list(replica, own_index, list);
 
-        // Deliberate bug: the member still trusts the writes that its peers reported under the old
-        // member list. The correct rule has just discarded these reports.
+        // The correct rule has discarded these reports. With this bug, the member keeps them.
         if self.has_injected_bug(Mutant::ReportsOfOldListKept) {
             replica.reported_writes = old_reported_writes;
         }
 
-        // Deliberate bug: the member joins the cluster just because it has exchanged state with all
+        // With this bug, the member joins the cluster just because it has exchanged state with all
         // peers on the new list, even if none of them had the cluster's data.
         if self.has_injected_bug(Mutant::ListChangeLetsMemberJoin)
             && has_exchanged_with_all(replica, own_index)
@@ -88,12 +88,14 @@ impl Rules {
         self,
         receiver: &Replica,
         sender: usize,
-        epochs_when_sent: EpochSet,
+        message_epochs: EpochSet,
         payload: Payload,
     ) -> bool {
-        // A correct receiver checks that the sender is on its member list, and that the message was
-        // sent or resent in the receiver's epoch (its version of that list). A test may inject a
-        // bug that skips either check.
+        // An epoch is a version of the member list. A message can have several epochs, because it
+        // may be resent after the list changes.
+        //
+        // A correct receiver makes two checks: the sender must be on its member list, and the
+        // message must have the receiver's epoch. A test may inject a bug that skips either check.
         let is_member = receiver.has_on_member_list(sender);
 
         // Deliberate bug: the receiver accepts a sender that was removed from the cluster.
@@ -113,7 +115,12 @@ impl Rules {
         }
 
         // Otherwise, apply the correct rule.
-        rule::accepts_sender(receiver, sender, epochs_when_sent)
+        rule::accepts_sender(receiver, sender, message_epochs)
+    }
+
+    /// Returns true if a requester accepts the answer in which `server` sends its full state.
+    pub(super) fn accepts_answer(self, requester: &Replica, server: usize, epoch: u8) -> bool {
+        self.accepts_sender(requester, server, EpochSet::single(epoch), Payload::Sync)
     }
 
     /// Calls [`rule::accepts_message`] and applies any injected bug.
@@ -122,7 +129,7 @@ impl Rules {
         self,
         receiver: &Replica,
         sender: usize,
-        incarnation: Incarnation,
+        sender_data_loss_count: Incarnation,
         payload: Payload,
     ) -> bool {
         // A test can inject a bug into these rules, to prove that the model checker finds it. We
@@ -137,7 +144,7 @@ impl Rules {
             Payload::Digest => self.has_injected_bug(Mutant::StaleDigestsAccepted),
         };
         if accepts_stale_messages {
-            receiver.set_data_loss_count(sender, Incarnation(0));
+            receiver.forget_data_losses_of(sender);
         }
 
         // Deliberate bug: the receiver accepts messages as if it had already joined the cluster.
@@ -145,21 +152,21 @@ impl Rules {
             receiver.has_joined = true;
         }
 
-        rule::accepts_message(&receiver, sender, incarnation, payload)
+        rule::accepts_message(&receiver, sender, sender_data_loss_count, payload)
     }
 
     /// Records how many times a peer has lost its data.
     ///
-    /// Calls [`rule::record_incarnation`] and applies any injected bug.
-    pub fn record_incarnation(self, replica: &mut Replica, peer: usize, incarnation: Incarnation) {
+    /// Calls [`rule::record_data_loss_count`] and applies any injected bug.
+    pub fn record_data_loss_count(self, replica: &mut Replica, peer: usize, count: Incarnation) {
         // Deliberate bug: keep trusting the writes that the peer reported before it lost its data.
         if self.has_injected_bug(Mutant::OldDigestsKept) {
             let old_reported_writes = replica.reported_writes[peer];
-            rule::record_incarnation(replica, peer, incarnation);
+            rule::record_data_loss_count(replica, peer, count);
             replica.reported_writes[peer] = old_reported_writes;
             return;
         }
-        rule::record_incarnation(replica, peer, incarnation);
+        rule::record_data_loss_count(replica, peer, count);
     }
 
     /// Learns from an incoming message which peers have lost their data.
@@ -171,13 +178,16 @@ impl Rules {
         own_index: usize,
         sender: &SenderState,
     ) {
-        // Deliberate bug: learn only of the sender's own data losses, not of those of other members.
-        if self.has_injected_bug(Mutant::IncarnationsNotShared) {
-            // A member's incarnation number counts its data losses.
-            self.record_incarnation(replica, sender.index(), sender.incarnation());
+        // This method wraps the correct rule in the module `rule`, so that a test can inject a bug.
+        // The correct rule learns from the sender how often each member has lost its data.
+        if !self.has_injected_bug(Mutant::IncarnationsNotShared) {
+            rule::merge_data_loss_counts(self, replica, own_index, sender);
             return;
         }
-        rule::merge_data_loss_counts(self, replica, own_index, sender);
+
+        // With the bug, we learn only the sender's own count, and ignore those of other members.
+        let senders_own_count = sender.data_loss_count(sender.index());
+        self.record_data_loss_count(replica, sender.index(), senders_own_count);
     }
 
     /// Merges a write into a member's entry. Calls [`rule::merge_entry`] and applies any injected bug.
@@ -196,11 +206,12 @@ impl Rules {
         peer_entry: Option<Stamp>,
         peer_received_writes: WriteSet,
     ) {
-        // This method wraps the correct merge in the module `rule`, so that tests can inject a bug.
+        // This method wraps the correct rule in the module `rule`, so that a test can inject a bug.
+        // The rule calls other rules, so we pass it `self`, the set of rules under test.
         let entry_before_merge = replica.entry;
         rule::merge_state(self, replica, peer_entry, peer_received_writes);
 
-        // Deliberate bug: if the merge deleted our entry because the peer had, we put it back.
+        // If the peer has deleted our entry, the correct rule removes it. This bug restores it.
         if self.has_injected_bug(Mutant::DeletedEntriesKept) && replica.entry.is_none() {
             replica.entry = entry_before_merge;
         }
@@ -213,18 +224,19 @@ impl Rules {
         own_index: usize,
         sender: &SenderState,
     ) {
-        // The connection failed while we were copying the sender's state, so we only have a part of
-        // it. Unless a test has injected a bug, the correct rule merges that part.
+        // This method wraps the correct rule in the module `rule`, so that a test can inject a bug.
+        // The rule merges the part of the sender's state that arrived before the connection failed.
         if !self.has_injected_bug(Mutant::CoverageBeforeEntries) {
             rule::merge_partial_state(self, replica, own_index, sender);
             return;
         }
 
-        // Like the correct rule, learn from the sender how often each member has lost its data.
+        // The buggy version begins like the correct rule: it learns which members have lost their
+        // data, so that it can reject their outdated messages.
         self.merge_data_loss_counts(replica, own_index, sender);
 
-        // Deliberate bug: we extend our coverage (the set of writes that we have received) before
-        // the entries with the data of those writes have arrived.
+        // But then it marks the sender's writes as received (it adds them to our "coverage"),
+        // although the entries with their data never arrived.
         replica.mark_received(sender.received_writes());
     }
 
@@ -235,13 +247,15 @@ impl Rules {
         self,
         server: &mut Replica,
         requester: usize,
-        incarnation: Incarnation,
+        data_loss_count: Incarnation,
     ) {
-        // Deliberate bug: ignore that the requester, which may be joining, has lost its data.
+        // When a joining member requests the server's state, the server must record how often that
+        // requester has lost its data. The correct rule in the module `rule` does so. To verify
+        // that the model checker notices mistakes, a test can inject a bug that skips this step.
         if self.has_injected_bug(Mutant::JoinerNotRecorded) {
             return;
         }
-        rule::record_requester_data_losses(self, server, requester, incarnation);
+        rule::record_requester_data_losses(self, server, requester, data_loss_count);
     }
 
     /// Calls [`rule::receive_sync`] and applies any injected bug.
@@ -252,13 +266,13 @@ impl Rules {
         sender: &SenderState,
         mut answered_request: Option<Request>,
     ) {
-        // A sync message carries the sender's full state. While the receiver is joining the
-        // cluster, the correct rule ignores a sync unless it answers one of the receiver's current
-        // requests, because any other sync may be old.
+        // A sync message carries the sender's full state. `answered_request` is the receiver's
+        // request for that state, or None if the sync arrives unrequested. An unrequested sync may
+        // be old, so a receiver that is still joining the cluster must ignore it.
         let should_be_ignored = !receiver.has_joined && answered_request.is_none();
 
-        // Deliberate bug, which a test can inject: the receiver joins with an old sync anyway. We
-        // make up a request for the sync to answer, so that the correct rule accepts it.
+        // A test can inject a bug with which the receiver accepts the sync instead. We simulate the
+        // bug by making up a request, so that the correct rule takes the sync for an answer.
         if should_be_ignored && self.has_injected_bug(Mutant::JoinByOldAnswer) {
             let made_up_request = Request::new(receiver, own_index);
             answered_request = Some(made_up_request);
@@ -271,8 +285,10 @@ impl Rules {
     #[must_use]
     pub fn may_join(self, replica: &Replica, own_index: usize, sender: &SenderState) -> bool {
         // The member has just copied the sender's state. By the correct rule, it may now join the
-        // cluster if the sender has joined, or if two rounds of requests show that no peer has.
-        // A test may inject a bug that replaces this rule.
+        // cluster if the sender has joined. It may also join if the cluster is new. To prove that,
+        // it asks every peer whether it has joined, and then repeats this round of requests.
+        //
+        // A test may inject one of these bugs, which replace the correct rule.
 
         // Deliberate bug: the member always needs a joined sender, so a new cluster never starts.
         if self.has_injected_bug(Mutant::JoinNeedsJoinedMember) {
@@ -318,27 +334,28 @@ impl Rules {
         let mut replica = *replica;
         self.falsify_peer_reports_if_bug_injected(&mut replica, own_index);
 
-        // An expired value only becomes a tombstone once its deadline has passed on all clocks.
-        // Deliberate bug: the member doesn't wait for that, and goes by its own clock alone.
+        // The replicas' clocks differ, so an expired value may still be live on a peer. With this
+        // bug, the replica treats the value as a tombstone anyway.
         if self.has_injected_bug(Mutant::DroppedAtDeadline) && key_state == KeyState::Expired {
             key_state = KeyState::Tombstone;
         }
-        // Deliberate bug: the member pretends to have copied the state of all its peers.
+        // A replica must copy the state of every peer before it drops a tombstone, since any peer
+        // may still hold the deleted value. With this bug, it only pretends to have done so.
         if self.has_injected_bug(Mutant::DroppedBeforeAllExchanges) {
-            replica.set_copied_peers(replica.list.members);
+            replica.set_peers_copied_from(replica.list.members);
         }
-        // Deliberate bug: the member ignores new peers, whose state it has not copied yet.
+        // With this bug, the replica ignores new peers, whose state it has not copied yet.
         if self.has_injected_bug(Mutant::NewMembersIgnored) {
-            replica.list.members = replica.list.members.intersection(replica.copied_peers());
+            replica.list.members = replica.list.members.intersection(replica.peers_copied_from());
         }
 
         rule::may_drop_tombstone(&replica, own_index, key_state)
     }
 
     fn falsify_peer_reports_if_bug_injected(self, replica: &mut Replica, own_index: usize) {
-        // Each peer reports which writes it has received. We may only drop a tombstone once every
-        // report includes the tombstone, and no report has a write that we're missing. Each of
-        // these bugs, which a test can inject, falsifies the reports so that we drop it too early.
+        // Each peer reports which writes it has received. We must keep a tombstone until every peer
+        // reports it. We must also keep it while we're missing a reported write, which could be an
+        // older put. A test can inject bugs that falsify the reports, so that we drop it too early.
         let own_writes = replica.received_writes();
 
         // Deliberate bug: we need no reports at all, and pretend that every peer has our writes.
@@ -353,8 +370,7 @@ impl Rules {
         }
         // Deliberate bug: once one peer reports a write, we pretend that every peer has done so.
         if self.has_injected_bug(Mutant::DroppedAfterOneReport) {
-            let combined_report = combine_reports_without_missing_writes(replica, own_index);
-            replica.reported_writes = [combined_report; MEMBERS_MAX];
+            replica.reported_writes = [union_of_usable_reports(replica, own_index); MEMBERS_MAX];
         }
     }
 
@@ -367,13 +383,13 @@ impl Rules {
         own_index: usize,
         member_list: MemberList,
     ) -> Replica {
-        // The correct rule increases the member's data loss count, restores the snapshot if it is
-        // recent, and makes the member rejoin the cluster. A test may inject a bug into each step.
+        // The correct rule restores the snapshot, counts the data loss, and makes the member rejoin
+        // the cluster. A test may inject a bug into each step.
         let earlier_losses = before_restart.data_loss_count(own_index);
         let mut snapshot = *snapshot;
 
-        // Deliberate bug: a snapshot from before an earlier data loss is restored. We give it the
-        // current data loss count, so that it looks recent.
+        // The correct rule rejects a snapshot whose data loss count is out of date. This bug
+        // updates the snapshot's count, so that the rule accepts any snapshot.
         if self.has_injected_bug(Mutant::OldSnapshotAccepted) {
             snapshot.set_data_loss_count(own_index, earlier_losses);
         }
@@ -381,32 +397,31 @@ impl Rules {
         let mut replica =
             rule::restart_with_data_loss(before_restart, &snapshot, own_index, member_list);
 
-        // Deliberate bug: the member rejoins at once, without first copying a peer's data.
+        // With this bug, the member rejoins at once, without first copying a peer's data.
         if self.has_injected_bug(Mutant::JoinWithoutData) {
             replica.has_joined = true;
         }
-        // Deliberate bug: the member doesn't count the data loss. It carries on from the snapshot,
-        // as if its copies of its peers' state were still up to date.
+        // With this bug, the member acts as if it had lost nothing. It doesn't count the loss, and
+        // it takes from the snapshot whether it has joined and which peers it has copied data from.
         if self.has_injected_bug(Mutant::SnapshotRestartHidesDataLoss) {
             replica.set_data_loss_count(own_index, earlier_losses);
             replica.has_joined = snapshot.has_joined;
-            replica.set_copied_peers(snapshot.copied_peers());
+            replica.set_peers_copied_from(snapshot.peers_copied_from());
         }
         replica
     }
 }
 
-/// Returns the union of the peers' reports, except those with writes that this member is missing.
-///
-/// A missing write in the result would keep the member from dropping any tombstone.
-fn combine_reports_without_missing_writes(replica: &Replica, own_index: usize) -> WriteSet {
-    // Each peer reports which writes it has received. We combine the reports into one, but skip any
-    // report that has a write which we're missing. For example, if we have received {A, B}, and our
-    // peers report {A}, {B} and {B, C}, we skip the last report and return {A, B}.
+/// Returns the union of the peers' reports that this member can use to drop a tombstone.
+fn union_of_usable_reports(replica: &Replica, own_index: usize) -> WriteSet {
+    // Each peer reports which writes it has received. We can use a report to drop a tombstone only
+    // if we have all of its writes, because a missing write could be an older put that revives the
+    // key. For example, if we have {A, B}, the reports {A} and {B} are usable, but {B, C} is not.
     let mut combined_report = WriteSet::default();
     for peer in peers(replica, own_index) {
         let report = replica.writes_reported_by(peer);
-        if report.is_subset_of(replica.received_writes()) {
+        let is_usable = report.is_subset_of(replica.received_writes());
+        if is_usable {
             combined_report = combined_report.union(report);
         }
     }

@@ -46,9 +46,10 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
     // at any time, even if it must abandon a running one.
     events.push(Event::StartExchange);
 
-    // Pause the server while its answer is in transit, to shrink the state space. No behavior is
-    // lost, because the server can take the same steps after the answer has arrived.
-    if state.answer.is_some() {
+    // If the server's answer is in transit, it can arrive. Only otherwise do we let the server act.
+    // This saves states, and the server can still take the same steps after the answer has arrived.
+    let is_answer_in_transit = state.answer.is_some();
+    if is_answer_in_transit {
         events.push(Event::ReceiveAnswer);
     } else {
         add_possible_server_events(state, rules, events);
@@ -59,7 +60,12 @@ pub fn add_possible_events(state: &State, rules: Rules, events: &mut Vec<Event>)
         events.push(Event::ReceiveStaleAnswer);
     }
 
-    // The requester can crash and restart from a snapshot, but only a limited number of times.
+    add_possible_requester_events(state, events);
+}
+
+fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
+    // The requester is the replica that copies the server's state. It can crash and restart from a
+    // snapshot, but only a limited number of times.
     if state.remaining_budget.snapshot_restarts > 0 {
         events.push(Event::RestartRequesterFromSnapshot);
     }
@@ -83,8 +89,8 @@ fn add_possible_pushes_to_requester(state: &State, events: &mut Vec<Event>) {
                 .push(Event::RequesterReceivesWrite { write, marks_older_writes_received: false });
         }
 
-        // A push can also name the older writes that its write has overwritten. For example, a push
-        // of x=2 can name the older x=1, which the requester then marks as received too.
+        // The second kind of push also lists the older writes to the same key. For example, a push
+        // of x=2 can list the overwritten x=1. The requester then marks both writes as received.
         let older_writes = state.history.writes_overwritten_by(write);
         if !requester_map.has_received_all(older_writes) {
             events.push(Event::RequesterReceivesWrite { write, marks_older_writes_received: true });
@@ -138,14 +144,14 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
         return false;
     }
 
-    // By default, the model lets the server drop a tombstone at any time.
-    if !state.drops_only_tombstones_known_to_requester() {
+    // The model has two replicas, the server and the requester. A test chooses whether the server
+    // must keep each tombstone until the requester has received it.
+    let must_wait_for_requester = state.drops_only_tombstones_known_to_requester();
+    if !must_wait_for_requester {
         return true;
     }
 
-    // With this option, the server keeps the tombstone until the other replica, the requester, has
-    // received it. But the server waits only for replicas that have joined the cluster, so it
-    // doesn't wait for a requester that is still joining after a restart.
+    // The server never waits for a requester that is still joining the cluster after a restart.
     let requester = state.requester();
     !requester.has_joined || requester.map.has_received(tombstone)
 }
@@ -156,7 +162,7 @@ fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
     let history = &state.history;
     let Some(entry) = requester.map.entries[key] else { return false };
     let is_tombstone = history.deletes.contains(entry);
-    is_tombstone && requester.map.has_received_all(history.same_key_up_to(entry))
+    is_tombstone && requester.map.has_received_all(history.write_and_overwritten_writes(entry))
 }
 
 /// Returns the state of both replicas after an event.
@@ -167,7 +173,7 @@ pub fn state_after_event(state: &State, rules: Rules, event: Event) -> State {
     match event {
         Event::RequesterReceivesWrite { write, marks_older_writes_received } => {
             let listed_writes = if marks_older_writes_received {
-                history.same_key_up_to(write)
+                history.write_and_overwritten_writes(write)
             } else {
                 WriteSet::default()
             };
@@ -217,9 +223,11 @@ fn deliver_answer(state: &mut State, rules: Rules, answer: &Answer) {
     let requester = state.requester_mut();
     let Some(exchange) = requester.exchange else { return };
 
-    // The exchange must deliver all writes that the server had when it sent its first answer. The
-    // exchange stores the server's status from that answer, unless this answer is the first.
-    let status_in_first_answer = exchange.initial_server_status.unwrap_or(answer.server_status);
+    // The exchange must deliver all writes that the server had when it sent its first answer.
+    let status_in_first_answer = match exchange.initial_server_status {
+        Some(stored_status) => stored_status,
+        None => answer.server_status, // This is the first answer.
+    };
     let expected_writes = status_in_first_answer.received_writes();
 
     // Let the requester handle the answer according to the rules of the protocol.
@@ -249,12 +257,13 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
 
     // Without the tombstone, an older write that arrives late could revive the key. We mark the
     // tombstone and all older writes as received, so that the server ignores them as duplicates.
-    let tombstone_and_older_writes = state.history.same_key_up_to(tombstone);
+    let tombstone_and_older_writes = state.history.write_and_overwritten_writes(tombstone);
     server.map.mark_received(tombstone_and_older_writes);
 
-    // Record the drop twice. The server forgets its own record when it loses its data, so the model
-    // checker keeps a permanent one, to tell a dropped tombstone from a lost write.
+    // The server records the drop, but will forget it if it loses its data.
     server.dropped_tombstones.insert(tombstone);
+
+    // So we also keep a permanent record. Without it, the missing entry would look like lost data.
     state.tombstones_dropped_anywhere.insert(tombstone);
 }
 

@@ -44,16 +44,17 @@ const REQUESTS_MAX: usize = 16;
 #[must_use]
 pub fn properties() -> Vec<Property<ExchangeModel>> {
     vec![
-        // These invariants must hold in every state. Each result passes through `check_invariant`,
-        // which makes a search report only its first violation: the one with the shortest trace.
+        // These invariants must hold in every state. The search is breadth-first, so the first
+        // violation that it finds has the shortest counterexample. We hide later violations, which
+        // would replace that counterexample.
         Property::always(NEWEST_WRITE_IS_STORED, |model: &ExchangeModel, state| {
-            model.run_mode.check_invariant(is_newest_write_stored(state))
+            model.run_mode.hide_later_violations(is_newest_write_stored(state))
         }),
         Property::always(NO_WRITE_IS_MISSED, |model: &ExchangeModel, state: &State| {
-            model.run_mode.check_invariant(!state.has_missed_write)
+            model.run_mode.hide_later_violations(!state.has_missed_write)
         }),
         Property::always(EXCHANGE_TERMINATES, |model: &ExchangeModel, state| {
-            model.run_mode.check_invariant(exchange_terminates(model.rules, state))
+            model.run_mode.hide_later_violations(exchange_terminates(model.rules, state))
         }),
         // Each of these situations must occur in at least one state. Otherwise, the invariants
         // might hold only because the model never reaches the difficult cases.

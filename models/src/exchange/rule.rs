@@ -162,12 +162,8 @@ pub fn receive_push(
     write: Stamp,
     overwritten_writes: WriteSet,
 ) {
-    // A peer has pushed a write to the requester, which may be busy copying the server's state. If
-    // the server had this write when the copying began, we ignore the push. The server may have
-    // deleted the key and dropped the tombstone, so the push could revive a deleted value. A
-    // duplicate can safely pass, because merging it changes nothing.
-    let is_duplicate = requester.map.has_received(write);
-    if requester.is_copying_state_that_includes(write) && !is_duplicate {
+    // A push is a message in which a peer sends a single write. Merge the write, if that is safe.
+    if could_push_revive_deleted_value(requester, write) {
         return;
     }
     requester.map.merge(key, write);
@@ -175,6 +171,19 @@ pub fn receive_push(
     // A push can also list the older writes that its write has overwritten. We no longer need their
     // values, so we count them as received.
     requester.map.mark_received(overwritten_writes);
+}
+
+fn could_push_revive_deleted_value(requester: &Requester, pushed_write: Stamp) -> bool {
+    // Merging a write for the second time changes nothing.
+    if requester.map.has_received(pushed_write) {
+        return false;
+    }
+
+    // Suppose that the server received x=1, deleted x, and dropped the tombstone. The requester is
+    // now copying the server's state, which has no entry for x. If a push of x=1 arrives meanwhile,
+    // nothing would delete x again. So a push is unsafe if the server had already received its
+    // write.
+    requester.is_copying_state_that_includes(pushed_write)
 }
 
 /// Computes the server's reply to a request during a state transfer.
@@ -189,9 +198,9 @@ pub fn reply(server_map: &Map, request: Request) -> Reply {
             let is_last = remaining.next().is_none();
             Reply::NextEntry { entry, is_last }
         }
-        // The requester is looking for deletes that it has missed, so it asks whether one of its
-        // keys is missing on the server. The opposite case needs no report, because `NextEntry`
-        // delivers the keys that only the server has.
+        // The requester is looking for deletes that it has missed. It asks about each key, and
+        // `requester_entry` shows whether it stores that key itself. If only the requester has the
+        // key, the server may have deleted it, so we report the key as missing.
         Request::CompareKey { key, requester_entry } => {
             let requester_has_key = requester_entry.is_some();
             let server_has_key = server_map.stored_write(key).is_some();
@@ -238,7 +247,10 @@ fn process_answer(
     // In an exchange, the requester copies the server's state over many answers. We remember the
     // server's status from its first answer, so that we notice when the server changes.
     let current_server_status = &answer.server_status;
-    let server_at_start = *exchange.initial_server_status.get_or_insert(*current_server_status);
+    if exchange.initial_server_status.is_none() {
+        exchange.initial_server_status = Some(*current_server_status);
+    }
+    let server_at_start = exchange.server_at_start();
 
     // If the server has lost its data, it can't send us the rest of that state, so we start over.
     if current_server_status.has_lost_data_since(&server_at_start) {
@@ -259,8 +271,9 @@ fn process_answer(
         ),
     };
 
-    // We also start over if the server has meanwhile garbage-collected a tombstone that we may not
-    // have received. The server can no longer send it, so we could miss that delete.
+    // We also start over if the server has meanwhile garbage-collected a tombstone that we may
+    // lack, because we could miss that delete. We check this last, as the reply may have brought a
+    // write that we lacked.
     if rules.must_restart(requester, &server_at_start, current_server_status) {
         return Progress::Restart;
     }
@@ -275,8 +288,9 @@ fn receive_entry(
     entry: Option<(KeyIndex, Stamp)>,
     is_last: bool,
 ) -> Progress {
-    // The requester copies the server's state one entry at a time. We store this entry, and
-    // remember its key so that the next request continues after it.
+    // The requester copies the server's state one entry at a time. An entry is a key and its write,
+    // which the model represents only by a timestamp (`Stamp`). We store the entry, and remember
+    // its key so that the next request continues after it.
     if let Some((key, write)) = entry {
         exchange.last_key = Some(key);
         if requester.has_joined {
@@ -290,9 +304,9 @@ fn receive_entry(
         return Progress::Continue;
     }
 
-    // We have all entries, but we may still have missed a delete. If the server has deleted a key
-    // and garbage-collected the tombstone, it has no entry to send, and we'd keep the old value.
-    // When that is possible, we go on to ask the server which of our keys it still has.
+    // We have all entries. But once the server has garbage-collected a tombstone, it has no entry
+    // to send for that delete. If we may have missed such a delete, we compare our keys with its
+    // keys.
     if rules.must_compare_keys(requester, exchange) {
         exchange.start_comparing_keys();
         return Progress::Continue;
@@ -342,16 +356,17 @@ fn finish_key_comparison(
     exchange: &mut Exchange,
     current_server_status: &ServerStatus,
 ) -> Progress {
-    // We've asked the server about each of our keys, to find out which ones it has deleted.
-    exchange.phase = Phase::FetchingEntries;
-
-    // A new write can hide such a delete. For example, we store x=1, and the server has deleted x.
-    // If the server then receives x=2, it reports that x exists, and we'd keep the deleted x=1. The
-    // rules therefore make us fetch any writes that have reached the server since its first answer.
+    // We've asked the server which of our keys still exist, so that we can remove the deleted ones.
+    //
+    // That isn't enough if the server has received new writes since its first answer. For example,
+    // we store x=1. The server deletes x, and then receives x=2. It reports that x exists, so we
+    // keep x=1. To replace x=1 with x=2, we must fetch the server's new writes.
     if rules.must_fetch_new_writes(&exchange.server_at_start(), current_server_status) {
         exchange.start_requesting_new_writes();
         return Progress::Continue;
     }
+
+    // The server has no new writes, so our copy of its state is complete.
     Progress::Complete
 }
 
@@ -363,14 +378,15 @@ pub fn mark_if_deleted(
     is_missing_on_server: bool,
 ) {
     // In an exchange, the requester copies the server's state, including its deletes. A key can be
-    // missing on the server for two reasons. If the server once had the write that we store, then
-    // it has deleted the key. Otherwise, our write just hadn't reached the server, and we keep it.
+    // missing on the server for two reasons. If the server once had the requester's write, it has
+    // deleted the key. Otherwise, the write just hadn't reached the server, and must stay.
     if is_missing_on_server
         && let Some(write) = requester.map.stored_write(key)
         && exchange.server_had_write_at_start(write)
     {
         exchange.mark_for_removal(key, write);
     } else {
+        // The latest answer about a key decides, so undo any mark from an earlier answer.
         exchange.clear_removal_mark(key);
     }
 }
@@ -400,9 +416,21 @@ pub fn must_restart(
 
 /// Completes a state transfer: applies the buffered changes, and lets the requester join the cluster.
 pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
-    // The requester has finished copying the server's state. We now apply the changes that we've
-    // held back during this exchange.
-    let map = &mut requester.map;
+    // In an exchange, the requester copies the server's state. The copy is now complete.
+    apply_deferred_changes(&mut requester.map, exchange);
+
+    // The server sends only the newest write to each key: if it had x=1 and then x=2, we got only
+    // x=2. We'll never need x=1, so we mark all writes that the server had at the start as
+    // received.
+    requester.map.mark_received(exchange.server_at_start().received_writes());
+
+    // With a complete copy, the requester can take part in the cluster.
+    requester.has_joined = true;
+}
+
+fn apply_deferred_changes(map: &mut Map, exchange: &Exchange) {
+    // While we copied the server's state, we buffered writes and marked deleted ones for removal.
+    // Apply both to each key of the model. The keys are numbered from 0.
     for key in 0..KEYS {
         if let Some(write) = exchange.buffered.stored_write(key) {
             map.merge(key, write);
@@ -414,15 +442,9 @@ pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
             map.remove_entry(key);
         }
     }
+
+    // The buffer stores only the newest write to each key. Mark its older writes as received too.
     map.mark_received(exchange.buffered.received_writes());
-
-    // The server sends only the newest write to each key: if it had x=1 and then x=2, we got only
-    // x=2. We'll never need x=1, so we count all writes that the server had at the start as
-    // received.
-    map.mark_received(exchange.server_at_start().received_writes());
-
-    // With a complete copy, the requester can take part in the cluster.
-    requester.has_joined = true;
 }
 
 impl Requester {
@@ -477,6 +499,7 @@ impl Exchange {
 
     /// Begins a second pass over all keys, for the writes that reached the server during the transfer.
     fn start_requesting_new_writes(&mut self) {
+        self.phase = Phase::FetchingEntries;
         self.requests_new_writes = true;
         self.last_key = None;
     }

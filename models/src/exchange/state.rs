@@ -62,7 +62,7 @@ impl State {
         // clients' writes in `history` have not reached either of them yet.
         Self {
             history,
-            // The asker, also called the requester, will copy the state of the server.
+            // One replica will ask for a copy of the state, and the other will serve it.
             asker: Requester::empty_cluster_member(),
             server: Server::default(),
             // The network holds neither an answer to the latest request, nor a stale answer to an
@@ -73,7 +73,7 @@ impl State {
             // tombstone, and no copy of the server's state has missed a write.
             tombstones_dropped_anywhere: WriteSet::default(),
             has_missed_write: false,
-            // All restarts that the bounds allow can still happen.
+            // The bounds limit how many restarts may happen. We count down from them.
             remaining_budget: *bounds,
         }
     }
@@ -119,13 +119,15 @@ impl History {
     pub fn all(bounds: &Bounds) -> Vec<Self> {
         // A history describes the writes that clients make. Each write is a put or a delete, goes
         // to one of two keys, and has one of two authors (the replicas that accept writes).
-        let all_writes = numbered_writes(bounds.puts + bounds.deletes);
+        let all_writes = set_of_writes(bounds.puts + bounds.deletes);
 
-        // Build one history for each combination of these three choices.
+        // Build one history for each combination of these three choices. We store each choice as
+        // sets of writes. With three writes, for example, the deletes may be {3}, and the writes to
+        // the two keys may be {1, 3} and {2}.
         let mut histories = Vec::new();
         for deletes in subsets_of_size(all_writes, bounds.deletes) {
-            for writes_by_key in splits_between_keys(all_writes) {
-                for writes_by_author in splits_between_authors(all_writes, *bounds) {
+            for writes_by_key in ways_to_assign_keys(all_writes) {
+                for writes_by_author in ways_to_assign_authors(all_writes, *bounds) {
                     histories.push(Self { keys: writes_by_key, deletes, writes_by_author });
                 }
             }
@@ -158,14 +160,14 @@ impl History {
 
     /// Returns the given write and all older writes to the same key.
     #[must_use]
-    pub fn same_key_up_to(&self, write: Stamp) -> WriteSet {
+    pub fn write_and_overwritten_writes(&self, write: Stamp) -> WriteSet {
         let writes_to_key = self.keys[self.key_of(write)];
         writes_to_key.intersection(WriteSet::up_to(write))
     }
 
     /// Returns the older writes to the same key, which the given write overwrites.
     pub(super) fn writes_overwritten_by(&self, write: Stamp) -> WriteSet {
-        self.same_key_up_to(write).difference(WriteSet::single(write))
+        self.write_and_overwritten_writes(write).difference(WriteSet::single(write))
     }
 
     /// Returns `writes` plus, for each of them, all older writes by the same author.
@@ -182,7 +184,7 @@ impl History {
 }
 
 /// Returns a set of `count` writes.
-fn numbered_writes(count: u8) -> WriteSet {
+fn set_of_writes(count: u8) -> WriteSet {
     // The model identifies a write by its rank in timestamp order, starting at 1.
     let mut writes = WriteSet::default();
     for rank in 1..=count {
@@ -192,7 +194,7 @@ fn numbered_writes(count: u8) -> WriteSet {
 }
 
 /// Returns every way to divide the writes between the two keys.
-fn splits_between_keys(all_writes: WriteSet) -> impl Iterator<Item = [WriteSet; KEYS]> {
+fn ways_to_assign_keys(all_writes: WriteSet) -> impl Iterator<Item = [WriteSet; KEYS]> {
     // The model has two keys. The second key can get any subset, and the first key gets the rest.
     subsets(all_writes).map(move |second_key_writes| {
         let first_key_writes = all_writes.difference(second_key_writes);
@@ -201,7 +203,7 @@ fn splits_between_keys(all_writes: WriteSet) -> impl Iterator<Item = [WriteSet; 
 }
 
 /// Returns every way to divide the writes between the authors that the bounds allow.
-fn splits_between_authors(
+fn ways_to_assign_authors(
     all_writes: WriteSet,
     bounds: Bounds,
 ) -> impl Iterator<Item = [WriteSet; 2]> {

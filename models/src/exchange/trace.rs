@@ -12,8 +12,9 @@ use crate::collection::types::{Stamp, WriteSet};
 use crate::group::{event_between, violation_line};
 use crate::trace_format::{DELETE_LETTER, INITIAL_STEP, PUT_LETTER, format_set, step_line};
 
-/// Name of the requester in printed traces.
+// Names of the two replicas in printed traces.
 const REQUESTER: &str = "asker";
+const SERVER: &str = "server";
 
 const KEY_A: KeyIndex = 0;
 const KEY_B: KeyIndex = 1;
@@ -43,8 +44,9 @@ pub fn describe_counterexample(
 
 /// Describes the start of a counterexample, and lists the key of each write that appears in it.
 fn describe_initial_state(states: &[State]) -> String {
-    // This is the first line of a printed counterexample. The later lines mention writes only by
-    // name, so we list here which writes go to each of the model's two keys, a and b.
+    // This is the first line of a printed counterexample. The model has two keys, a and b. The
+    // other lines name a write without its key, as in "X1". So this line lists the upcoming writes
+    // to each key, as in "later writes to a: {X1}, to b: {X2}".
     let history = &states[0].history;
 
     // Leave out the writes that never reach a replica in this counterexample.
@@ -72,22 +74,23 @@ fn writes_received_by_any_replica(states: &[State]) -> WriteSet {
 fn describe_event(state: &State, event: Event) -> String {
     let name = |write| format_write(&state.history, write);
     match event {
+        // A write can arrive alone, or with a list of the older writes that it has superseded
+        // (overwritten). The requester then marks these older writes as received.
         Event::RequesterReceivesWrite { write, marks_older_writes_received: false } => {
             format!("the {REQUESTER} gets {}", name(write))
         }
-        // The older writes to the same key count as received, because this write supersedes them.
         Event::RequesterReceivesWrite { write, marks_older_writes_received: true } => {
             format!("the {REQUESTER} gets {}, and what it has superseded", name(write))
         }
-        Event::ServerReceivesWrite { write } => format!("the server gets {}", name(write)),
+        Event::ServerReceivesWrite { write } => format!("the {SERVER} gets {}", name(write)),
         // This event covers two cases. Either the server drops a tombstone that it stores, or it
         // doesn't store the tombstone and only learns that another replica has dropped it.
         Event::ServerDropsTombstone { write: tombstone } => {
             let server_stores_tombstone = state.server.map.entries.contains(&Some(tombstone));
             if server_stores_tombstone {
-                format!("the server drops {}", name(tombstone))
+                format!("the {SERVER} drops {}", name(tombstone))
             } else {
-                format!("the server learns that {} was dropped", name(tombstone))
+                format!("the {SERVER} learns that {} was dropped", name(tombstone))
             }
         }
         Event::RequesterDropsTombstone { key } => {
@@ -96,7 +99,7 @@ fn describe_event(state: &State, event: Event) -> String {
         }
         Event::StartExchange => format!("the {REQUESTER} begins an exchange"),
         Event::Answer { answer } => {
-            format!("the server answers: {}", describe_reply(&state.history, answer.reply))
+            format!("the {SERVER} answers: {}", describe_reply(&state.history, answer.reply))
         }
         Event::ReceiveAnswer => "the answer arrives".to_owned(),
         Event::ReceiveStaleAnswer => {
@@ -104,7 +107,7 @@ fn describe_event(state: &State, event: Event) -> String {
             format!("the earlier answer arrives: {}", describe_reply(&state.history, answer.reply))
         }
         Event::RestartRequesterFromSnapshot => format!("the {REQUESTER} restarts from a snapshot"),
-        Event::RestartServerWithoutData => "the server restarts without its state".to_owned(),
+        Event::RestartServerWithoutData => format!("the {SERVER} restarts without its state"),
     }
 }
 

@@ -35,9 +35,9 @@ impl Rules {
         write: Stamp,
         overwritten_writes: WriteSet,
     ) {
-        // A peer has pushed a write, along with the older writes that it overwrote. The correct
-        // rule ignores some pushes during an exchange, in which the requester copies the server's
-        // state. With this deliberate bug, we hide the exchange from the rule, so it ignores none.
+        // While the requester copies the server's state (an exchange), the correct rule ignores
+        // some of the writes that peers push. A test can inject a bug that merges all pushes
+        // instead. We simulate the bug by hiding the running exchange from the rule.
         if self.has_injected_bug(Mutant::PushesMerged) {
             let hidden_exchange = requester.exchange.take();
             rule::receive_push(requester, key, write, overwritten_writes);
@@ -50,9 +50,11 @@ impl Rules {
     /// Computes the server's reply to a request. Calls [`rule::reply`] and applies any injected bug.
     #[must_use]
     pub fn reply(self, server_map: &Map, request: Request) -> Reply {
-        // The server must send its entries (one per chunk) in key order, because each request
-        // continues after `last_key`. With this deliberate bug, it sends the oldest entry instead.
-        // For example, if key b is older than key a, it sends b, continues after b, and skips a.
+        // The server sends its entries one at a time, and skips the writes that the requester
+        // already knows. It must go in key order, because each request continues after `last_key`.
+        //
+        // A test can inject a bug that sends the oldest entry first. For example, if key b is older
+        // than key a, the server sends b, continues after b, and never sends a.
         if self.has_injected_bug(Mutant::ChunksUnordered)
             && let Request::NextEntry { known: known_writes, last_key } = request
         {
@@ -80,7 +82,8 @@ impl Rules {
                 Some(Mutant::LaterWritesCountAsReceived) => {
                     initial_status.set_received_writes(current_status.received_writes());
                 }
-                // Pretend that the server has not lost its data, which changes its incarnation.
+                // The server's incarnation number grows whenever it loses its data. Hide such a
+                // loss by resetting the number.
                 Some(Mutant::OtherIncarnationsAccepted) => {
                     current_status.incarnation = initial_status.incarnation;
                 }
@@ -88,8 +91,7 @@ impl Rules {
             }
         }
 
-        // Now run the correct rule. It calls further rules, so we pass on `self`, the set of rules
-        // with the injected bug.
+        // Now let the correct rule handle the answer.
         rule::receive_answer(self, requester, &answer);
     }
 
@@ -115,24 +117,25 @@ impl Rules {
         key: KeyIndex,
         is_missing_on_server: bool,
     ) {
-        // First run the correct rule. If the server has deleted the key, the rule marks the
-        // requester's write for removal at the end of the exchange (the copying of the server's
-        // state).
+        // The requester is copying the server's state. If the server has deleted the key, the
+        // correct rule marks the requester's write. Marked writes are removed once the copy is
+        // complete.
         rule::mark_if_deleted(requester, exchange, key, is_missing_on_server);
-        let is_marked = exchange.write_marked_for_removal(key).is_some();
 
-        // Then apply the deliberate bug (mutant), if a test has injected one of these two.
-        match self.mutant {
-            // Take every missing key for deleted, even if the server has just never received
-            // ("covered") the requester's write.
-            Some(Mutant::UncoveredDropped) if is_missing_on_server => {
-                if let Some(write) = requester.map.stored_write(key) {
-                    exchange.mark_for_removal(key, write);
-                }
-            }
-            // Remove the marked write right away, instead of at the end of the exchange.
-            Some(Mutant::DroppedBeforeEnd) if is_marked => requester.map.remove_entry(key),
-            _ => {}
+        // A key can also be missing because the requester's write has never reached the server. A
+        // test can inject a bug that marks the write in that case too.
+        let marks_every_missing_key = self.has_injected_bug(Mutant::UncoveredDropped);
+        if marks_every_missing_key
+            && is_missing_on_server
+            && let Some(write) = requester.map.stored_write(key)
+        {
+            exchange.mark_for_removal(key, write);
+        }
+
+        // Another injected bug removes a marked write right away, before the copy is complete.
+        let is_marked = exchange.write_marked_for_removal(key).is_some();
+        if is_marked && self.has_injected_bug(Mutant::DroppedBeforeEnd) {
+            requester.map.remove_entry(key);
         }
     }
 
@@ -164,19 +167,17 @@ impl Rules {
         server_at_start: &ServerStatus,
         current_server_status: &ServerStatus,
     ) -> bool {
-        // The requester is copying the server's state. It must restart if two conditions hold: the
-        // server has dropped a tombstone since the start, and the requester may have missed a
-        // delete. To test the model checker, we can inject a deliberate bug (a mutant) into this
-        // rule.
+        // The requester is copying the server's state. It must restart the copy if the server has
+        // dropped a tombstone during the copy, and the requester may have missed that delete. To
+        // test the model checker, we can inject a deliberate bug (a mutant) into this rule.
         match self.mutant {
-            // This bug ignores both conditions, so the requester can keep a deleted value.
+            // This bug never restarts, so the requester can keep a deleted value.
             Some(Mutant::NeverRestarted) => false,
-            // This bug checks only the second condition. A tombstone that was dropped before the
-            // start then causes one restart after another.
+            // This bug restarts even if the tombstone was dropped before the copy began. Every new
+            // attempt sees the same dropped tombstone, so the copy never finishes.
             Some(Mutant::RestartedForEarlierDrops) => {
                 requester.map.may_have_missed_delete(current_server_status)
             }
-            // The correct rule checks both conditions.
             _ => rule::must_restart(requester, server_at_start, current_server_status),
         }
     }

@@ -59,17 +59,17 @@ impl History {
     /// Returns every sequence of writes that the bounds allow.
     #[must_use]
     pub fn all(bounds: &Bounds) -> Vec<History> {
-        // A history is a sequence of client writes, from the oldest to the newest. We generate all
-        // sequences, and keep those with as many puts and deletes as the bounds specify.
+        // A history is a sequence of client writes, from the oldest to the newest. `bounds` gives
+        // the exact number of puts and deletes. We generate all sequences, and keep those that
+        // match.
         let mut sequences = all_write_sequences(*bounds);
         sequences.retain(|sequence| has_specified_puts_and_deletes(sequence, *bounds));
 
         // The keys are interchangeable, so keep only the sequences that start with the first key.
         sequences.retain(|sequence| sequence.first().is_none_or(|write| write.key == 0));
 
-        // The invariants expect each write to win over the earlier writes to its key. That isn't
-        // certain if the bounds ask for a tie, in which the final two writes share a timestamp. We
-        // then keep only the sequences in which the tie-break favors the final write.
+        // The bounds can also give the final two writes equal timestamps. A history must still end
+        // with the write that wins, so keep only the sequences in which the tie-break favors it.
         if bounds.has_equal_stamps() {
             sequences.retain(|sequence| tie_break_favors_final_write(sequence));
         }

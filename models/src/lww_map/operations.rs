@@ -55,12 +55,12 @@ impl MapImplementation {
         match mutant {
             // Remove the stored entry first, so that the incoming write wins even if it is older.
             Mutant::LastArrivalWins if stored_time.is_some() => {
-                self.remove_key(map, &key);
+                self.remove_without_tombstone(map, &key);
                 map.merge(incoming);
             }
             // Remove the stored entry first, so that the incoming write wins every tie.
             Mutant::TiesByArrival if is_tie => {
-                self.remove_key(map, &key);
+                self.remove_without_tombstone(map, &key);
                 map.merge(incoming);
             }
             // Lose the deadline, so that the value never expires.
@@ -69,11 +69,15 @@ impl MapImplementation {
             }
             // Ignore a write that differs from the stored entry only in its deadline.
             Mutant::DeadlineNotCompared if stores_same_stamp_and_value(map, incoming) => {}
-            // Merge correctly, but then forget a deleted or expired entry instead of keeping a
-            // tombstone. An older value of the key can then return.
-            Mutant::DeletesNotStored | Mutant::ExpiredValuesForgotten => {
+            // Merge correctly, but keep no tombstone for a delete, so an older value can return.
+            Mutant::DeletesNotStored => {
                 map.merge(incoming);
-                self.forget_entry_if_bug_injected(map);
+                self.forget_deleted_entry(map);
+            }
+            // Merge correctly, but keep no tombstone for an expired value.
+            Mutant::ExpiredValuesForgotten => {
+                map.merge(incoming);
+                self.forget_expired_entry(map);
             }
             // In all other cases, the bug does not affect this merge.
             _ => {
@@ -105,22 +109,25 @@ impl MapImplementation {
     /// Advances a map's current time to `now`. Values whose deadline has passed expire.
     pub fn advance(self, map: &mut LwwMap, now: UnixMillis) {
         map.advance(now);
-        if self.mutant.is_some() {
-            self.forget_entry_if_bug_injected(map);
+
+        // A test can inject a bug (a mutant) that keeps no tombstone, so an older value can return.
+        match self.mutant {
+            Some(Mutant::DeletesNotStored) => self.forget_deleted_entry(map),
+            Some(Mutant::ExpiredValuesForgotten) => self.forget_expired_entry(map),
+            _ => {}
         }
     }
 
     /// Encodes the entries of a map for a snapshot.
     #[must_use]
     pub fn save(self, map: &LwwMap) -> Bytes {
-        // This method wraps the real encoding of a snapshot, so that a test can inject a deliberate
-        // bug (a mutant) through `self`. We encode a copy of the map, which the bug can alter.
+        // `self` is the map implementation under test. To verify that the model checker notices
+        // mistakes, a test can inject a bug that leaves the deletes out of the snapshot. We remove
+        // them from a copy, so that the original map stays intact.
         let mut saved_map = map.clone();
-
-        // With this bug, the snapshot lacks the deletes.
         if self.has_injected_bug(Mutant::DeletesNotSaved) {
             for entry in map.iter().filter(|entry| entry.is_delete()) {
-                self.remove_key(&mut saved_map, &entry.key());
+                self.remove_without_tombstone(&mut saved_map, &entry.key());
             }
         }
 
@@ -153,23 +160,25 @@ impl MapImplementation {
         have_same_entries(left, right)
     }
 
-    /// Removes a deleted or expired entry if the injected bug is one that loses tombstones.
-    fn forget_entry_if_bug_injected(self, map: &mut LwwMap) {
-        // Deliberate bug: forget a deleted or expired entry. An older value of the key can then return.
-        let is_lost = |entry: &&Entry| match self.mutant {
-            Some(Mutant::DeletesNotStored) => entry.is_delete(),
-            Some(Mutant::ExpiredValuesForgotten) => map.key_state(entry) == Some(KeyState::Expired),
-            _ => false,
-        };
-        // The tests for these bugs use a single key, so at most one entry matches.
-        let lost_key = map.iter().find(is_lost).map(Entry::key);
-        if let Some(key) = lost_key {
-            self.remove_key(map, &key);
+    /// Removes the first deleted entry. The test for this bug uses a single key.
+    fn forget_deleted_entry(self, map: &mut LwwMap) {
+        let deleted_key = map.iter().find(|entry| entry.is_delete()).map(Entry::key);
+        if let Some(key) = deleted_key {
+            self.remove_without_tombstone(map, &key);
+        }
+    }
+
+    /// Removes the first expired entry. The test for this bug uses a single key.
+    fn forget_expired_entry(self, map: &mut LwwMap) {
+        let is_expired = |entry: &&Entry| map.key_state(entry) == Some(KeyState::Expired);
+        let expired_key = map.iter().find(is_expired).map(Entry::key);
+        if let Some(key) = expired_key {
+            self.remove_without_tombstone(map, &key);
         }
     }
 
     /// Removes a key without leaving a tombstone. Only deliberate bugs do this.
-    fn remove_key(self, map: &mut LwwMap, key: &QualifiedKey) {
+    fn remove_without_tombstone(self, map: &mut LwwMap, key: &QualifiedKey) {
         // The map has no such method, so rebuild the map from all other entries.
         let mut rebuilt = self.new_map(map.expiry_clock());
         for entry in map.iter().filter(|entry| entry.key_str() != key.as_str()) {

@@ -63,29 +63,30 @@ pub fn properties(bounds: &Bounds) -> Vec<Property<LwwMapModel>> {
 }
 
 fn invariants() -> Vec<Property<LwwMapModel>> {
-    // These invariants must hold in every state. Each result passes through `check_invariant`,
-    // which makes a search report only its first violation: the one with the shortest trace.
+    // These invariants must hold in every state. The search is breadth-first, so the first
+    // violation that it finds has the shortest counterexample. We hide later violations, which
+    // would replace that counterexample.
     vec![
         Property::always(NO_STALE_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, no_stale_value_is_visible);
-            model.run_mode.check_invariant(holds)
+            model.run_mode.hide_later_violations(holds)
         }),
         Property::always(NEWEST_VALUE_IS_VISIBLE, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, newest_value_is_visible);
-            model.run_mode.check_invariant(holds)
+            model.run_mode.hide_later_violations(holds)
         }),
         Property::always(NEWEST_WRITE_WINS, |model: &LwwMapModel, state| {
             let holds = for_all_replicas_and_keys(state, stored_entry_is_newest_write);
-            model.run_mode.check_invariant(holds)
+            model.run_mode.hide_later_violations(holds)
         }),
         Property::always(SAME_WRITES_GIVE_SAME_MAP, |model: &LwwMapModel, state| {
-            model.run_mode.check_invariant(same_writes_give_same_map(model.map_impl, state))
+            model.run_mode.hide_later_violations(same_writes_give_same_map(model.map_impl, state))
         }),
         Property::always(MERGE_LAWS_HOLD, |model: &LwwMapModel, state| {
-            model.run_mode.check_invariant(merge_laws_hold(model.map_impl, state))
+            model.run_mode.hide_later_violations(merge_laws_hold(model.map_impl, state))
         }),
         Property::always(SNAPSHOTS_ROUND_TRIP, |model: &LwwMapModel, state| {
-            model.run_mode.check_invariant(snapshots_round_trip(model.map_impl, state))
+            model.run_mode.hide_later_violations(snapshots_round_trip(model.map_impl, state))
         }),
     ]
 }
@@ -103,16 +104,16 @@ fn reachability_checks(bounds: Bounds) -> Vec<Property<LwwMapModel>> {
         stores_different_writes_with_same_time(state)
     });
     if bounds.expiring_puts > 0 {
+        // An expired value is hidden at once, but its memory is freed only later. Each replica does
+        // both by its own clock, so one replica can be ahead of another.
         must_reach(EXPIRED_ON_ONE_REPLICA, |_, state| is_expired_on_only_one_replica(state));
-        // A replica doesn't free an expired value right away, since a peer with a slower clock may
-        // still need it. Each replica frees it by its own clock, so one can be ahead of another.
         must_reach(FREED_ON_ONE_REPLICA, |_, state| is_freed_on_only_one_replica(state));
     }
     if bounds.allows_snapshots() {
         must_reach(OUTDATED_SNAPSHOT, |_, state| is_snapshot_outdated(state));
     }
-    // A write's stamp consists of its time and the node that made it. Two writes can share a time,
-    // but they share the whole stamp only if the bounds simulate a faulty node.
+    // A stamp is a write's time plus its author, and is normally unique. But a test can give two
+    // writes the same stamp, as a faulty author might. Some replica must then merge both writes.
     if bounds.has_equal_stamps() {
         must_reach(EQUAL_STAMPS_MERGED, |_, state| has_merged_equal_stamps(state));
     }
@@ -178,8 +179,10 @@ fn merge_laws_hold(map_impl: MapImplementation, state: &State) -> bool {
         return true;
     }
 
-    let maps_with_writes = replica_and_snapshot_maps(map_impl, state);
-    let maps: Vec<_> = maps_with_writes.into_iter().map(|(map, _writes)| map).collect();
+    // Test the merge of the map implementation on all maps in this state: one for each replica, and
+    // one for the saved snapshot, if any. We don't need to know which writes each map has received.
+    let all_maps = replica_and_snapshot_maps(map_impl, state);
+    let maps: Vec<_> = all_maps.into_iter().map(|(map, _received_writes)| map).collect();
     is_merge_idempotent_commutative_and_associative(map_impl, &maps)
 }
 
@@ -190,17 +193,17 @@ fn is_merge_idempotent_commutative_and_associative(
     let merge = |left: &LwwMap, right: &LwwMap| merged_map(map_impl, left, right);
     let is_equal = |left: &LwwMap, right: &LwwMap| map_impl.is_equal(left, right);
 
-    // We combine each map only with the maps before it, so that we check each pair and each triple
-    // just once.
-    for (a, maps_before_a) in each_with_maps_before(maps) {
+    // Check each map, each pair and each triple. To save time, we check a triple in only one order:
+    // `b` comes before `a` in `maps`, and `c` comes before `b`.
+    for (a_index, a) in maps.iter().enumerate() {
         let is_idempotent = is_equal(&merge(a, a), a);
         if !is_idempotent {
             return false;
         }
-        for (b, maps_before_b) in each_with_maps_before(maps_before_a) {
+        for (b_index, b) in maps[..a_index].iter().enumerate() {
             let a_and_b = merge(a, b);
             let is_commutative = is_equal(&a_and_b, &merge(b, a));
-            let is_associative = maps_before_b
+            let is_associative = maps[..b_index]
                 .iter()
                 .all(|c| is_equal(&merge(&a_and_b, c), &merge(a, &merge(b, c))));
             if !is_commutative || !is_associative {
@@ -209,11 +212,6 @@ fn is_merge_idempotent_commutative_and_associative(
         }
     }
     true
-}
-
-/// Returns each map together with the maps that precede it in the slice.
-fn each_with_maps_before(maps: &[LwwMap]) -> impl Iterator<Item = (&LwwMap, &[LwwMap])> {
-    maps.iter().enumerate().map(|(index, map)| (map, &maps[..index]))
 }
 
 fn merged_map(map_impl: MapImplementation, left: &LwwMap, right: &LwwMap) -> LwwMap {
@@ -233,9 +231,9 @@ fn replica_and_snapshot_maps(map_impl: MapImplementation, state: &State) -> Vec<
         maps.push((replica.map().clone(), replica.received_writes()));
     }
 
-    // A snapshot holds a map too, but only in encoded form. We restore it with the implementation
-    // under test (`map_impl`), just as the first replica would if it restarted now. Any replica
-    // would do, because the invariants on these maps must hold whatever a replica's clock shows.
+    // A snapshot holds a map too, but only in encoded form, so we restore it with the
+    // implementation under test (`map_impl`). Restoring needs the current time, to decide which
+    // values have expired. Any replica's clock will do, so we use the first one.
     if let Some(snapshot) = &state.snapshot {
         let now = state.replicas[0].now();
         let restored_map = state.restore(map_impl, snapshot, now);

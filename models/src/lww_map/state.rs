@@ -123,7 +123,7 @@ impl Fingerprint {
         // A map frees an expired value only after a while, so we also note for each key whether its
         // value is still in memory.
         let is_value_in_memory = |key| map.entry(key).is_some_and(has_value);
-        let [key_a, key_b] = &*KEYS;
+        let [key_a, key_b] = &*KEYS; // The model uses only these two keys.
         Fingerprint {
             encoded_entries: map.dump(),
             root_hash: map.trie().root(),
@@ -140,8 +140,9 @@ impl ReplicaCache {
     pub fn intern(&self, replicas: &mut [Arc<Replica>]) {
         let mut cache = self.0.lock().expect("no thread panics while it holds the lock");
         for replica in replicas {
-            // Our goal is that equal replicas share one allocation. A replica that the last event
-            // has left unchanged already shares its `Arc` with the previous state, so we skip it.
+            // The model checker keeps millions of cluster states, and most of them contain equal
+            // replicas. To save memory, equal replicas share one `Arc`. Skip any that is already
+            // shared.
             let is_already_shared = Arc::strong_count(replica) > 1;
             if is_already_shared {
                 continue;

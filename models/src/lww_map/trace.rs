@@ -45,8 +45,9 @@ pub fn describe_counterexample(
 
 /// Describes the start of a counterexample, and lists the key of each write that appears in it.
 fn describe_initial_state(states: &[State]) -> String {
-    // This is the first line of a printed counterexample. The later lines mention writes only by
-    // name, so we list here which writes go to each of the model's two keys, a and b.
+    // This is the first line of a printed counterexample. The model has two keys, a and b. The
+    // other lines name a write without its key, as in "X1". So this line lists the upcoming writes
+    // to each key, as in "later writes to a: {X1}, to b: {X2}".
     let history = &states[0].history;
 
     // Leave out the writes that never reach a replica in this counterexample.
