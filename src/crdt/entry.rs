@@ -219,29 +219,31 @@ impl Entry {
 
     /// Parses the entry's bytes into its fields.
     fn fields(&self) -> Fields<'_> {
-        // An entry is stored as encoded bytes, so we parse its fields on demand. The layout is:
-        //
-        //   key | stamp, sequence number, value metadata | marker byte, value
+        // An entry is stored as encoded bytes: a header, followed by the value. Parse the header.
         let mut reader = FieldReader::new(self);
         let key = reader.read_key();
         let key_end = reader.position;
-        let stamp = reader.read_stamp();
+        let timestamp = reader.read_stamp();
         let _sequence_number = reader.read_varint();
         let metadata = reader.read_value_metadata();
         let header_end = reader.position;
 
-        // Also return the middle part as raw bytes, for hashing, and leave the last part unparsed.
-        let header_after_key = &self.bytes()[key_end..header_end];
-        let marker_and_value = &self.bytes()[header_end..];
-        Fields { key, stamp, metadata, header_after_key, marker_and_value }
+        Fields {
+            key,
+            stamp: timestamp,
+            metadata,
+            header_after_key: &self.bytes()[key_end..header_end],
+            // The value stays unparsed. A marker byte before it shows whether it was omitted.
+            marker_and_value: &self.bytes()[header_end..],
+        }
     }
 
     /// Parses the entry, and computes the hashes of its key and of its whole header.
     pub(super) fn hashed(&self) -> HashedEntry<'_> {
         let fields = self.fields();
         let key_hash = xxh3_64(fields.key);
-        let header_hash = xxh3_128_with_seed(fields.header_after_key, key_hash);
-        HashedEntry { entry: self, fields, key_hash, header_hash }
+        let entry_hash = xxh3_128_with_seed(fields.header_after_key, key_hash);
+        HashedEntry { entry: self, fields, key_hash, entry_hash }
     }
 
     /// Returns true if `incoming`, an entry with the same key, wins against this entry in a merge.
@@ -254,14 +256,14 @@ impl Entry {
             return ours.stamp < theirs.stamp;
         }
 
-        // Stamps are unique, so only a bug can give the same stamp to entries with different
-        // metadata (the value's deadline, length and hash). Break the tie alike on all replicas.
+        // Only a bug gives the same timestamp to two different values. All replicas must still pick
+        // the same winner, so we compare the values' metadata (deadline, length and hash).
         if ours.metadata != theirs.metadata {
             return ours.metadata < theirs.metadata;
         }
 
-        // We've received the same write twice. That only helps if our copy came with its value
-        // omitted, which happens when the value had already expired on the sender.
+        // In a complete tie, we keep our entry. The exception is an entry that reached us without
+        // its value: we replace it with a duplicate, which may include the value.
         self.is_value_omitted() && self.is_duplicate_of(incoming)
     }
 
@@ -271,7 +273,7 @@ impl Entry {
     }
 
     /// Returns true if both entries have the same timestamp but different values, which indicates a bug.
-    pub(super) fn conflicts_with(&self, other: &Self) -> bool {
+    pub(super) fn has_same_stamp_but_other_value(&self, other: &Self) -> bool {
         let ours = self.fields();
         let theirs = other.fields();
         ours.stamp == theirs.stamp && ours.metadata != theirs.metadata
@@ -358,12 +360,13 @@ fn validate_entry(reader: &mut Reader) -> Result<(), DecodeError> {
     let deadline = reader.optional("a deadline")?;
     let value_length = reader.unsigned("a length")?;
 
-    // Values are never empty, so the length 0 stands for a delete, which ends here. A delete has
-    // no deadline, so an entry with a deadline must have a length of at least 1.
+    // A delete has neither a value nor a deadline, so there is nothing more to read.
     let is_delete = value_length == 0 && deadline.is_none();
     if is_delete {
         return Ok(());
     }
+
+    // Any other entry is a put, whose value must be neither empty nor too large.
     if !(1..=VALUE_BYTES_MAX as u64).contains(&value_length) {
         return Err(reader.expected("a length within the limit"));
     }
@@ -413,8 +416,8 @@ pub(super) struct HashedEntry<'a> {
     pub fields: Fields<'a>,
     /// Hash of the key, which determines where the entry is in the hash trie.
     pub key_hash: u64,
-    /// Hash of the entry's header: key, timestamp, sequence number and value metadata.
-    pub header_hash: u128,
+    /// Hash of the entry's header. It also covers the value, whose hash is in the header.
+    pub entry_hash: u128,
 }
 
 impl HashedEntry<'_> {

@@ -84,8 +84,8 @@ pub(super) enum NextStep {
     SendNextRequest,
     /// Start to copy the missing entries again from the beginning.
     Restart,
-    /// Finish copying, because no more entries are needed.
-    Complete,
+    /// End the exchange, because there is nothing more to request.
+    End,
 }
 
 impl Exchange {
@@ -111,8 +111,8 @@ impl Exchange {
     pub fn current_request(&self, own_state: &ReplicaState) -> ExchangeRequest {
         // We catch up with another replica, the server, in up to three phases.
         let query = match &self.phase {
-            // First, we ask for all of its entries, skipping the writes that we don't need.
-            Phase::CopyMissingEntries => self.next_chunk_query(self.writes_to_skip.clone()),
+            // First, we ask for its entries. It can skip some writes, such as those that we have.
+            Phase::CopyMissingEntries => self.query_entries_except(self.writes_to_skip.clone()),
 
             // Second, we look for keys that the server has deleted. We send the hashes of some of
             // our Merkle trie nodes, and the server returns the nodes that differ.
@@ -127,13 +127,13 @@ impl Exchange {
             Phase::CopyNewerWrites => {
                 let mut writes_to_skip = self.writes_to_skip.clone();
                 writes_to_skip.insert_all(self.initial_server_state().received_writes());
-                self.next_chunk_query(writes_to_skip)
+                self.query_entries_except(writes_to_skip)
             }
         };
         ExchangeRequest::new(self.id, self.request_number, query)
     }
 
-    fn next_chunk_query(&self, writes_to_skip: WriteIdSet) -> ExchangeQuery {
+    fn query_entries_except(&self, writes_to_skip: WriteIdSet) -> ExchangeQuery {
         ExchangeQuery::Entries { known: writes_to_skip, after: self.last_received_key.clone() }
     }
 
@@ -164,29 +164,29 @@ impl Exchange {
         own_state: &mut ReplicaState,
         response: ExchangeResponse,
     ) -> NextStep {
-        // Copying from another replica, the server, takes many responses. Each one includes the
-        // server's current state. We remember the first, so that we notice what changes later.
-        let (server, data) = split_response(response);
-        let initial = self.initial_server_state.get_or_insert_with(|| server.clone());
-        let has_dropped_more_tombstones = server.has_dropped_tombstones_since(initial);
+        // We copy entries from another replica, the server. Each response includes the server's
+        // current state. We remember the first state, so that we notice what changes later.
+        let (server_state, data) = split_response(response);
+        let initial_state = self.initial_server_state.get_or_insert_with(|| server_state.clone());
 
         // If the server has lost its data, it can't send us the rest, so we start over.
-        if server.has_lost_data_since(initial) {
+        if server_state.has_lost_data_since(initial_state) {
             return NextStep::Restart;
         }
 
-        // If we've joined the cluster but the server hasn't, its entries may be stale. We don't
-        // want any of them, so there is nothing left to request.
-        if own_state.must_ignore_entries_from(&server.report) {
-            return NextStep::Complete;
+        // If we must ignore this server's entries, there is no point in requesting more.
+        if own_state.must_ignore_entries_from(&server_state.report) {
+            return NextStep::End;
         }
 
         self.request_number += 1;
-        let next_step = self.handle_requested_data(own_state, data, &server);
+        let next_step = self.handle_requested_data(own_state, data, &server_state);
 
         // The server can't send a tombstone that it has dropped. If it has dropped one while we
         // were copying, we may never hear of that delete, so we start over.
-        if has_dropped_more_tombstones && own_state.may_have_missed_delete(&server) {
+        if server_state.has_dropped_tombstones_since(self.initial_server_state())
+            && own_state.may_have_missed_delete(&server_state)
+        {
             return NextStep::Restart;
         }
         next_step
@@ -197,35 +197,42 @@ impl Exchange {
         &mut self,
         own_state: &mut ReplicaState,
         data: ExchangeData,
-        server: &ServerState,
+        server_state: &ServerState,
     ) -> NextStep {
         match data {
             // The server sends entries in chunks. We keep requesting until the last chunk arrives.
             ExchangeData::Entries { entries, is_last } => {
                 self.receive_entries(own_state, entries);
-                if is_last { self.finish_copying(own_state) } else { NextStep::SendNextRequest }
+                if is_last {
+                    self.step_after_last_chunk(own_state)
+                } else {
+                    NextStep::SendNextRequest
+                }
             }
-            // It sends nodes of its Merkle trie when we're looking for keys that it has deleted.
-            ExchangeData::Nodes(nodes) => self.compare_keys(own_state.map.trie(), nodes, server),
+            // The nodes of the server's Merkle trie show which keys it stores. If it lacks one of
+            // our keys, it may have deleted that key.
+            ExchangeData::Nodes(nodes) => {
+                self.find_keys_deleted_on_server(own_state.map.trie(), nodes, server_state)
+            }
         }
     }
 
     /// Finishes copying from another replica: merges the buffered entries, and applies its deletes.
     pub fn complete(self, own_state: &mut ReplicaState) {
-        // We've finished copying from another replica, the server. The copy is only sure to include
-        // the writes that the server had when we began, so we go by its initial state.
-        let ServerState { report, dropped_tombstones } = self.initial_server_state();
-
-        // Merge the entries that we've buffered, unless they may be stale. A server that hasn't
-        // joined the cluster yet may have started from an old snapshot, with values deleted since.
-        if !own_state.must_ignore_entries_from(report) {
-            for entry in &self.buffered_entries {
-                own_state.merge_entry(entry);
-            }
+        // This exchange has copied entries from another replica, the server. If we're still joining
+        // the cluster, we've only buffered the entries so far, and now merge them all at once.
+        for entry in &self.buffered_entries {
+            own_state.merge_entry(entry);
         }
 
-        // In either case, record that the exchange with this server is complete.
-        own_state.complete_exchange(report, dropped_tombstones, &self.deleted_on_server);
+        // Record how far we've caught up. We may have missed writes that reached the server while
+        // we were copying, so we use the state that it had at the start.
+        let server_state = self.initial_server_state();
+        own_state.complete_exchange(
+            &server_state.report,
+            &server_state.dropped_tombstones,
+            &self.deleted_on_server,
+        );
     }
 
     /// Merges a chunk of entries, or buffers it if this replica has not joined the cluster yet.
@@ -244,27 +251,25 @@ impl Exchange {
     }
 
     /// Chooses the next step after the last chunk of entries has arrived.
-    fn finish_copying(&mut self, own_state: &ReplicaState) -> NextStep {
-        // We've received the server's last chunk of entries. The phases are: copy missing entries,
-        // compare keys, copy newer writes. If this was the last phase, we're done.
+    fn step_after_last_chunk(&mut self, own_state: &ReplicaState) -> NextStep {
+        // We've received the server's last chunk of entries. No phase follows `CopyNewerWrites`.
         if self.phase == Phase::CopyNewerWrites {
-            return NextStep::Complete;
+            return NextStep::End;
         }
 
-        // The server can't send tombstones that it has garbage-collected, so we may have missed a
-        // delete, and still store the deleted value. If so, we find it by comparing our keys with
-        // the server's. An empty map has no such value.
-        let may_store_deleted_value = !own_state.map.is_empty()
-            && own_state.may_have_missed_delete(self.initial_server_state());
-        if may_store_deleted_value {
+        // Usually, one pass over the entries is enough. But if the server has garbage-collected a
+        // tombstone, we may have missed that delete. We then compare our keys with the server's
+        // keys, to find the ones that we must remove.
+        let has_keys = !own_state.map.is_empty();
+        if has_keys && own_state.may_have_missed_delete(self.initial_server_state()) {
             self.phase = Phase::CompareKeys(TrieComparison::new());
             return NextStep::SendNextRequest;
         }
-        NextStep::Complete
+        NextStep::End
     }
 
     /// Compares nodes of the server's hash trie with the local trie, to find keys that the server deleted.
-    fn compare_keys(
+    fn find_keys_deleted_on_server(
         &mut self,
         own_trie: &Trie,
         server_nodes: Vec<(TriePath, TrieNode)>,
@@ -275,43 +280,54 @@ impl Exchange {
         let Phase::CompareKeys(comparison) = &mut self.phase else {
             return NextStep::SendNextRequest;
         };
-        let differing_leaves =
+
+        // The server has sent the nodes of its Merkle trie that differ from ours. Each leaf among
+        // them lists all keys that the server stores under one trie path.
+        let server_leaves =
             comparison.handle_nodes(own_trie, CRDT_TRIE_NODES_PER_MESSAGE_MAX, server_nodes);
         let is_comparison_over = comparison.is_over();
 
-        // A leaf lists all of the server's keys under its path. If we have a key there that isn't
-        // listed, the server may have deleted it, and then we must delete our entry too.
-        for (path, server_keys) in differing_leaves {
-            self.record_deleted_entries(own_trie.entries(path), &server_keys);
+        // If the server once received one of our entries but no longer lists its key, then the
+        // server has deleted that entry.
+        for (path, server_keys) in server_leaves {
+            self.record_entries_deleted_on_server(own_trie.entries(path), &server_keys);
         }
 
         if is_comparison_over {
-            self.finish_comparing(current_server_state)
+            self.step_after_comparison(current_server_state)
         } else {
             NextStep::SendNextRequest
         }
     }
 
     /// Chooses the next step after both replicas have compared all their keys.
-    fn finish_comparing(&mut self, current_server_state: &ServerState) -> NextStep {
+    fn step_after_comparison(&mut self, current_server_state: &ServerState) -> NextStep {
         // We've compared keys with the server, to find the ones that it has deleted. That finds
         // them all, provided the server has received no new writes since we began to copy from it.
         let initial_writes = self.initial_server_state().received_writes();
         let has_new_writes = !current_server_state.received_writes().is_subset(initial_writes);
         if !has_new_writes {
-            return NextStep::Complete;
+            return NextStep::End;
         }
 
-        // A new write can hide a delete. Say we store x=1, and the server deleted x but has just
-        // received x=2. Both sides have the key x, so we'd keep x=1. To replace it, our next
-        // requests copy the server's newer writes, starting again from the first key.
+        // Otherwise, the comparison may have overlooked a delete:
+        //
+        // 1. We store x=1, which the server has deleted.
+        // 2. The server receives x=2.
+        // 3. The comparison finds the key x on both sides, so we keep x=1.
+        //
+        // To replace x=1 with x=2, we copy the server's new writes, starting from the first key.
         self.phase = Phase::CopyNewerWrites;
         self.last_received_key = None;
         NextStep::SendNextRequest
     }
 
     /// Marks local entries for removal if the serving replica once received them, but now lacks their keys.
-    fn record_deleted_entries(&mut self, own_entries: Vec<&Entry>, server_keys: &[QualifiedKey]) {
+    fn record_entries_deleted_on_server(
+        &mut self,
+        own_entries: Vec<&Entry>,
+        server_keys: &[QualifiedKey],
+    ) {
         for entry in own_entries {
             let was_received_by_server =
                 self.initial_server_state().received_writes().contains(entry.write_id());
@@ -361,20 +377,17 @@ impl ExchangeResponse {
         dropped_tombstones: DroppedTombstones,
         requested_data: ExchangeData,
     ) -> Self {
-        // The field names are public API and can't change, so several differ from our terms.
         Self {
-            // The request that we're answering: who sent it, in which exchange, and at which step
-            // of that exchange (each request is one step).
+            // The request that the server is answering.
             asked_by: request_id.requester,
             exchange: request_id.exchange_id,
             step: request_id.request_number,
 
-            // An image of the responding server: the report of which writes it has, and its clock.
+            // The server's current state: the writes that it has received, and its clock.
             image: server_report,
             time: server_clock_time,
 
-            // The server's garbage-collected tombstones: up to which write counter it has collected
-            // each writer's tombstones, and how many it has dropped in total.
+            // Which tombstones the server has garbage-collected, and how many.
             collected: dropped_tombstones.highest_counters,
             dropped: dropped_tombstones.count,
 

@@ -98,20 +98,24 @@ impl LwwMap {
 
     /// Merges an entry into the map. It replaces the stored entry of its key if its timestamp is newer.
     pub fn merge(&mut self, new: &Entry) -> MergeResult {
-        // Most keys aren't in the map yet. So instead of looking the key up first, we insert the
-        // new entry into the key index right away. If there was no old entry, the new one wins.
-        let Some(old_index_item) = self.insert_into_key_index(new) else {
+        // Most keys aren't in the map yet. To save a lookup, we put the new entry into the key
+        // index right away. If it displaces no old entry, it wins.
+        let Some(displaced) = self.replace_in_key_index(new) else {
             self.update_other_indexes(None, new);
             return MergeResult::Changed;
         };
 
-        // Otherwise, the two entries compete. If the old one wins, put it back into the key index.
-        let old = self.full_entry(&old_index_item).clone();
-        if old.conflicts_with(new) {
+        // The key index omits large values, so look up the full old entry.
+        let old = self.full_entry(&displaced).clone();
+
+        // Timestamps are unique, so a conflict indicates a bug. We count it for diagnosis.
+        if old.has_same_stamp_but_other_value(new) {
             self.conflict_count += 1;
         }
+
+        // If the old entry wins, put it back into the key index.
         if !old.is_replaced_by(new) {
-            self.by_key.insert(old_index_item);
+            self.by_key.insert(displaced);
             return MergeResult::Same;
         }
 
@@ -132,7 +136,7 @@ impl LwwMap {
 
     /// Stores an entry, even if the stored entry of the same key is newer.
     fn overwrite(&mut self, entry: &Entry) {
-        let displaced = self.insert_into_key_index(entry);
+        let displaced = self.replace_in_key_index(entry);
         let old = displaced.map(|displaced| self.full_entry(&displaced).clone());
         self.update_other_indexes(old.as_ref(), entry);
     }
@@ -149,7 +153,7 @@ impl LwwMap {
     }
 
     /// Inserts an entry into the index by key, and returns the entry that it displaces, if any.
-    fn insert_into_key_index(&mut self, entry: &Entry) -> Option<EntryByKey> {
+    fn replace_in_key_index(&mut self, entry: &Entry) -> Option<EntryByKey> {
         self.by_key.insert(EntryByKey(entry.without_large_value()))
     }
 
@@ -168,11 +172,12 @@ impl LwwMap {
     fn add_to_secondary_indexes(&mut self, new: &HashedEntry<'_>) {
         self.by_write_id.insert(new.entry.clone());
 
+        // An entry is a permanent value, a value with a deadline, or a tombstone. A tombstone needs
+        // no further index.
         if new.is_permanent_value() {
-            // Replicas detect divergence by comparing one combined hash of all permanent values
-            // (those without a deadline). With XOR, the order of the writes is irrelevant.
-            // The header includes a hash of the value, so hashing the header is enough.
-            self.permanent_values_hash ^= new.header_hash;
+            // Replicas detect divergence by comparing the XOR of the hashes of all permanent
+            // values. With XOR, the order of the writes is irrelevant.
+            self.permanent_values_hash ^= new.entry_hash;
         } else if let Some(deadline) = new.value_deadline() {
             self.add_to_deadline_index(deadline, new.entry);
         }
@@ -194,7 +199,7 @@ impl LwwMap {
         if old.is_permanent_value() {
             // We keep the XOR of the hashes of all permanent values (those without a deadline).
             // XOR is its own inverse, so applying this entry's hash again takes it back out.
-            self.permanent_values_hash ^= old.header_hash;
+            self.permanent_values_hash ^= old.entry_hash;
         } else if let Some(deadline) = old.value_deadline() {
             self.remove_from_deadline_indexes(deadline, old.entry);
         }
@@ -223,8 +228,9 @@ impl LwwMap {
             self.expired_by_deadline.insert((deadline, entry));
         }
 
-        // Replace the value by a tombstone once its deadline has passed on all other clocks too.
-        while let Some((deadline, EntryByKey(entry))) = self.expired_by_deadline.get_min()
+        // A node with a slower clock may still need to copy the value from us. So we only replace
+        // the value with a tombstone once its deadline has passed on all clocks.
+        while let Some((deadline, entry)) = self.expired_by_deadline.get_min()
             && self.has_passed_on_all_clocks(*deadline)
         {
             // Overwriting also removes the entry from `expired_by_deadline`.

@@ -188,16 +188,14 @@ impl ReplicaReport {
         has_exchanged_with_all: bool,
         permanent_values_hash: u128,
     ) -> Self {
-        // The field names are public API and can't change, so three differ from our terms.
+        // Build the report with which a replica shows its peers how up to date it is. The report
+        // has no values, only write ids and a hash, which the peers compare with their own.
         Self {
             from: sender,
-            // A replica covers the writes that it has received.
             coverage: received_writes,
             incarnations,
             has_joined,
-            // Its data is whole once it has exchanged data with all other members.
             is_whole: has_exchanged_with_all,
-            // Lasting values are permanent values: they have no TTL.
             lasting: permanent_values_hash,
         }
     }
@@ -271,6 +269,10 @@ impl ExchangeResponse {
             exchange_id: self.exchange,
             request_number: self.step,
         }
+    }
+
+    pub(super) fn is_from(&self, sender: Author) -> bool {
+        self.server_report().from == sender
     }
 
     pub(super) const fn server_clock_time(&self) -> HybridTime {

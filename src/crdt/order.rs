@@ -9,6 +9,12 @@ use super::entry::Entry;
 #[derive(Clone, Debug)]
 pub(super) struct EntryByKey(pub Entry);
 
+impl EntryByKey {
+    pub fn to_tombstone(&self) -> Entry {
+        self.0.to_tombstone()
+    }
+}
+
 impl Borrow<[u8]> for EntryByKey {
     fn borrow(&self) -> &[u8] {
         self.0.key_bytes()

@@ -96,26 +96,19 @@ pub(super) enum MessageKind {
     Report,
 }
 
-/// Writes that another member is known to have received.
-struct ConfirmedWrites<'a> {
-    member: MemberId,
-    /// Ids of the writes that the member has received, or None if it has not sent a usable report.
-    writes: Option<&'a WriteIdSet>,
-}
-
 impl ReplicaState {
     /// Creates the state of a member that starts for the first time, or after losing data.
     ///
     /// `previous` is the state from before the data loss, if that is still on disk.
     pub fn new_incarnation(
-        author: Author,
+        Author { member: own_id, incarnation }: Author,
         member_list: Arc<MemberList>,
         clock_bound_ms: u64,
         previous: Option<Self>,
     ) -> Self {
         // A member begins a new incarnation at its first start, and whenever it may have lost data.
         // It must then join by copying the other members' data, unless it is the only member.
-        let mut state = Self::new(author.member, member_list, LwwMap::new(clock_bound_ms));
+        let mut state = Self::new(own_id, member_list, LwwMap::new(clock_bound_ms));
         state.has_joined = state.is_only_member();
 
         // Reuse the previous incarnation's data, if we have it, so that there is less to copy.
@@ -123,11 +116,11 @@ impl ReplicaState {
             state.map = previous.map;
             state.received_writes = previous.received_writes;
             state.incarnations = previous.incarnations;
-            // Remember which tombstones are gone from that map, but count drops from 0 again.
+            // We keep track of which tombstones were dropped from the map, but reset their count.
             state.dropped_tombstones =
                 DroppedTombstones { count: 0, ..previous.dropped_tombstones };
         }
-        state.incarnations.insert(author.member, author.incarnation);
+        state.incarnations.insert(own_id, incarnation);
         state
     }
 
@@ -244,13 +237,13 @@ impl ReplicaState {
             return false;
         }
 
-        // A sender omits a value that has expired by its own clock. If that happened to the entry
-        // that we store, the resent entry may supply the value.
+        // If the write first reached us without its value, the resent entry may supply the value.
         if stored.is_value_omitted() {
             return true;
         }
 
-        // Only a bug gives two different writes the same timestamp. The merge then picks a winner.
+        // An exact duplicate needs no merge. A different entry with the same timestamp can only
+        // come from a bug, and we merge it so that all replicas pick the same winner.
         !stored.is_duplicate_of(resent)
     }
 
@@ -264,46 +257,35 @@ impl ReplicaState {
         server_dropped_tombstones: &DroppedTombstones,
         deleted_on_server: &Vector<Entry>,
     ) {
-        // We've finished copying entries from another replica, the server. Record that, and learn
-        // from its report which members have restarted without their data (as new incarnations).
+        // We've finished copying entries from another replica, the server. Record that, along with
+        // the member restarts (incarnations) that the server knows of.
         self.record_incarnations(server_report);
         self.exchanged_with.insert(server_report.from.member);
 
-        // If we've joined the cluster but the server hasn't, its data may be stale. We've ignored
-        // its entries, so we must not count its writes as received either.
+        // If we've ignored the server's entries, we must not count its writes as received.
         if self.must_ignore_entries_from(server_report) {
             return;
         }
 
-        // Catch up on the deletes for which the server had no tombstones left to send.
-        self.apply_deletes_without_tombstones(deleted_on_server, server_dropped_tombstones);
+        // Copying entries doesn't convey a delete whose tombstone the server has already dropped.
+        // So we remove the deleted entries directly, and note which tombstones are gone.
+        for entry in deleted_on_server {
+            self.drop_unless_overwritten(entry);
+        }
+        self.dropped_tombstones.include(server_dropped_tombstones);
 
+        self.record_caught_up_with(server_report);
+    }
+
+    fn record_caught_up_with(&mut self, server_report: &ReplicaReport) {
         // We now have every write that the server had, which may be enough to join the cluster.
         self.received_writes.insert_all(server_report.received_writes());
         if !self.has_joined {
             self.try_to_join(server_report);
         }
 
-        // Remember which writes the server has, so that we know when to drop our own tombstones.
+        // Remember which writes the server has. We only drop tombstones that all members have.
         self.record_reported_writes(server_report);
-    }
-
-    fn apply_deletes_without_tombstones(
-        &mut self,
-        deleted_on_server: &Vector<Entry>,
-        server_dropped_tombstones: &DroppedTombstones,
-    ) {
-        // The server from which we've copied had deleted some of our entries, and had already
-        // dropped (garbage-collected) their tombstones. So we remove these entries directly.
-        for entry in deleted_on_server {
-            self.drop_unless_overwritten(entry);
-        }
-
-        // We may never have stored the tombstones that the server dropped. Record them as dropped
-        // here too, so that a replica that later copies from us knows that it may miss deletes.
-        for (&author, &counter) in &server_dropped_tombstones.highest_counters {
-            self.dropped_tombstones.raise_highest_counter(WriteId { author, counter });
-        }
     }
 
     /// Returns true if this replica must ignore another replica's entries, because that one is still joining.
@@ -354,9 +336,11 @@ impl ReplicaState {
         // Keep a tombstone until every other member has confirmed that it has received it.
         // Otherwise, a member that missed the delete could bring the deleted value back.
         let examined = self.map.tombstones_after(cursor, examined_max);
-        let confirmations = self.confirmed_writes_of_other_members();
+        let confirmations: Vec<_> =
+            self.other_members().map(|member| self.writes_confirmed_by(member)).collect();
         let is_confirmed_by_all = |tombstone: &&Entry| {
-            confirmations.iter().all(|confirmed| confirmed.contains(tombstone))
+            let id = tombstone.write_id();
+            confirmations.iter().all(|confirmed| confirmed.is_some_and(|ids| ids.contains(id)))
         };
         let droppable: Vec<_> = examined.iter().filter(is_confirmed_by_all).collect();
 
@@ -374,56 +358,56 @@ impl ReplicaState {
     ///
     /// The result is empty until this replica is allowed to garbage-collect tombstones.
     pub fn known_to_all(&self) -> WriteIdSet {
-        // A tombstone may be dropped once all members have its write, so the set that we return
-        // says which tombstones may go. While we may not drop any at all, it must be empty.
+        // The result determines which tombstones are safe to drop. If we may not drop any yet, we
+        // return an empty set.
         if !self.may_drop_tombstones() {
             return WriteIdSet::default();
         }
 
-        // Intersect our own writes with the writes that each other member has confirmed.
+        // Intersect our own writes with the writes that each other member has confirmed receiving.
         let mut known_to_all = self.received_writes.clone();
-        for confirmed in self.confirmed_writes_of_other_members() {
-            let Some(confirmed_writes) = confirmed.writes else { return WriteIdSet::default() };
+        for member in self.other_members() {
+            let Some(confirmed_writes) = self.writes_confirmed_by(member) else {
+                // This member has confirmed nothing, so the intersection is empty.
+                return WriteIdSet::default();
+            };
             known_to_all = known_to_all.intersection(confirmed_writes);
         }
         known_to_all
     }
 
-    /// Returns which writes each of the other members is known to have received.
-    fn confirmed_writes_of_other_members(&self) -> Vec<ConfirmedWrites<'_>> {
-        // Each member reports the writes that it has received, and we drop a tombstone once all of
-        // them have confirmed it this way.
-        let mut confirmations = Vec::new();
-        for member in self.other_members() {
-            // A member's writes only count as confirmed once we have all of them too. Say it has
-            // "put x" and a later "delete x", but we only have the delete. If we dropped the
-            // tombstone now, the put could still reach us and bring x back.
-            let reported = self.reported_writes.get(&member);
-            let confirmed = reported.filter(|writes| writes.is_subset(&self.received_writes));
-            confirmations.push(ConfirmedWrites { member, writes: confirmed });
-        }
-        confirmations
+    /// Returns the writes that a member is known to have received, or None without a usable report.
+    fn writes_confirmed_by(&self, member: MemberId) -> Option<&WriteIdSet> {
+        // Each member reports which writes it has received, so we know when to drop tombstones.
+        let reported = self.reported_writes.get(&member)?;
+
+        // We can only rely on the report once we've received every write in it. Say it lists "put
+        // x" and a later "delete x", but we only have the delete. If we dropped the tombstone now,
+        // the put could still reach us and bring x back.
+        reported.is_subset(&self.received_writes).then_some(reported)
     }
 
     /// Returns the members that block the removal of tombstones, because they may not have received them.
     ///
     /// Only the first [`STATUS_TOMBSTONES_MAX`] tombstones are examined, so the result may be incomplete.
     pub fn members_blocking_tombstone_removal(&self) -> Vec<MemberId> {
+        // The result is only for diagnosis, so we keep it cheap and check a sample of tombstones.
         let from_beginning = None;
         let sampled_tombstones = self.map.tombstones_after(from_beginning, STATUS_TOMBSTONES_MAX);
 
         let mut blocking = Vec::new();
-        for confirmed in self.confirmed_writes_of_other_members() {
-            // We drop no tombstone until we've copied the member's data in an exchange, since that
-            // data might include an old value of the deleted key.
-            let has_copied_its_data = self.exchanged_with.contains(&confirmed.member);
+        for member in self.other_members() {
+            // We drop no tombstone until we've copied the member's data, since that data might
+            // include an old value of the deleted key.
+            let has_copied_its_data = self.exchanged_with.contains(&member);
 
-            // The member must also have confirmed which writes it has, including our tombstones.
-            let has_confirmed_tombstones = confirmed.is_known()
-                && sampled_tombstones.iter().all(|tombstone| confirmed.contains(tombstone));
+            // The member must also have confirmed that it has received our tombstones.
+            let has_confirmed_tombstones = self.writes_confirmed_by(member).is_some_and(|writes| {
+                sampled_tombstones.iter().all(|tombstone| writes.contains(tombstone.write_id()))
+            });
 
             if !has_copied_its_data || !has_confirmed_tombstones {
-                blocking.push(confirmed.member);
+                blocking.push(member);
             }
         }
         blocking
@@ -492,6 +476,15 @@ impl DroppedTombstones {
         self.raise_highest_counter(tombstone);
     }
 
+    /// Counts the tombstones that another replica has dropped as dropped here too.
+    ///
+    /// A replica that later copies from this one thereby learns that it may miss these deletes.
+    fn include(&mut self, other: &Self) {
+        for (&author, &counter) in &other.highest_counters {
+            self.raise_highest_counter(WriteId { author, counter });
+        }
+    }
+
     fn raise_highest_counter(&mut self, tombstone: WriteId) {
         let highest = self.highest_counters.entry(tombstone.author).or_default();
         *highest = (*highest).max(tombstone.counter);
@@ -503,17 +496,5 @@ impl DroppedTombstones {
         writes.ranges().any(|(author, (first_counter, _))| {
             self.highest_counters.get(&author).is_some_and(|highest| first_counter <= *highest)
         })
-    }
-}
-
-impl ConfirmedWrites<'_> {
-    /// Returns true if the member has sent a usable report of its writes.
-    const fn is_known(&self) -> bool {
-        self.writes.is_some()
-    }
-
-    /// Returns true if the member is known to have received the entry.
-    fn contains(&self, entry: &Entry) -> bool {
-        self.writes.is_some_and(|writes| writes.contains(entry.write_id()))
     }
 }

@@ -103,7 +103,7 @@ impl SavedState {
         reader.finish("the end of the snapshot")?;
 
         let saved = Self::from_parts(metadata, received_writes, map, last_record_number);
-        saved.check_consistency(bytes.len())?;
+        saved.check_consistency().map_err(|what| DecodeError { what, offset: bytes.len() })?;
         Ok(saved)
     }
 
@@ -112,8 +112,10 @@ impl SavedState {
     /// # Errors
     /// If the record is invalid, or out of sequence.
     pub fn apply(&mut self, record: Bytes) -> Result<(), DecodeError> {
-        let end_offset = record.len();
+        let record_length = record.len();
         let mut reader = Reader::new(record);
+
+        // The strings name what we expected to read, for the error message.
         if reader.byte("a format version")? != FORMAT_VERSION {
             return Err(reader.expected("a record of this format version"));
         }
@@ -130,12 +132,12 @@ impl SavedState {
         received_writes.insert_all(&WriteIdSet::decode(&mut reader)?);
 
         let mut map = self.state.map.clone();
-        apply_key_removals(&mut reader, &mut map)?;
+        remove_dropped_keys(&mut reader, &mut map)?;
         map.decode_entries(&mut reader, &received_writes)?;
         reader.finish("the end of the record")?;
 
         let updated = Self::from_parts(metadata, received_writes, map, record_number);
-        updated.check_consistency(end_offset)?;
+        updated.check_consistency().map_err(|what| DecodeError { what, offset: record_length })?;
         *self = updated;
         Ok(())
     }
@@ -232,20 +234,18 @@ impl SavedState {
         encode_counters_by_author(writer, &state.dropped_tombstones.highest_counters);
     }
 
-    /// Checks the invariants of a decoded state. An error points at `end_offset` in the input.
-    fn check_consistency(&self, end_offset: usize) -> Result<(), DecodeError> {
-        // Like all decoding errors, ours name what we expected to find in the input.
-        let error_expecting = |what| DecodeError { what, offset: end_offset };
-
-        // The replica must have received its own latest write.
+    /// Checks the invariants of a decoded state.
+    fn check_consistency(&self) -> Result<(), &'static str> {
+        // A replica counts its own writes, and also adds each one to its set of received writes. So
+        // the counter and the set must agree. On failure, we return what we expected to find.
         let last_own_counter = self.state.received_writes.last(self.author());
         if last_own_counter != self.write_counter {
-            return Err(error_expecting("the replica's last write among the received writes"));
+            return Err("the replica's last write among the received writes");
         }
 
         // A write changes exactly one key, so no two entries may have the same write id.
         if !self.state.map.has_unique_write_ids() {
-            return Err(error_expecting("one key for each write"));
+            return Err("one key for each write");
         }
         Ok(())
     }
@@ -264,13 +264,13 @@ struct Metadata {
 
 impl Metadata {
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // The author is the replica that saved this data: its member id and its incarnation, a
-        // number that grows each time the member loses data.
+        // The metadata begins with the identity of the replica that saved it: a member id and an
+        // incarnation, a number that grows each time the member loses data.
         let Author { member: own_id, incarnation: own_incarnation } = Author::decode(reader)?;
         let write_counter = reader.unsigned("the number of a write")?;
         let clock_time = HybridTime::decode(reader)?;
         let has_joined = decode_bool(reader, "whether the member has joined")?;
-        let dropped_count = reader.unsigned("the number of dropped entries")?;
+        let dropped_tombstone_count = reader.unsigned("the number of dropped entries")?;
         let exchanged_with = decode_members(reader)?;
 
         // The list of all members' incarnations repeats the replica's own, so the two must agree.
@@ -279,9 +279,10 @@ impl Metadata {
             return Err(reader.expected("the incarnation of the replica"));
         }
 
-        // For each author, the replica remembers the highest write counter of a dropped tombstone.
+        // The last field records which tombstones were dropped, as one write counter per writer.
         let highest_counters = decode_counters_by_author(reader)?;
-        let dropped_tombstones = DroppedTombstones { highest_counters, count: dropped_count };
+        let dropped_tombstones =
+            DroppedTombstones { highest_counters, count: dropped_tombstone_count };
 
         Ok(Self {
             own_id,
@@ -296,9 +297,13 @@ impl Metadata {
 }
 
 /// Reads a sorted list of keys from a log record, and removes them from the map.
-fn apply_key_removals(reader: &mut Reader, map: &mut LwwMap) -> Result<(), DecodeError> {
+fn remove_dropped_keys(reader: &mut Reader, map: &mut LwwMap) -> Result<(), DecodeError> {
+    // A log record lists the keys that were dropped from the map. The reader rejects the count if
+    // that many keys of the minimum size can't fit into the remaining input.
+    let key_count = reader.count(KEY_BYTES_MIN, "the number of dropped keys")?;
+
     let mut previous_key = None;
-    for _ in 0..reader.count(KEY_BYTES_MIN, "the number of dropped keys")? {
+    for _ in 0..key_count {
         let key = decode_key(reader)?;
         // Require sorted keys, so that each record has exactly one encoding.
         if previous_key.is_some_and(|previous| previous >= key) {
@@ -377,7 +382,7 @@ pub(super) fn decode_counters_by_author(
 
 fn encode_members(writer: &mut Writer, members: &OrdSet<MemberId>) {
     writer.count(members.len());
-    members.iter().for_each(|member| writer.fixed(member.0));
+    members.iter().for_each(|member| member.encode(writer));
 }
 
 /// Decodes a set of member ids. Fails unless the ids are sorted.
@@ -386,7 +391,7 @@ fn decode_members(reader: &mut Reader) -> Result<OrdSet<MemberId>, DecodeError> 
     let member_count = reader.count(MEMBER_ID_BYTES, "the number of members")?;
     let mut members = OrdSet::new();
     for _ in 0..member_count {
-        let member = MemberId(reader.fixed("a member")?);
+        let member = MemberId::decode(reader)?;
         if members.get_max().is_some_and(|previous| *previous >= member) {
             return Err(reader.expected("members in order"));
         }

@@ -51,14 +51,24 @@ pub struct WriteId {
     pub counter: u64,
 }
 
+impl MemberId {
+    pub(super) fn encode(self, writer: &mut Writer) {
+        writer.fixed(self.0);
+    }
+
+    pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        reader.fixed("a member").map(Self)
+    }
+}
+
 impl Author {
     pub(super) fn encode(self, writer: &mut Writer) {
-        writer.fixed(self.member.0);
+        self.member.encode(writer);
         writer.unsigned(self.incarnation.0);
     }
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let member = MemberId(reader.fixed("a member")?);
+        let member = MemberId::decode(reader)?;
         let incarnation = Incarnation(reader.unsigned("an incarnation")?);
         Ok(Self { member, incarnation })
     }

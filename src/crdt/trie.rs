@@ -223,8 +223,8 @@ impl TriePath {
             return Vec::new();
         }
 
-        // A path is a hash prefix of `depth` hex digits, padded with zeros on the right. Each child
-        // appends one digit: the children of 0xAB00... are 0xAB00..., 0xAB10..., up to 0xABF0....
+        // A path is a hash prefix of `depth` hex digits. Each child appends one digit, so "AB" has
+        // the children "AB0" to "ABF". A prefix is stored left-aligned, padded with zero bits.
         let child_depth = self.depth + 1;
         let padding_bits = KEY_HASH_BITS - BITS_PER_DIGIT * child_depth;
         let append_digit =
@@ -257,12 +257,13 @@ impl TriePath {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::crdt::TrieComparison;
     use crate::crdt::test_entries::{author, key, stamp};
 
-    /// Maximum number of trie nodes in one round of a comparison.
-    const NODES_MAX: usize = 256;
+    const NODES_PER_REQUEST_MAX: usize = 256;
 
     const OLD_TIME_MS: u64 = 1;
     const NEW_TIME_MS: u64 = 2;
@@ -356,12 +357,12 @@ mod tests {
                         assert_eq!(keys, expected);
                         keys_in_leaves += keys.len() as u64;
                     }
-                    // A larger node is a branch. Its hash is the XOR of the header hashes of all
+                    // A larger node is a branch. Its hash is the XOR of the hashes of all
                     // entries below it, and therefore also the XOR of its children's hashes.
                     TrieNode::Branch(child_hashes) => {
                         assert!(entries.len() > 8);
-                        let header_hashes = entries.iter().map(|entry| entry.hashed().header_hash);
-                        let entries_xor = header_hashes.fold(0, |xor, hash| xor ^ hash);
+                        let entry_hashes = entries.iter().map(|entry| entry.hashed().entry_hash);
+                        let entries_xor = entry_hashes.fold(0, |xor, hash| xor ^ hash);
                         let children_xor = child_hashes.iter().fold(0_u128, |xor, hash| xor ^ hash);
                         assert_eq!(children_xor, entries_xor);
                         assert_eq!(trie.hash(path), entries_xor);
@@ -373,12 +374,13 @@ mod tests {
     }
 
     #[test]
-    fn changes_list_removed_and_added_entries() {
+    fn changes_since_returns_removed_and_added_entries() {
         // Remove one entry, and overwrite another.
         let old = trie_with_tombstones(0..3_000);
         let mut new = old.clone();
-        let removed = remove(&mut new, 5);
-        let replacement = tombstone(6, NEW_TIME_MS);
+        let (key_to_remove, key_to_overwrite) = (5, 6);
+        let removed = remove(&mut new, key_to_remove);
+        let replacement = tombstone(key_to_overwrite, NEW_TIME_MS);
         let overwritten = replace(&mut new, &replacement);
 
         let mut changes = new.changes_since(&old);
@@ -415,6 +417,12 @@ mod tests {
         assert_eq!(trie.tombstones(hashes, 7), all[100..107]);
     }
 
+    /// Returns the nodes of `trie` whose hashes differ from the given hashes.
+    fn differing_nodes(trie: &Trie, hashes: Vec<(TriePath, u128)>) -> Vec<(TriePath, TrieNode)> {
+        let node_if_different = |(path, hash)| Some((path, trie.node_if_different(path, hash)?));
+        hashes.into_iter().filter_map(node_if_different).collect()
+    }
+
     #[test]
     fn comparison_finds_different_keys_in_few_rounds() {
         // Only the local trie has the keys 0, 1 and 2. Only the remote trie has the key 70,000.
@@ -428,23 +436,18 @@ mod tests {
         while !comparison.is_over() {
             // In each round, we send the hashes of some local trie nodes, and get back the remote
             // trie nodes that differ.
-            let request = comparison.next_nodes(&local, NODES_MAX);
+            let request = comparison.next_nodes(&local, NODES_PER_REQUEST_MAX);
             rounds += 1;
             node_count += request.len();
-            let mut response = Vec::new();
-            for (path, local_hash) in request {
-                if let Some(remote_node) = remote.node_if_different(path, local_hash) {
-                    response.push((path, remote_node));
-                }
-            }
+            let response = differing_nodes(&remote, request);
 
-            // In each differing leaf, collect the keys that only one of the tries contains.
-            let differing_leaves = comparison.handle_nodes(&local, NODES_MAX, response);
-            for (path, remote_keys) in differing_leaves {
-                let local_keys: Vec<_> = local.entries(path).into_iter().map(Entry::key).collect();
-                let only_local = local_keys.iter().filter(|key| !remote_keys.contains(key));
-                let only_remote = remote_keys.iter().filter(|key| !local_keys.contains(key));
-                differing_keys.extend(only_local.chain(only_remote).cloned());
+            // Branches in the response lead to another round. Leaves reveal the differing keys.
+            let remote_leaves = comparison.handle_nodes(&local, NODES_PER_REQUEST_MAX, response);
+            for (path, remote_keys) in remote_leaves {
+                let local_keys: BTreeSet<_> =
+                    local.entries(path).into_iter().map(Entry::key).collect();
+                let remote_keys = BTreeSet::from_iter(remote_keys);
+                differing_keys.extend(local_keys.symmetric_difference(&remote_keys).cloned());
             }
         }
         differing_keys.sort();
@@ -458,6 +461,7 @@ mod tests {
 
     #[test]
     fn comparison_ignores_a_duplicate_node() {
+        // The tries differ in three keys, and are large enough that their roots have children.
         let local = trie_with_tombstones(0..300);
         let remote = trie_with_tombstones(3..300);
 
@@ -471,9 +475,11 @@ mod tests {
 
         // Receiving the remote root twice has the same effect as receiving it once.
         let mut with_duplicate = comparison.clone();
-        comparison.handle_nodes(&local, NODES_MAX, root_once);
-        with_duplicate.handle_nodes(&local, NODES_MAX, root_twice);
+        comparison.handle_nodes(&local, NODES_PER_REQUEST_MAX, root_once);
+        with_duplicate.handle_nodes(&local, NODES_PER_REQUEST_MAX, root_twice);
         assert_eq!(with_duplicate, comparison);
+
+        // The root was really processed: its differing children are now waiting to be compared.
         assert!(!comparison.is_over());
     }
 }

@@ -42,10 +42,9 @@ impl TrieComparison {
         request_size_max: usize,
         differing_nodes: Vec<(TriePath, TrieNode)>,
     ) -> Vec<(TriePath, Vec<QualifiedKey>)> {
-        // Our last request asked the remote replica about the paths on top of the pending stack,
-        // but left them there in case we had to resend it. Now that it is answered, we pop them.
-        // The response lists only the nodes that differ, so we're done with all the others.
-        let mut requested_paths = self.pop_pending_paths(request_size_max);
+        // The remote replica has answered our last request, so the requested paths are no longer
+        // pending. It sends only the nodes that differ. An equal node needs no further work.
+        let mut requested_paths = self.take_paths_of_last_request(request_size_max);
 
         let mut differing_leaves = Vec::new();
         for (path, node) in differing_nodes {
@@ -69,9 +68,10 @@ impl TrieComparison {
         differing_leaves
     }
 
-    /// Removes up to `count_max` paths from the top of the stack, and returns them.
-    fn pop_pending_paths(&mut self, count_max: usize) -> BTreeSet<TriePath> {
-        let remaining = self.pending_paths.len().saturating_sub(count_max);
+    fn take_paths_of_last_request(&mut self, request_size_max: usize) -> BTreeSet<TriePath> {
+        // A request consists of the paths on top of the stack. They stay on the stack until the
+        // response arrives, in case we have to resend the request.
+        let remaining = self.pending_paths.len().saturating_sub(request_size_max);
         self.pending_paths.drain(remaining..).collect()
     }
 

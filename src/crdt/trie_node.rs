@@ -78,9 +78,10 @@ impl Node {
         to_insert: Option<&HashedEntry<'_>>,
         depth: u8,
     ) {
-        // We remove a key's old entry, insert its new one, or both. On the way down to its bucket,
-        // we update each node's statistics. If a clone of the trie shares a node, we copy it first.
+        // Nodes are copy-on-write: `make_mut` copies this node if it is shared.
         let node = Arc::make_mut(node);
+
+        // Each node keeps statistics about all entries below it.
         if let Some(new) = to_insert {
             node.stats.add(new);
         }
@@ -88,6 +89,7 @@ impl Node {
             node.stats.remove(old);
         }
 
+        // The entries themselves are in the leaves, called buckets. Descend to the key's bucket.
         match &mut node.content {
             Content::Branch(children) => {
                 let child = &mut children[child_index(key_hash, depth)];
@@ -229,14 +231,14 @@ impl SubtreeStats {
     }
 
     fn add(&mut self, entry: &HashedEntry<'_>) {
-        self.xor_hash(entry.header_hash);
+        self.xor_hash(entry.entry_hash);
         self.entry_count += 1;
         self.tombstone_count += u32::from(entry.fields.is_tombstone());
     }
 
     fn remove(&mut self, entry: &HashedEntry<'_>) {
         // A second XOR removes the entry from the combined hash.
-        self.xor_hash(entry.header_hash);
+        self.xor_hash(entry.entry_hash);
         self.entry_count -= 1;
         self.tombstone_count -= u32::from(entry.fields.is_tombstone());
     }

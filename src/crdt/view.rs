@@ -43,21 +43,22 @@ impl Replica {
         now: UnixMillis,
         may_read_key: impl Fn(&str) -> bool,
     ) -> Result<KeyPage<VisibleValue>, ReplicaRejection> {
-        // `query.fill` walks our entries in key order until the page is full. It takes each entry
-        // with its borrowed key, for filtering. None would mean expired, but ours are all live.
+        // Walk the live entries in key order, and add the readable ones until the page is full.
         let live_entries = self.range(query.start(), now)?;
-        let candidates = live_entries.map(|entry| (entry.key_str(), Some(entry)));
-
-        // For each entry that it puts on the page, it needs an owned key, the item to return, and
-        // the value's size, which counts towards the size limit of the page.
-        let to_key_item_and_size = |entry: &Entry| {
-            let owned_key = entry.key();
-            let item = VisibleValue::from_entry(entry).expect("a live entry has a value");
-            let value_size = item.value.len();
-            (owned_key, item, value_size)
-        };
-        Ok(query.fill(candidates, may_read_key, to_key_item_and_size))
+        Ok(query.fill(live_entries.map(to_page_candidate), may_read_key, to_page_item))
     }
+}
+
+fn to_page_candidate(live_entry: &Entry) -> (&str, Option<&Entry>) {
+    // A candidate for a page is a key with its entry, which is `Some` unless it has expired.
+    (live_entry.key_str(), Some(live_entry))
+}
+
+fn to_page_item(live_entry: &Entry) -> (QualifiedKey, VisibleValue, usize) {
+    // We also return the value's size, which counts towards the size limit of the page.
+    let item = VisibleValue::from_entry(live_entry).expect("a live entry has a value");
+    let value_size = item.value.len();
+    (live_entry.key(), item, value_size)
 }
 
 impl VisibleValue {

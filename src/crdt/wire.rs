@@ -91,13 +91,14 @@ impl Envelope {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        // The header names the sender and the receiver. `unsigned` writes a variable-length
-        // integer, while `fixed` always writes 8 bytes, which we use for member ids.
         let mut writer = Writer::new();
+        let UnixMillis(sent_at_ms) = self.sender_wall_clock();
+
+        // Every message starts with the same header, which the body follows.
         self.from.encode(&mut writer);
         writer.unsigned(self.member_list_version());
-        writer.fixed(self.to.0);
-        writer.unsigned(self.sender_wall_clock().0);
+        self.to.encode(&mut writer);
+        writer.unsigned(sent_at_ms);
 
         self.body.encode(&mut writer);
         writer.finish()
@@ -111,7 +112,7 @@ impl Envelope {
         let mut reader = Reader::new(bytes);
         let from = Author::decode(&mut reader)?;
         let member_list_epoch = reader.unsigned("an epoch")?;
-        let to = MemberId(reader.fixed("a member")?);
+        let to = MemberId::decode(&mut reader)?;
         let sender_wall_clock = UnixMillis(reader.unsigned("a wall clock")?);
         let body = Body::decode(&mut reader)?;
         // Reject trailing bytes, so that each message has exactly one encoding.

@@ -87,7 +87,7 @@ impl WriteIdSet {
     /// Returns true if `other` contains every write id in this set.
     #[must_use]
     pub fn is_subset(&self, other: &Self) -> bool {
-        self.own_authors_that_differ(other).all(|(_, own_counters, other_counters)| {
+        self.differing_counters_by_author(other).all(|(_, own_counters, other_counters)| {
             other_counters.is_some_and(|other_counters| own_counters.is_subset(other_counters))
         })
     }
@@ -95,8 +95,10 @@ impl WriteIdSet {
     /// Returns the write ids that are in this set, but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
+        // A write id is an author (the writing replica) and a counter (1, 2, 3, ...). We subtract
+        // the counters author by author. Authors with equal counters would leave nothing over.
         let mut by_author = OrdMap::new();
-        for (author, own_counters, other_counters) in self.own_authors_that_differ(other) {
+        for (author, own_counters, other_counters) in self.differing_counters_by_author(other) {
             let remaining = match other_counters {
                 Some(other_counters) => own_counters.difference(other_counters),
                 None => own_counters.clone(),
@@ -120,12 +122,14 @@ impl WriteIdSet {
     }
 
     /// Returns each author in this set for which `other` has different counters, with both sides'.
-    fn own_authors_that_differ<'a>(
+    ///
+    /// This is fast for similar sets, because it skips the memory that they share.
+    fn differing_counters_by_author<'a>(
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (Author, &'a CounterSet, Option<&'a CounterSet>)> {
-        // Both sets store the write counters of each author. `diff` lists the edits that would turn
-        // our set into the other set, and is fast because it skips the memory that they share.
+        // Each set maps an author (a writing replica) to the counters that number its writes.
+        // `diff` lists the edits that would turn our map into the other map.
         self.by_author.diff(&other.by_author).filter_map(|edit| match edit {
             // Both sets have the author, but with different counters.
             DiffItem::Update { old: (author, ours), new: (_, theirs) } => {
@@ -274,24 +278,14 @@ impl CounterSet {
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // Given the minimum size of a range, the reader rejects a count too large for the input.
+        // The reader rejects the count if that many ranges can't fit into the remaining input.
         let range_count = reader.count(RANGE_BYTES_MIN, "the number of ranges")?;
 
-        // Ranges are sorted and never touch, so after 1..=3 the next one starts at 5 at the
-        // earliest. Each range is encoded as its offset from that earliest start, and its span.
-        // For example, offset 2 and span 1 would then mean 7..=8.
+        // The ranges are sorted, and each one is encoded relative to its earliest possible start.
         let mut ranges = Vec::new();
         let mut earliest_start = FIRST_COUNTER;
         for _ in 0..range_count {
-            let offset = reader.unsigned("the start of a range")?;
-            let span = reader.unsigned("the span of a range")?;
-            let first = earliest_start.saturating_add(offset);
-            let last = first.saturating_add(span);
-            // Reject overflows, which saturate at `u64::MAX`.
-            if last == u64::MAX {
-                return Err(reader.expected("a range of valid counters"));
-            }
-            let range = CounterRange { first, last };
+            let range = CounterRange::decode(reader, earliest_start)?;
             ranges.push(range);
             earliest_start = range.earliest_start_of_next_range();
         }
@@ -303,6 +297,20 @@ impl CounterSet {
 }
 
 impl CounterRange {
+    fn decode(reader: &mut Reader, earliest_start: u64) -> Result<Self, DecodeError> {
+        // A range is encoded as two differences, which take fewer bytes than absolute numbers.
+        let distance_to_first = reader.unsigned("the start of a range")?;
+        let distance_to_last = reader.unsigned("the span of a range")?;
+        let first = earliest_start.saturating_add(distance_to_first);
+        let last = first.saturating_add(distance_to_last);
+
+        // Reject overflows, which saturate at `u64::MAX`.
+        if last == u64::MAX {
+            return Err(reader.expected("a range of valid counters"));
+        }
+        Ok(Self { first, last })
+    }
+
     const fn earliest_start_of_next_range(self) -> u64 {
         // Ranges never touch, so at least one counter lies between them.
         self.last.saturating_add(2)

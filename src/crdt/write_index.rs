@@ -28,8 +28,8 @@ pub(super) struct WriteIndex {
 impl WriteIndex {
     /// Adds an entry, or replaces the entry with the same write id.
     pub fn insert(&mut self, entry: Entry) {
-        // Like a B-tree's leaves, the index keeps each author's entries in small blocks, sorted by
-        // write id. Find the block for this entry, or else start the author's first block.
+        // Like a B-tree's leaves, the index keeps entries in small blocks, sorted by write id. Each
+        // block holds the writes of one author (a writing replica). A new author has no block yet.
         let id = entry.write_id();
         let Some((_, block)) = self.block_for(id) else {
             self.insert_first_block_of_author(entry);
@@ -47,6 +47,7 @@ impl WriteIndex {
         if let Some(old) = block.get_mut(position)
             && old.write_id() == id
         {
+            // The index already has this write, so we replace its entry.
             *old = entry;
         } else if block.len() < BLOCK_ENTRIES_MAX {
             block.insert(position, entry);
@@ -137,12 +138,13 @@ impl WriteIndex {
         let Some(block) = self.blocks.remove(&start) else { return };
         let previous_block = self.block_for(start);
 
+        // Move the entries into the previous block if they fit. Otherwise, put this block back,
+        // unless it is empty and can simply be discarded.
         if let Some((_, previous)) = previous_block
             && previous.len() + block.len() <= BLOCK_ENTRIES_MAX
         {
             previous.extend(block.iter().cloned());
         } else if !block.is_empty() {
-            // There is no previous block with enough room, so put this block back.
             self.blocks.insert(start, block);
         }
     }
@@ -174,14 +176,14 @@ mod tests {
         let stride = 331;
         let shuffled = (0..WRITES_PER_AUTHOR).map(|n| 1 + n * stride % WRITES_PER_AUTHOR).collect();
 
-        // The index stores entries in blocks of limited size. To test inserting right behind a full
-        // block, we fill one block and then count down: 1, 2, ..., 32, and then 700, 699, ..., 33.
+        // The index stores entries in blocks of limited size. This order fills the first block, and
+        // then counts down, so that each further entry belongs at the end of that full block.
         let block_size = BLOCK_ENTRIES_MAX as u64;
         let first_block = 1..=block_size;
         let rest_descending = (block_size + 1..=WRITES_PER_AUTHOR).rev();
-        let behind_full_block = first_block.chain(rest_descending).collect();
+        let overflowing_first_block = first_block.chain(rest_descending).collect();
 
-        [ascending, descending, shuffled, behind_full_block]
+        [ascending, descending, shuffled, overflowing_first_block]
     }
 
     #[test]
@@ -217,8 +219,8 @@ mod tests {
         let entry_count = expected.len();
         assert_eq!(index.len(), entry_count);
 
-        // The index stores entries in blocks, and merges a block that falls below the minimum size
-        // into the author's previous block. Each author's first block has none, so it may be small.
+        // The index stores each author's entries in blocks, and merges small blocks. We therefore
+        // expect blocks of at least the minimum size, but allow one small block per author.
         let regular_blocks_max = entry_count / BLOCK_ENTRIES_MIN;
         let small_blocks_max = authors().len();
         let block_count = index.blocks.len();

@@ -25,7 +25,7 @@ use super::journal::Journal;
 use super::lww::{LwwMap, MergeResult};
 use super::rule::{MemberList, ReplicaState};
 use super::saved_state::SavedState;
-use super::stamp::{Author, Incarnation, Stamp, WriteId};
+use super::stamp::{Author, Incarnation, MemberId, Stamp, WriteId};
 use super::write_id_set::WriteIdSet;
 use crate::clock::{Now, UnixMillis};
 use crate::entry::Ttl;
@@ -85,27 +85,29 @@ impl Replica {
     /// If `saved` belongs to another member.
     #[must_use]
     pub fn begin(
-        start: StartOptions,
+        start_options: StartOptions,
         saved: Option<SavedState>,
         previous_incarnation: Incarnation,
     ) -> Self {
-        // A member that may have lost data starts a new life, called an incarnation. Its number is
-        // part of every write id, so we can count writes from 0 again without reusing an id.
-        assert_same_member(&start, saved.as_ref());
-        let author = Author { member: start.member, incarnation: start.new_incarnation() };
+        // Start a replica for a member that is new or may have lost data. The member gets a new
+        // incarnation number. That number is part of every write id, so we can count writes from 0
+        // again without reusing an id.
+        assert_same_member(&start_options, saved.as_ref());
+        let identity =
+            Author { member: start_options.member, incarnation: start_options.new_incarnation() };
 
-        // Saved data spares us some copying, but only if it is from the incarnation right before
-        // this one. Anything older may contain values that were deleted long ago.
+        // If we reuse the saved data, we have less to copy from the other members. But data from
+        // before the previous incarnation may contain values that were deleted long ago.
         let saved = saved.filter(|saved| saved.author().incarnation == previous_incarnation);
         let clock_time = saved.as_ref().map(|saved| saved.clock_time).unwrap_or_default();
         let reusable_data = saved.map(|saved| saved.state);
 
         // Build the new incarnation's state, and start from it as if we had read it from disk.
-        let members = Arc::new(start.members.clone());
-        let clock_bound_ms = start.options.clock_bound_ms;
-        let state = ReplicaState::new_incarnation(author, members, clock_bound_ms, reusable_data);
+        let members = Arc::new(start_options.members.clone());
+        let clock_bound_ms = start_options.options.clock_bound_ms;
+        let state = ReplicaState::new_incarnation(identity, members, clock_bound_ms, reusable_data);
         let initial = SavedState { state, write_counter: 0, clock_time, last_record_number: 0 };
-        Self::from_saved_state(&start, initial)
+        Self::from_saved_state(&start_options, initial)
     }
 
     /// Restarts a replica that still has all of its data. It continues as if it had not stopped.
@@ -122,8 +124,8 @@ impl Replica {
     }
 
     fn from_saved_state(start: &StartOptions, saved: SavedState) -> Self {
-        // New timestamps must be later than all from before the restart. The member keeps an upper
-        // limit for its own timestamps on disk, and the saved state has the latest one it had seen.
+        // New timestamps must be later than all from before the restart. So the clock starts after
+        // both the saved limit on our own timestamps, and the latest timestamp that we had seen.
         let mut clock =
             HybridClock::new(start.options.clock_bound_ms, start.saved_timestamp_limit());
         clock.resume(saved.clock_time);
@@ -163,11 +165,11 @@ impl Replica {
         }
         assert!(old_list.epoch < list.epoch, "a new member list has a greater epoch");
 
-        // Expiry checks our clock against our peers' clocks. Expire what is due while we still know
-        // all of these clocks, and then forget the clocks of the removed members.
         self.expire_values(now);
-        for removed_member in old_list.members.difference(&list.members) {
-            self.peer_clocks.forget(removed_member.0);
+
+        // Stop tracking the clocks of the removed members.
+        for &MemberId(removed_id) in old_list.members.difference(&list.members) {
+            self.peer_clocks.forget(removed_id);
         }
 
         let list = Arc::new(list);
@@ -225,26 +227,40 @@ impl Replica {
         self.expire_values(now);
         self.check_tombstone_limit(key)?;
 
-        // Create the entry, with the next timestamp and the next value of our write counter.
-        let stamp = self.next_stamp(now)?;
-        self.write_counter += 1;
-        let deadline = ttl.map(|ttl| self.deadline_after(ttl));
-        let entry = match value {
-            Some(value) => Entry::put(key, stamp, self.write_counter, value, deadline),
-            None => Entry::delete(key, stamp, self.write_counter),
-        };
-
-        // Apply the write locally, and queue it to be pushed to the other members.
         let had_value = self.state.map.get(key, now.wall).is_some();
+        let entry = self.create_entry(key, value, ttl, now)?;
+
+        // Apply the write locally. It has the latest timestamp so far, so it must win the merge.
         let merged = self.state.merge_entry(&entry);
         assert_eq!(merged, MergeResult::Changed, "a new stamp is greater than all merged stamps");
-        let write_id = entry.write_id();
-        self.add_to_push_queue(key, [write_id]);
+
+        // Queue the write to be pushed to the other members.
+        self.add_to_push_queue(key, [entry.write_id()]);
 
         // A durable replica saves the write in its journal's next log record. We return that
         // record's number, so that the caller can wait for it to reach the disk.
-        let record_number = self.journal.as_ref().map(Journal::next_record_number);
-        Ok(WriteResult::new(stamp, write_id, deadline, had_value, record_number))
+        let log_record_number = self.journal.as_ref().map(Journal::next_record_number);
+        Ok(WriteResult::new(&entry, had_value, log_record_number))
+    }
+
+    /// Creates the entry for a new put, or for a new delete if no value is given.
+    fn create_entry(
+        &mut self,
+        key: &QualifiedKey,
+        value: Option<&Encoded>,
+        ttl: Option<Ttl>,
+        now: Now,
+    ) -> Result<Entry, ReplicaRejection> {
+        // The timestamp decides which write of a key wins. The counter numbers our own writes
+        // (1, 2, 3, ...), so that other replicas can notice a gap.
+        let timestamp = self.next_stamp(now)?;
+        self.write_counter += 1;
+
+        let deadline = ttl.map(|ttl| self.deadline_after(ttl));
+        Ok(match value {
+            Some(value) => Entry::put(key, timestamp, self.write_counter, value, deadline),
+            None => Entry::delete(key, timestamp, self.write_counter),
+        })
     }
 
     /// Rejects a write to a new key if the replica has too many tombstones.

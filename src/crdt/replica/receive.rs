@@ -40,12 +40,12 @@ impl Replica {
                 self.handle_push(sender, pushes, now);
                 MessageResult::default()
             }
-            // Replicas report to each other which writes they have. A digest carries the full
-            // report, and a summary only a hash of it.
+            // Replicas report which writes they have. `Digest` lists all of the write ids, while
+            // `Summary` only carries a hash of that list.
             Body::Digest(full_report) => self.handle_report(sender, &full_report),
             Body::Summary(summary) => self.handle_summary(sender, summary, now),
             Body::WantDigest => reply_with(self.digest(sender.member, now)),
-            // A replica asks for the entries that it lacks, and the other one answers with them.
+            // A replica fetches the entries that it lacks in a series of requests and responses.
             Body::Ask(request) => reply_with(self.handle_request(sender, request, now)),
             Body::Answer(response) => reply_with(self.handle_response(sender, *response, now)),
         }
@@ -64,13 +64,13 @@ impl Replica {
 
     /// Merges a pushed write, and forwards it to other members if it changes the map.
     fn merge_pushed_write(&mut self, push: PushedWrite, now: Now) {
-        let PushedWrite { entry, superseded: superseded_ids } = push;
+        let PushedWrite { entry, superseded: overwritten_ids } = push;
         let write_id = entry.write_id();
         let is_new = !self.state.received_writes.contains(write_id);
 
-        // If we're copying from a peer that already has this write, leave the write to that copy.
-        // The peer may have deleted the key since, and this push would bring the value back.
-        if is_new && self.is_copying_from_peer_with(write_id) {
+        // Ignore a write that we're already fetching from a peer. The peer may know of a later
+        // delete, in which case the pushed value is stale.
+        if is_new && self.is_fetching_write(write_id) {
             return;
         }
 
@@ -82,27 +82,31 @@ impl Replica {
         }
         let merged = self.state.merge_entry(&entry);
 
-        // The write supersedes earlier writes of its key, so those count as received too. We'll
-        // forward the ids that are new to us, since other members may lack them as well.
-        let mut ids_to_forward = Vec::new();
-        for superseded_id in superseded_ids {
-            let was_missing = self.state.received_writes.insert(superseded_id);
-            if was_missing {
-                ids_to_forward.push(superseded_id);
-            }
-        }
+        // The push also names older writes that this write has overwritten. We'll never need their
+        // values, so we mark them as received.
+        let mut newly_received_ids = self.mark_as_received(overwritten_ids);
         if is_new {
-            ids_to_forward.push(write_id);
+            newly_received_ids.push(write_id);
         }
 
-        // Forward the write to other members, but only if it has changed our map.
+        // If the write has changed our map, other members may lack it too, so we push it onwards.
         if merged == MergeResult::Changed {
-            self.add_to_push_queue(&entry.key(), ids_to_forward);
+            self.add_to_push_queue(&entry.key(), newly_received_ids);
         }
     }
 
+    /// Marks writes as received, and returns the ids of those that were missing until now.
+    fn mark_as_received(&mut self, mut write_ids: Vec<WriteId>) -> Vec<WriteId> {
+        // `insert` returns true if the id wasn't in the set yet.
+        write_ids.retain(|id| self.state.received_writes.insert(*id));
+        write_ids
+    }
+
     /// Returns true if this replica is copying entries from a peer that had the write at the start.
-    fn is_copying_from_peer_with(&self, write_id: WriteId) -> bool {
+    ///
+    /// A push of such a write is unsafe. Say the peer has received "put x" and "delete x", and has
+    /// dropped the tombstone. If a late push delivered "put x", nothing would delete x again.
+    fn is_fetching_write(&self, write_id: WriteId) -> bool {
         self.exchange.as_ref().is_some_and(|exchange| exchange.includes(write_id))
     }
 
@@ -113,25 +117,33 @@ impl Replica {
         }
 
         // The report may reveal that a newer process has taken over our own member id.
-        self.stop_serving_if_superseded(report);
+        self.reject_clients_if_superseded(report);
 
         // It also shows which members have restarted without their data (each such restart begins
         // a new incarnation), and which writes the sender has.
         self.state.record_incarnations(report);
         self.state.record_reported_writes(report);
 
-        // Two replicas that have received the same writes must also have the same values. Compare
-        // only permanent values (those without a TTL), because expiry depends on the local clock.
-        let sender_writes = report.received_writes();
-        let has_same_writes = report.has_joined && *sender_writes == self.state.received_writes;
-        let has_same_values =
-            report.permanent_values_hash() == self.state.map.permanent_values_hash();
-        if has_same_writes && !has_same_values {
+        if self.has_diverged_from(report) {
             self.divergence_count += 1;
         }
 
+        // Return the sender's writes, and whether we need any. If we do, our caller can fetch them.
+        let sender_writes = report.received_writes();
         let is_behind_sender = self.needs_any_of(sender_writes);
-        MessageResult::for_report(sender_writes.clone(), is_behind_sender)
+        MessageResult::with_sender_writes(sender_writes.clone(), is_behind_sender)
+    }
+
+    fn has_diverged_from(&self, peer_report: &ReplicaReport) -> bool {
+        // A peer that is still joining the cluster may store stale values, so we don't compare.
+        if !peer_report.has_joined {
+            return false;
+        }
+
+        // Two replicas that have received the same writes must also have the same values. Compare
+        // only permanent values (those without a TTL), because expiry depends on the local clock.
+        *peer_report.received_writes() == self.state.received_writes
+            && peer_report.permanent_values_hash() != self.state.map.permanent_values_hash()
     }
 
     /// Returns true if this replica lacks any of the given writes.
@@ -177,8 +189,8 @@ impl Replica {
         request: ExchangeRequest,
         now: Now,
     ) -> Option<Envelope> {
-        // An `Author` identifies a replica by its member id and its incarnation, a number that
-        // grows whenever the member loses its data. Ignore requests from an older incarnation.
+        // A member's incarnation number grows whenever it restarts without its data. Ignore a
+        // delayed request from before such a restart.
         if self.is_outdated(requester) {
             return None;
         }
@@ -187,16 +199,16 @@ impl Replica {
         // requester had confirmed, since it may have lost them.
         self.state.record_incarnation(requester);
 
-        // We respond from the committed state, which a crash can't take back. If the incarnation
-        // isn't committed yet, we don't respond, and the requester will retry.
-        let state = self.committed_state();
-        if state.incarnation_of(requester.member) < requester.incarnation {
+        // We respond from the committed state, which a crash can't take back. The incarnation that
+        // we just recorded may not have reached that state yet. If so, the requester must retry.
+        let committed = self.committed_state();
+        if committed.incarnation_of(requester.member) < requester.incarnation {
             return None;
         }
 
         let chunk_bytes = self.options.chunk_bytes;
         let response =
-            exchange::respond(state, self.clock.latest(), requester, request, chunk_bytes);
+            exchange::respond(committed, self.clock.latest(), requester, request, chunk_bytes);
         Some(self.envelope(requester.member, Body::Answer(Box::new(response)), now))
     }
 
@@ -209,13 +221,14 @@ impl Replica {
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // In an exchange, we copy missing entries from another replica, the server. We take the
+        // An exchange is a series of requests with which we copy entries from a server. We take the
         // exchange out of `self` here, so it ends unless `continue_exchange` puts it back.
-        let exchange = self.take_exchange_waiting_for(server, &response)?;
+        let exchange = self.take_exchange_if_response_matches(server, &response)?;
 
-        // The server may know that a newer process has taken over our member id.
+        // If the server reports that a newer process runs with our member id, we must stop serving
+        // clients. That doesn't affect the exchange.
         let report = response.server_report();
-        self.stop_serving_if_superseded(report);
+        self.reject_clients_if_superseded(report);
 
         // Advance our clock to the latest time in the response. If that is too far in the future,
         // we postpone the entries from the future, merge the others, and end the exchange.
@@ -230,28 +243,35 @@ impl Replica {
         // Our clock has now caught up with all of the server's writes. If we've postponed any of
         // them earlier, we can accept them now.
         self.postponed_writes.stop_postponing(report.received_writes());
+
+        // Apply the response, and return the next request to send, if any.
         self.continue_exchange(exchange, response, now)
     }
 
     /// Takes the running exchange out of the replica, or returns None if the response is ignored.
-    fn take_exchange_waiting_for(
+    fn take_exchange_if_response_matches(
         &mut self,
-        server: Author,
+        sender: Author,
         response: &ExchangeResponse,
     ) -> Option<Exchange> {
-        // Ignore a response from a sender that we don't accept, or one that names another sender.
-        let is_accepted = self.state.accepts_message(server, MessageKind::ExchangeResponse);
-        if !is_accepted || response.server_report().from != server {
+        // An exchange is a series of requests and responses with one peer. First, check that we
+        // accept the response's sender, and that the response really describes that sender.
+        let is_sender_accepted = self.state.accepts_message(sender, MessageKind::ExchangeResponse);
+        if !is_sender_accepted || !response.is_from(sender) {
             return None;
         }
 
-        // Our identity changes when we lose our data. Ignore responses to our former identities.
-        if response.asked_by != self.state.author() {
+        // Ignore a delayed response to a request that we sent before we lost our data.
+        if !self.is_requester_of(response) {
             return None;
         }
 
         // The running exchange only expects the response to its latest request.
         self.exchange.take_if(|exchange| exchange.expects(response))
+    }
+
+    fn is_requester_of(&self, response: &ExchangeResponse) -> bool {
+        response.request_id().requester == self.author()
     }
 
     /// Applies a valid response with missing data. Returns the next request, or None if the copying is over.
@@ -261,9 +281,9 @@ impl Replica {
         response: ExchangeResponse,
         now: Now,
     ) -> Option<Envelope> {
-        // When we began this exchange (copying entries from a server), we asked the server to skip
-        // writes whose timestamps were too far in our future. If we still lack such a write and the
-        // server has it, we start over. Otherwise, we'd finish without ever receiving that write.
+        // This exchange (a series of requests to one server) skips the writes that were too far in
+        // our future when it began. Our clock has since caught up with the server. So if we still
+        // need a skipped write, we start a new exchange, which will request that write.
         let server_writes = response.server_report().received_writes();
         if exchange.skips_needed_write(&self.state.received_writes, server_writes) {
             return Some(self.start_exchange(exchange.server, now));
@@ -276,7 +296,7 @@ impl Replica {
                 self.exchange = Some(exchange);
                 Some(request)
             }
-            NextStep::Complete => {
+            NextStep::End => {
                 exchange.complete(&mut self.state);
                 None
             }
@@ -329,7 +349,7 @@ impl Replica {
     /// Detects from a peer's report that a newer process runs with this replica's member id.
     ///
     /// From then on, calls fail with [`ReplicaRejection::Superseded`](super::ReplicaRejection::Superseded).
-    fn stop_serving_if_superseded(&mut self, report: &ReplicaReport) {
+    fn reject_clients_if_superseded(&mut self, report: &ReplicaReport) {
         let Some(&reported) = report.incarnations.get(&self.state.own_id) else { return };
         if reported > self.state.author().incarnation {
             self.superseded_by = self.superseded_by.max(Some(reported));

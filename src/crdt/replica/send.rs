@@ -15,11 +15,12 @@ const WRITE_ID_BYTES: usize = 12;
 impl Replica {
     /// Takes the next batch of new writes from the push queue, or returns None if no write is ready.
     pub fn poll_push(&mut self) -> Option<Vec<PushedWrite>> {
-        // For each key, the push queue lists the ids of the writes that we have yet to send.
         let committed_state = self.committed_state();
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         let mut handled_keys = Vec::new();
+
+        // For each key, the push queue lists the ids of the writes that we have yet to send.
         for (key, write_ids) in &self.push_queue {
             if batch_bytes >= self.options.chunk_bytes {
                 break;
@@ -32,7 +33,7 @@ impl Replica {
             }
             handled_keys.push((key.clone(), uncommitted_ids));
 
-            // The entry is gone if the key was deleted, and all members already have the tombstone.
+            // A missing entry was deleted and then garbage-collected, so there is nothing to push.
             let Some(entry) = committed_state.map.entry(key) else { continue };
 
             // One push covers all committed writes of the key. It carries the newest entry, and
@@ -43,15 +44,19 @@ impl Replica {
             batch.push(push);
         }
 
-        // Take the handled keys out of the queue, unless they have uncommitted writes left.
+        // Only the uncommitted writes stay in the queue.
         for (key, uncommitted_ids) in handled_keys {
-            if uncommitted_ids.is_empty() {
-                self.push_queue.remove(&key);
-            } else {
-                self.push_queue.insert(key, uncommitted_ids);
-            }
+            self.set_queued_ids(key, uncommitted_ids);
         }
         if batch.is_empty() { None } else { Some(batch) }
+    }
+
+    fn set_queued_ids(&mut self, key: QualifiedKey, write_ids: Vec<WriteId>) {
+        if write_ids.is_empty() {
+            self.push_queue.remove(&key);
+        } else {
+            self.push_queue.insert(key, write_ids);
+        }
     }
 
     /// Returns true if any writes are waiting to be pushed to other members.
@@ -103,8 +108,8 @@ impl Replica {
 
     /// Starts an exchange with `server`, abandons any running one, and returns the first request.
     pub fn start_exchange(&mut self, server: MemberId, now: Now) -> Envelope {
-        // In an exchange, we copy all entries that we lack from another member, the server. Its id
-        // includes our restart counter, because we count exchanges from 1 again after a restart.
+        // In an exchange, we copy all entries that we lack from another member, the server. We
+        // count exchanges from 1 after each restart, so a unique id also needs our restart counter.
         self.exchanges_started += 1;
         let id = ExchangeId::new(self.restart_counter, self.exchanges_started);
 

@@ -41,23 +41,19 @@ impl Replica {
             author: state.author(),
             epoch: state.member_list.epoch,
             has_joined: state.has_joined,
-            // Our data is whole once we've exchanged data with every other member.
             is_whole: state.has_exchanged_with_all(),
 
-            // The map holds one last-writer-wins register per key, so its length counts registers.
+            // Each key in the map is one last-writer-wins register.
             registers: state.map.len(),
 
-            // The tombstones that we still store, how many we've garbage-collected, and the members
-            // that keep us from collecting more.
+            // Progress of the garbage collection of tombstones.
             tombstones: state.map.tombstones_len(),
             dropped: state.dropped_tombstones.count,
             blocking: state.members_blocking_tombstone_removal(),
 
-            // Timestamps must be unique, so two values that conflict on one timestamp are a fault.
+            // Counts of anomalies, which all stay at 0 in a healthy cluster.
             faults: state.map.conflict_count(),
-            // How often a peer had received the same writes as we had, yet stored different values.
             divergences: self.divergence_count,
-            // How often we've rejected a timestamp as too far in the future.
             from_future: self.future_timestamp_count,
         }
     }

@@ -1,6 +1,7 @@
 //! Parameters and results of a replica's methods.
 
 use crate::clock::UnixMillis;
+use crate::crdt::entry::Entry;
 use crate::crdt::message::Envelope;
 use crate::crdt::rule::MemberList;
 use crate::crdt::stamp::{Incarnation, MemberId, Stamp, WriteId};
@@ -102,22 +103,26 @@ impl StartOptions {
 }
 
 impl WriteResult {
-    pub(super) const fn new(
-        stamp: Stamp,
-        write_id: WriteId,
-        deadline: Option<UnixMillis>,
-        had_value: bool,
-        record_number: Option<u64>,
-    ) -> Self {
-        // The field names are public API and can't change. "Dot" is the CRDT literature's term for
-        // a write id, and a key "was shown" to readers if it had a value before this write.
-        Self { stamp, dot: write_id, deadline, was_shown: had_value, record: record_number }
+    pub(super) fn new(written: &Entry, had_value: bool, log_record_number: Option<u64>) -> Self {
+        // Describe a successful put or delete to the caller that made it.
+        Self {
+            stamp: written.stamp(),
+            // "Dot" is the CRDT literature's term for a write id.
+            dot: written.write_id(),
+            deadline: written.deadline(),
+            // If the key had a value before this write, that value was shown to readers.
+            was_shown: had_value,
+            record: log_record_number,
+        }
     }
 }
 
 impl MessageResult {
     /// Creates the result for a message in which the sender lists the writes that it has received.
-    pub(super) const fn for_report(sender_writes: WriteIdSet, is_behind_sender: bool) -> Self {
+    pub(super) const fn with_sender_writes(
+        sender_writes: WriteIdSet,
+        is_behind_sender: bool,
+    ) -> Self {
         Self { reply: None, is_behind: is_behind_sender, told: Some(sender_writes) }
     }
 }
