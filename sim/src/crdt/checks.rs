@@ -13,7 +13,8 @@ use crate::rng::mix;
 impl CrdtWorld {
     /// Checks the invariants of a node that has just handled an event.
     pub(super) fn check_node(&mut self, host_index: u8) -> Result<(), Violation> {
-        // Check both replicas of the node, and remember which have just joined the cluster.
+        // A node has two replicas, one in memory and one on disk. Check each replica, and remember
+        // whether it has just joined the cluster.
         let mut newly_joined = Vec::new();
         for replica_kind in REPLICA_KINDS {
             let changes = self.check_replica(host_index, replica_kind)?;
@@ -22,18 +23,14 @@ impl CrdtWorld {
             }
         }
 
-        // If any host considers a write fully replicated, every joined replica must have the write.
-        // That now includes the newly joined replicas, so we verify the claims of all hosts.
+        // A newly joined replica must have every write that any host considers fully replicated.
         for replica_kind in newly_joined {
             for each_host in self.hosts.indexes() {
                 self.check_fully_replicated_writes(each_host, replica_kind)?;
             }
         }
 
-        // The coverage report counts how often a node sees a failed peer come back.
-        self.count_peer_recovery(host_index);
-
-        // Finally, the node must not have expired any value too early.
+        self.count_peer_recovery_for_test_coverage(host_index);
         self.check_no_early_expiry(host_index)
     }
 
@@ -66,16 +63,17 @@ impl CrdtWorld {
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> Result<ReplicaChanges, Violation> {
-        // The checker needs the current members, and the clock readings. For example, a replica
-        // must not accept a write whose timestamp is far ahead of its clock. The clock may have
-        // jumped back since the write arrived, so the highest past readings count too.
+        // The write checker has recorded every write of the clients. To judge the replica's data
+        // against these writes, it also needs to know the cluster's members and clocks.
         let host = &self.hosts[host_index];
         let members_and_clocks = MembersAndClocks {
+            // The nodes on the newest member list, and the version (epoch) of that list.
             listed_nodes: &self.member_hosts,
             epoch: self.member_list.epoch,
+            // The current time. A fault may have set a clock back after the replica acted on a
+            // later time, so we also pass the highest past readings.
             wall: host.now(self.run.now_us).wall,
-            // Any new write has arrived since the replica was last idle.
-            highest_since_write_arrival: host.highest_clock_reading_since_idle[replica_kind],
+            highest_since_write_arrival: host.highest_reading_since_write_arrival[replica_kind],
             highest_on_node: host.highest_clock_reading,
             highest_on_any_node: self.highest_clock_reading,
         };
@@ -87,23 +85,22 @@ impl CrdtWorld {
         if changes.has_changed {
             self.run.hash = mix(self.run.hash ^ contents_hash(replica));
         }
-        self.reset_highest_clock_reading_if_idle(host_index, replica_kind);
+        self.forget_clock_readings_of_finished_writes(host_index, replica_kind);
         Ok(changes)
     }
 
-    /// Checks that a replica considers a write fully replicated only if all members have received
-    /// it.
+    /// Checks that a replica does not overestimate which writes have reached all members.
     pub(super) fn check_fully_replicated_writes(
         &self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) -> Result<(), Violation> {
         let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return Ok(()) };
-        self.write_checkers[replica_kind].check_known_to_all(
-            host_index,
-            replica,
-            &self.member_hosts,
-        )
+
+        // The replica assumes that some writes are fully replicated. Check that all members have
+        // really received these writes.
+        let write_checker = &self.write_checkers[replica_kind];
+        write_checker.check_assumed_replication(host_index, replica, &self.member_hosts)
     }
 }
 

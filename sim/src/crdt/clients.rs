@@ -67,7 +67,7 @@ struct PendingOperation {
 struct Client {
     /// Index of the node to which the client sends its operations.
     host_index: u8,
-    operation_count: u32,
+    sent_count: u32,
     /// Newest timestamp of each key that the client has seen. A later read must not return an older
     /// one.
     ///
@@ -205,14 +205,14 @@ impl CrdtWorld {
     fn rng_for_next_burst(&self, client_index: u8) -> Rng {
         // Each burst has its own stream of random numbers, so that a replay repeats the burst. The
         // client's operation count grows with each burst, and so gives each a different stream.
-        let operation_count = self.clients.client(client_index).operation_count;
+        let operation_count = self.clients.client(client_index).sent_count;
         self.client_rng(client_index, FIRST_BURST_RNG_STREAM + operation_count)
     }
 
     fn rng_for_current_operation(&self, client_index: u8) -> Rng {
         // A client's n-th operation uses its n-th stream of random numbers, so that a replay
         // repeats the operation.
-        let operation_count = self.clients.client(client_index).operation_count;
+        let operation_count = self.clients.client(client_index).sent_count;
         self.client_rng(client_index, operation_count)
     }
 
@@ -222,15 +222,18 @@ impl CrdtWorld {
     }
 
     fn send_random_operation(&mut self, client_index: u8) {
+        // Each of the client's operations has its own random number generator.
         let client = self.clients.client_mut(client_index);
-        client.operation_count += 1;
+        client.sent_count += 1;
         let host_index = client.host_index;
-
-        // Make up a random request. Its number is unique among the operations of all clients.
         let mut rng = self.rng_for_current_operation(client_index);
+
+        // Register the operation, which gives it a number that is unique across all clients.
+        let number = self.clients.begin_operation(host_index, self.run.now_us);
+
+        // Make up a random request, and keep a description of it for failure reports.
         let replica_kind = rng.pick(&REPLICA_KINDS);
         let key = self.pick_key(replica_kind, &mut rng);
-        let number = self.clients.begin_operation(host_index, self.run.now_us);
         let request = Box::new(ReplicaRequest::random(&self.run.plan, key, number, &mut rng));
         let description = format!("{} (client {client_index})", request.text(replica_kind));
         self.clients.descriptions.insert(number, description);

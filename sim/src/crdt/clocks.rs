@@ -88,10 +88,10 @@ impl CrdtWorld {
         self.highest_clock_reading = self.highest_clock_reading.max(now.wall);
         host.highest_clock_reading = host.highest_clock_reading.max(now.wall);
 
-        // For each replica, we also remember the highest reading since it was last idle, which
-        // covers the time that it has spent on its current writes.
+        // A replica may accept a write some time after the write has arrived, so we also remember
+        // the highest reading between these two moments.
         for replica_kind in REPLICA_KINDS {
-            let highest = &mut host.highest_clock_reading_since_idle[replica_kind];
+            let highest = &mut host.highest_reading_since_write_arrival[replica_kind];
             *highest = now.wall.max(*highest);
         }
         now
@@ -99,39 +99,39 @@ impl CrdtWorld {
 
     /// Resets the highest clock reading that is tracked for a replica, if no write is in progress
     /// there.
-    pub(super) fn reset_highest_clock_reading_if_idle(
+    pub(super) fn forget_clock_readings_of_finished_writes(
         &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
     ) {
         let host = &mut self.hosts[host_index];
         if host.is_replica_idle(replica_kind) {
-            host.highest_clock_reading_since_idle[replica_kind] = UnixMillis(0);
+            host.highest_reading_since_write_arrival[replica_kind] = UnixMillis(0);
         }
     }
 
     /// Records that a replica has learned the sender's clock time from an arriving message.
     pub(super) fn record_clock_report(&mut self, packet: &Packet) {
-        // Each message from a replica reports the time on the sender's clock. We track the reports
-        // that each receiver gets, to know later what it may believe about the time.
+        // Each message from a replica reports the time on the sender's clock. The receiver uses
+        // these reports to check its own clock, so we track which reports it has received.
         let Some(sender) = packet.author else { return };
         let now_us = self.run.now_us;
         let is_delayed = now_us > packet.sent_us + TIMELY_TRANSIT_US_MAX;
-        let is_certainly_used = !self.may_be_ignored_as_outdated(packet);
+        let may_be_ignored = self.may_be_ignored_as_outdated(packet);
         let receiver = &mut self.hosts[packet.receiver()];
         let reports = &mut receiver.observed.clock_reports[packet.replica_kind()];
 
         // Remember how far any sender's clock was ahead of the true time.
         reports.largest_clock_lead_ms =
-            reports.largest_clock_lead_ms.max(packet.sender_clock_lead_ms);
+            reports.largest_clock_lead_ms.max(packet.sender_clock_ahead_by_ms);
 
         if is_delayed {
             // The reported time is stale, so the receiver may now think that the sender's clock is
             // slow.
             reports.delayed_arrivals_us.insert(sender.member, now_us);
-        } else if is_certainly_used {
-            // The receiver now knows the sender's clock. We couldn't be sure of that for an
-            // outdated message, such as one with an old member list, which the receiver may ignore.
+        } else if !may_be_ignored {
+            // The message is on time and the receiver will use it, so the receiver now knows the
+            // sender's clock.
             reports.timely_arrivals_us.insert(sender.member, now_us);
         }
     }
@@ -173,15 +173,16 @@ impl CrdtWorld {
         replica_kind: ReplicaKind,
         rejection: ClockRejection,
     ) -> Result<(), Violation> {
+        // A replica has rejected a write because it could not give the write a timestamp. We check
+        // that the replica's reason is plausible.
         let now = self.read_clock(host_index);
         let is_justified = match rejection {
-            // The replica thinks that the write's timestamp would be too far ahead. That takes a
-            // faulty clock, or a delayed message that makes a peer's clock seem slow.
+            // The replica claims that the timestamp would be too far in the future. This can only
+            // happen if some clock seems wrong to the replica.
             ClockRejection::Ahead { .. } => {
                 self.has_reason_to_doubt_clock(host_index, replica_kind)
             }
-            // A replica may only use timestamps that its node has reserved on disk, and it claims
-            // to have run out of them.
+            // The replica claims that it has used up the range of timestamps reserved for it.
             ClockRejection::Unreserved => {
                 self.may_lack_reserved_timestamps(host_index, replica_kind, now)
             }
@@ -189,6 +190,8 @@ impl CrdtWorld {
         if is_justified {
             return Ok(());
         }
+
+        // We know of no problem with the clocks or the timestamps that explains the rejection.
         Err(REJECTION_IS_JUSTIFIED.broken(format!(
             "{} rejects a write because of its clock ({rejection:?}), but all clocks are right",
             NodeName(host_index)
@@ -202,8 +205,8 @@ impl CrdtWorld {
         replica_kind: ReplicaKind,
         now: Now,
     ) -> bool {
-        // A node reserves timestamps on disk before its replicas use them, so that a restart never
-        // repeats one. There are three ways in which the reserved timestamps can run out.
+        // A node saves a range of timestamps on disk before it uses them, so that a restart never
+        // repeats one. This reservation can run out in three ways.
         let host = &self.hosts[host_index];
         let node = host.running_node();
 
@@ -214,14 +217,17 @@ impl CrdtWorld {
         // can no longer save.
         let is_held_up_by_disk = host.disk.has_queued_metadata() || host.disk.has_failed();
 
-        // Third, a node doesn't reserve timestamps by a clock that seems wrong. We allow for that
-        // if the node has reason to doubt its clock, and the replica knows no peer's clock to check
-        // it.
-        let doubts_own_clock = !self.trusts_own_clock(host_index);
-        let cannot_check_clock =
-            node.replica(replica_kind).is_some_and(|replica| !replica.can_check_clock(now));
+        // Third, the node may be unsure of the time, and a wrong clock must not decide which
+        // timestamps are reserved.
+        let is_unsure_of_time = self.is_unsure_of_time(host_index, replica_kind, now);
 
-        wants_reservation || is_held_up_by_disk || (doubts_own_clock && cannot_check_clock)
+        wants_reservation || is_held_up_by_disk || is_unsure_of_time
+    }
+
+    /// Returns true if a replica's clock may be wrong, and no peer's clock is known for comparison.
+    fn is_unsure_of_time(&self, host_index: u8, replica_kind: ReplicaKind, now: Now) -> bool {
+        let Some(replica) = self.hosts[host_index].replica(replica_kind) else { return false };
+        !self.trusts_own_clock(host_index) && !replica.can_check_clock(now)
     }
 
     /// Checks that a node with a fast clock does not expire values too early.
@@ -232,15 +238,15 @@ impl CrdtWorld {
         let host = &self.hosts[host_index];
         let Some(replica) = host.replica(ReplicaKind::Volatile) else { return Ok(()) };
 
-        // The replica has expired all values with deadlines up to this time. We only need to check
-        // that time if it has advanced since our last check.
+        // The replica has expired all values whose deadlines are at or before `expired_until`.
         let expired_until = replica.map().expiry_clock();
         let has_advanced = expired_until > host.observed.last_checked_expiry;
 
-        // If the node's own clock is fast, its peers' clocks must keep it from expiring values
-        // early.
+        // The replica's clock may be fast. The replica therefore compares it with the clocks of its
+        // peers, and must not expire values far ahead of those clocks.
         if has_advanced
-            && let Some(latest_allowed) = self.latest_expiry_allowed_by_peers(host_index)
+            && let Some(latest_allowed) =
+                self.latest_expiry_allowed_by_peers(host_index, ReplicaKind::Volatile)
             && expired_until > latest_allowed
         {
             return Err(NO_EARLY_CRDT_EXPIRY.broken(format!(
@@ -253,19 +259,23 @@ impl CrdtWorld {
         Ok(())
     }
 
-    /// Returns the time up to which a volatile replica may expire values, or None without a limit.
-    fn latest_expiry_allowed_by_peers(&self, host_index: u8) -> Option<UnixMillis> {
-        // Peers report their clocks in their messages. Without a recent report, the replica has
-        // only its own clock to go by, and there is no limit.
+    /// Returns the time up to which a replica may expire values, or None without a limit.
+    fn latest_expiry_allowed_by_peers(
+        &self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+    ) -> Option<UnixMillis> {
+        // A replica must not expire values far ahead of its peers' clocks, which the peers report
+        // in their messages. Without a recent report, there is no such limit.
         let host = &self.hosts[host_index];
-        let reports = &host.observed.clock_reports.volatile;
+        let reports = &host.observed.clock_reports[replica_kind];
         let members = &host.disk.metadata.member_list.members;
         if !reports.has_recent_report_from_any(members, self.run.now_us) {
             return None;
         }
 
-        // The replica may be ahead of its fastest peer by the tolerated clock skew, plus some
-        // drift.
+        // The replica may expire values up to the time on the fastest peer's clock, plus a margin
+        // for clock skew and drift.
         let fastest_peer_clock = reports.fastest_peer_clock(self.true_wall_time());
         let tolerated_skew_ms = self.run.plan.clock_bound_ms;
         Some(fastest_peer_clock.after(tolerated_skew_ms + DRIFT_MS_MAX))

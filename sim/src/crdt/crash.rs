@@ -33,9 +33,8 @@ impl CrdtWorld {
         // End the process, and drop everything that it was still going to do.
         host.node = None;
         host.cancel_process_events();
-        host.postponed_events = None;
+        host.events_postponed_by_pause = None;
         host.last_interrupted_us = self.run.now_us;
-        let unfinished_operations = std::mem::take(&mut host.disk.queue);
 
         // The seed decides whether the power fails too, in which case unsynced data may be lost.
         let is_power_lost = host.disk.crash(crash_seed);
@@ -51,27 +50,27 @@ impl CrdtWorld {
 
         // Record the crash, both for the check that reruns are identical and for failure reports.
         self.add_to_determinism_hash(crash_seed);
-        self.trace_crash(host_index, is_power_lost, &unfinished_operations);
+        self.trace_crash(host_index, is_power_lost);
+
+        // The process never finishes its queued disk operations.
+        self.hosts[host_index].disk.queue = DiskQueue::default();
     }
 
     /// Adds a node's crash to the event trace, with the last log index that has survived on disk.
-    fn trace_crash(&mut self, host_index: u8, is_power_lost: bool, unfinished: &DiskQueue) {
-        // A log record is first queued in memory, then written, and finally synced. To show what
-        // the crash has lost, we trace the last log index in memory, written, and kept on the disk.
+    fn trace_crash(&mut self, host_index: u8, is_power_lost: bool) {
+        // To show what the crash has lost, we trace three log indexes. The first is the last index
+        // that the disk has kept.
         let Some(kept) = self.last_log_index_on_disk(host_index) else {
             self.trace_crash_with_unreadable_disk(host_index);
             return;
         };
 
-        // An index of 0 means that there was no such record.
+        // The second is the last index that the node had written, whether it was synced or not.
         let disk = &self.hosts[host_index].disk;
-        let in_memory = unfinished.records.back().map_or(0, |(number, _)| disk.log_index(*number));
-        let unsynced =
-            unfinished.unsynced.map_or(0, |batch| disk.log_index(batch.last_record_number));
+        let written = disk.last_unsynced_log_index().map_or(kept, |unsynced| unsynced.max(kept));
 
-        // The written records are those that the disk has kept, and those that were awaiting a
-        // sync.
-        let written = kept.max(unsynced);
+        // The third is the last index that was still queued in memory, or 0 if nothing was queued.
+        let in_memory = disk.last_queued_log_index().unwrap_or(0);
 
         let crash = Crash { is_power_lost, in_memory, written, kept };
         self.run.record(Some(host_index), EventKind::Crash(crash));
@@ -80,9 +79,10 @@ impl CrdtWorld {
     /// Returns the last log index on the disk of a crashed node, or None if the disk is unreadable.
     fn last_log_index_on_disk(&self, host_index: u8) -> Option<u64> {
         let copy_of_disk = self.hosts[host_index].disk.files.clone()?;
-        let (_, recovered) = Storage::open(copy_of_disk, self.run.plan.storage_options()).ok()?;
-        let snapshot_index = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index);
-        Some(recovered.entries.last().map_or(snapshot_index, |entry| entry.index))
+        let (_, disk_contents) =
+            Storage::open(copy_of_disk, self.run.plan.storage_options()).ok()?;
+        let snapshot_index = disk_contents.snapshot.as_ref().map_or(0, |(meta, _)| meta.index);
+        Some(disk_contents.entries.last().map_or(snapshot_index, |entry| entry.index))
     }
 
     /// Records that a replica has lost its data, so that the checks no longer expect its writes.

@@ -16,7 +16,7 @@ use plimsoll::storage::{
 };
 
 use super::events::ProcessEvent;
-use super::host::{DiskQueue, HostDisk, UnsyncedBatch};
+use super::host::{DiskQueue, Host, HostDisk, UnsyncedBatch};
 use super::metadata::ReplicaMetadata;
 use super::{CrdtWorld, REPLICA_KINDS};
 use crate::choices::Subject;
@@ -70,13 +70,13 @@ impl CrdtWorld {
 
     /// Writes a node's queued metadata to its disk, or else its queued log records.
     pub(super) fn write_to_disk(&mut self, host_index: u8) -> Result<(), Violation> {
-        // The simulator decides at random whether this write will fail.
+        // Each attempt to write is a disk operation, for which the simulator may draw a fault.
         let operation_id = self.run.next_disk_operation(host_index);
         let fault = self.run.draw_disk_fault(host_index, operation_id, NORMAL_FAULT_RATE);
 
-        // The storage is closed if the disk has failed earlier.
+        // If the disk has failed since this write was scheduled, we can no longer write to it.
         let disk = &mut self.hosts[host_index].disk;
-        if disk.storage.is_none() {
+        if disk.has_failed() {
             return Ok(());
         }
         disk.inject_fault(fault);
@@ -92,18 +92,19 @@ impl CrdtWorld {
         }
     }
 
-    /// Saves a node's member list and timestamp limit, and then lets the node use both.
+    /// Saves a node's metadata, and then lets the node use it.
     fn save_metadata(
         &mut self,
         host_index: u8,
         metadata: ReplicaMetadata,
-        fault: Option<Fault>,
+        injected_fault: Option<Fault>,
     ) -> Result<(), Violation> {
+        // The metadata is written and synced in one step, so the next write need not wait. If
+        // saving fails, the injected fault determines what happens to the node.
         let disk = &mut self.hosts[host_index].disk;
-        disk.queue.is_busy = false;
-        let storage = disk.storage.as_mut().expect("the storage is open");
-        if let Err(error) = metadata.save(storage) {
-            return self.handle_storage_error(host_index, &error, fault);
+        disk.allow_next_write();
+        if let Err(error) = metadata.save(disk.open_storage()) {
+            return self.handle_storage_error(host_index, &error, injected_fault);
         }
         let has_member_list_changed = disk.metadata.member_list != metadata.member_list;
         disk.metadata = metadata.clone();
@@ -111,7 +112,7 @@ impl CrdtWorld {
         if has_member_list_changed {
             self.handle_new_member_list(host_index, metadata.member_list.epoch);
         }
-        self.trace_saved_metadata(host_index, metadata.timestamp_limit);
+        self.trace_saved_metadata(host_index, &metadata);
 
         // The node may act on the metadata only now that a crash can no longer undo it.
         self.apply_saved_metadata(host_index, &metadata)
@@ -135,14 +136,15 @@ impl CrdtWorld {
         metadata: &ReplicaMetadata,
     ) -> Result<(), Violation> {
         self.call_node(host_index, |node, now| {
-            // Reserve all timestamps below the saved limit for the node's writes.
+            // The node may now use the timestamps below the saved limit. A restart continues above
+            // the limit, and so never repeats them.
             node.reserve(metadata.timestamp_limit);
-            // Switch the node to the saved member list.
+            // Replace the node's list of members with the saved list.
             node.set_list(&metadata.member_list, now);
         })?;
 
-        // A write is fully replicated once all members have it. With different members, the node
-        // may consider different writes fully replicated, so we check that it is right.
+        // With a new member list, the node may consider different writes fully replicated. Check
+        // that all members really have these writes.
         for replica_kind in REPLICA_KINDS {
             self.check_fully_replicated_writes(host_index, replica_kind)?;
         }
@@ -159,22 +161,16 @@ impl CrdtWorld {
         // Each queued record has a number, and describes a change to the durable replica.
         let host = &mut self.hosts[host_index];
         let Some(&(last_record_number, _)) = host.disk.queue.records.back() else {
-            host.disk.queue.is_busy = false;
+            host.disk.allow_next_write();
             return Ok(());
         };
-
-        // Append all records to the log in one batch. We reuse Raft's log, which needs a term.
-        let term = host.replica(ReplicaKind::Durable).map_or(NO_TERM, log_term);
-        let disk = &mut host.disk;
-        let entries = disk.take_records_as_log_entries(term);
-        let storage = disk.storage.as_mut().expect("the storage is open");
-        if let Err(error) = storage.write(&Batch { entries, ..Batch::default() }) {
+        if let Err(error) = host.append_queued_records_to_log() {
             return self.handle_storage_error(host_index, &error, injected_fault);
         }
 
         // Schedule the sync. An injected fault may strike only then, so we keep it with the batch.
-        disk.queue.unsynced = Some(UnsyncedBatch { last_record_number, fault: injected_fault });
-        let sync_delay_us = sync_duration_us + disk.extra_delay_us;
+        host.disk.queue.unsynced = Some(UnsyncedBatch { last_record_number, injected_fault });
+        let sync_delay_us = sync_duration_us + host.disk.extra_delay_us;
         self.schedule_for_process(host_index, sync_delay_us, ProcessEvent::DiskSync);
 
         self.trace_disk_write(host_index, last_record_number);
@@ -183,16 +179,17 @@ impl CrdtWorld {
 
     /// Syncs the written records and reports them to the node as durable.
     pub(super) fn sync_disk(&mut self, host_index: u8) -> Result<(), Violation> {
-        // There is nothing to sync if the disk has failed since the batch was written.
+        // Take the batch of records that awaits its sync. There is no batch if a disk failure has
+        // discarded it since it was written.
         let disk = &mut self.hosts[host_index].disk;
-        let Some(storage) = &mut disk.storage else { return Ok(()) };
         let Some(batch) = disk.queue.unsynced.take() else { return Ok(()) };
 
-        // Sync the batch. Then preallocate a spare log file, if the log will need one soon.
+        // Sync the batch. Then preallocate the next log file (the spare), if the log needs it soon.
+        let storage = disk.open_storage();
         if let Err(error) = storage.sync().and_then(|()| storage.make_spare()) {
-            return self.handle_storage_error(host_index, &error, batch.fault);
+            return self.handle_storage_error(host_index, &error, batch.injected_fault);
         }
-        disk.queue.is_busy = false;
+        disk.allow_next_write();
         let last_synced_record = batch.last_record_number;
         self.trace_disk_sync(host_index, last_synced_record);
 
@@ -227,23 +224,23 @@ impl CrdtWorld {
 
     /// Saves a snapshot of the durable replica, and compacts the log.
     pub(super) fn save_snapshot(&mut self, host_index: u8) -> Result<(), Violation> {
-        // The simulator decides at random whether this snapshot will fail.
+        // Each attempt to save is a disk operation, for which the simulator may draw a fault.
         let operation_id = self.run.next_disk_operation(host_index);
         let fault = self.run.draw_disk_fault(host_index, operation_id, SNAPSHOT_FAULT_RATE_FACTOR);
 
-        // The storage and the durable replica are gone if the disk has failed earlier.
+        // If the disk has failed since this snapshot was scheduled, we can no longer save it.
         let host = &mut self.hosts[host_index];
-        if host.disk.storage.is_none() {
+        if host.disk.has_failed() {
             return Ok(());
         }
-        let Some(replica) = host.replica(ReplicaKind::Durable) else { return Ok(()) };
-        let (meta, bytes) = host.disk.encode_snapshot(replica);
-
         host.disk.inject_fault(fault);
+
+        let (meta, bytes) = host.disk.encode_snapshot(host.running_replica(ReplicaKind::Durable));
         if let Err(error) = host.disk.save_snapshot_and_compact_log(meta, &bytes) {
             return self.handle_storage_error(host_index, &error, fault);
         }
 
+        // Some snapshots become backups, from which a later fault can restore the node.
         self.maybe_keep_as_backup(host_index, operation_id, bytes);
         self.run.coverage.count_situation(Situation::SnapshotTaken);
         self.trace_snapshot(host_index, meta.index);
@@ -271,11 +268,9 @@ impl CrdtWorld {
         }
 
         // If the power has failed during the write, the node is gone before it can react.
-        let crash_seed = crash_seed_of(fault);
-        let outage_us = outage_duration_us(fault);
         let is_power_failure = fault.is_some_and(|fault| fault.kind == FaultKind::CrashInWrite);
         if is_power_failure {
-            self.crash_and_restart(host_index, crash_seed, outage_us);
+            self.restart_after_disk_error(host_index, fault);
             return Ok(());
         }
 
@@ -286,24 +281,30 @@ impl CrdtWorld {
         // We test both possible reactions: the node exits at once, or it limps on without its disk.
         // In the final, fault-free phase of the run, it always exits, so that it gets to recover.
         if makes_node_exit(fault) || self.have_faults_ended() {
-            self.crash_and_restart(host_index, crash_seed, outage_us);
+            self.restart_after_disk_error(host_index, fault);
             return Ok(());
         }
-        self.run_without_disk_then_crash(host_index, outage_us, crash_seed)
+        self.run_without_disk_then_crash(host_index, fault)
+    }
+
+    fn restart_after_disk_error(&mut self, host_index: u8, fault: Option<Fault>) {
+        self.crash_and_restart(host_index, crash_seed_of(fault), outage_duration_us(fault));
     }
 
     fn run_without_disk_then_crash(
         &mut self,
         host_index: u8,
-        crash_after_us: u64,
-        crash_seed: u64,
+        fault: Option<Fault>,
     ) -> Result<(), Violation> {
-        // The node keeps running with only its in-memory replica. It needs a restart to get the
-        // durable replica back, so we schedule a crash with a short downtime.
+        // The durable replica needs the disk, so the node continues with its in-memory replica.
         self.stop_durable_replica(host_index);
-        let crash = ProcessEvent::Crash { crash_seed, down_ms: DOWN_MIN_MS };
-        self.schedule_for_process(host_index, crash_after_us, crash);
-        self.process_outputs(host_index)
+
+        // Only a restart brings the durable replica back, so we crash the node after the outage.
+        let crash = ProcessEvent::Crash { crash_seed: crash_seed_of(fault), down_ms: DOWN_MIN_MS };
+        self.schedule_for_process(host_index, outage_duration_us(fault), crash);
+
+        // The node is still running, so we send any messages that it has queued.
+        self.handle_node_outputs(host_index)
     }
 
     /// Closes a node's storage after a disk error, and tries to save a flag that data may be
@@ -327,8 +328,7 @@ impl CrdtWorld {
         // A node has two replicas. The durable one can't work without the disk, so we stop it,
         // while the volatile one keeps running in memory.
         let host = &mut self.hosts[host_index];
-        let node = host.node.as_mut().expect("the node is up");
-        node.stop(ReplicaKind::Durable);
+        host.running_node_mut().stop(ReplicaKind::Durable);
 
         // Clients whose writes were waiting for the disk never learn the outcome.
         for operation_number in std::mem::take(&mut host.pending_writes).into_keys() {
@@ -340,6 +340,16 @@ impl CrdtWorld {
     }
 }
 
+impl Host {
+    fn append_queued_records_to_log(&mut self) -> Result<(), StorageError> {
+        // The log was built for Raft, so each entry needs a term. The durable replica provides a
+        // number that stands in for the term.
+        let term = self.replica(ReplicaKind::Durable).map_or(NO_TERM, log_term);
+        let entries = self.disk.take_records_as_log_entries(term);
+        self.disk.open_storage().write(&Batch { entries, ..Batch::default() })
+    }
+}
+
 impl HostDisk {
     /// Empties the queue of records, and returns one log entry for each.
     fn take_records_as_log_entries(&mut self, term: u64) -> Vec<StoredEntry> {
@@ -348,7 +358,8 @@ impl HostDisk {
         for (record_number, data) in records {
             self.queue.bytes_since_snapshot += data.len() as u64;
 
-            // We reuse Raft's log, and leave the fields blank that only Raft needs.
+            // The entry format was built for Raft. A CRDT record has no use for its `kind` and
+            // `context` fields, so both stay blank.
             entries.push(StoredEntry {
                 index: self.log_index(record_number),
                 term,
@@ -370,7 +381,7 @@ impl HostDisk {
         meta: SnapshotMeta,
         bytes: &Bytes,
     ) -> Result<(), StorageError> {
-        let storage = self.storage.as_mut().expect("the storage is open");
+        let storage = self.open_storage();
         storage.save_snapshot(meta, bytes)?;
         storage.compact(meta.index)?;
 

@@ -25,11 +25,11 @@ impl CrdtWorld {
         let now = self.read_clock(host_index);
         let Some(node) = &mut self.hosts[host_index].node else { return Ok(()) };
         input(node, now);
-        self.process_outputs(host_index)
+        self.handle_node_outputs(host_index)
     }
 
     /// Carries out what a node has asked for, and checks the invariants.
-    pub(super) fn process_outputs(&mut self, host_index: u8) -> Result<(), Violation> {
+    pub(super) fn handle_node_outputs(&mut self, host_index: u8) -> Result<(), Violation> {
         // A node does no IO of its own, so we do it for the node. First, send its messages.
         while let Some(transmit) = self.poll_node(host_index, Node::poll_transmit) {
             self.send(host_index, transmit);
@@ -92,13 +92,15 @@ impl CrdtWorld {
 
     /// Runs the timers of a node that are due.
     pub(super) fn tick(&mut self, host_index: u8, tick_number: u64) -> Result<(), Violation> {
-        // Skip the tick if a newer one has replaced it. A paused node ticks when it resumes
-        // instead.
+        // Skip the tick if a newer one has replaced it. Skip it during a pause as well: the node
+        // runs its overdue timers when the pause ends.
         let host = &mut self.hosts[host_index];
         let was_replaced = tick_number != host.next_tick.number;
         if was_replaced || host.is_paused() {
             return Ok(());
         }
+
+        // The tick runs now, so it is no longer pending.
         host.next_tick.due_us = None;
         self.trace_tick(host_index);
 
@@ -111,7 +113,7 @@ impl CrdtWorld {
     /// Pauses a node. Its events wait until the pause ends.
     pub(super) fn pause(&mut self, host_index: u8, duration_us: u64) {
         let host = &mut self.hosts[host_index];
-        host.postponed_events = Some(VecDeque::new());
+        host.events_postponed_by_pause = Some(VecDeque::new());
         host.last_interrupted_us = self.run.now_us;
         self.schedule_for_process(host_index, duration_us, ProcessEvent::Resume);
     }
@@ -120,7 +122,7 @@ impl CrdtWorld {
     pub(super) fn resume(&mut self, host_index: u8) -> Result<(), Violation> {
         // Only a paused node has a queue of postponed events, and taking the queue ends the pause.
         let host = &mut self.hosts[host_index];
-        let Some(postponed_events) = host.postponed_events.take() else { return Ok(()) };
+        let Some(postponed_events) = host.events_postponed_by_pause.take() else { return Ok(()) };
         let resumed_process = host.process_id;
         host.last_interrupted_us = self.run.now_us;
         self.trace_end_of_pause(host_index);

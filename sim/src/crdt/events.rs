@@ -122,7 +122,7 @@ impl CrdtWorld {
             Event::EndFault(fault) => self.end_fault(fault),
             Event::CorrectClock { host_index, by_ms } => self.correct_clock(host_index, by_ms),
             Event::Heal => self.heal()?,
-            Event::CheckRecovery => self.check_recovery()?,
+            Event::CheckRecovery => self.check_recovery_and_schedule_end()?,
             Event::End => self.end_run()?,
         }
         Ok(())
@@ -133,6 +133,8 @@ impl CrdtWorld {
         process_id: ProcessId,
         event: ProcessEvent,
     ) -> Result<(), Violation> {
+        // A host gets a new process id whenever its node starts or crashes. If the event carries
+        // another id, its process has ended, and we drop the event.
         let host_index = process_id.host_index;
         let host = &mut self.hosts[host_index];
         let has_process_ended = host.process_id != process_id;
@@ -146,8 +148,6 @@ impl CrdtWorld {
             return Ok(());
         }
 
-        // No other event has to be postponed. In particular, `tick` skips a paused node, which
-        // catches up on its timers when it resumes.
         match event {
             ProcessEvent::Start => self.start(host_index),
             ProcessEvent::Tick { number } => self.tick(host_index, number),

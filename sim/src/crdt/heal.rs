@@ -60,20 +60,26 @@ impl CrdtWorld {
         disk.extra_delay_us = 0;
         self.resume(host_index)?;
 
-        // A node uses a failed disk again only after a restart, so we take the node down for now.
+        // A node uses a failed disk again only after a restart. We stop the node here, and start it
+        // again below if it is still a member.
         if self.hosts[host_index].disk.has_failed() {
-            self.crash(host_index, FIXED_CRASH_SEED);
+            self.stop_node(host_index);
         }
 
         if self.member_hosts.contains(&host_index) {
-            self.bring_member_back(host_index);
+            self.start_and_update_member(host_index);
         } else {
             self.stop_removed_member(host_index);
         }
         Ok(())
     }
 
-    fn bring_member_back(&mut self, host_index: u8) {
+    fn stop_node(&mut self, host_index: u8) {
+        // Simulated nodes have no orderly shutdown, so a crash is the only way to stop one.
+        self.crash(host_index, FIXED_CRASH_SEED);
+    }
+
+    fn start_and_update_member(&mut self, host_index: u8) {
         if !self.hosts[host_index].is_up() {
             self.schedule_start(host_index, IMMEDIATELY_US);
         }
@@ -85,10 +91,10 @@ impl CrdtWorld {
     /// Sets all clocks to the same time, late enough that no timestamp or deadline is in the
     /// future.
     fn synchronize_clocks(&mut self) {
-        // A node with a fast clock may have written, or reserved for later writes, timestamps far
-        // in the future. Replicas reject such writes until their clocks catch up. Instead of
-        // waiting for that, we skip ahead to the latest time that is reserved or appears in any
-        // write.
+        // A node with a fast clock may have created timestamps far in the future. Replicas reject
+        // these timestamps until their own clocks catch up. Instead of waiting, we skip ahead to
+        // the latest time in any write, or to the highest timestamp that a node has set aside for
+        // its next writes.
         let mut target_time = self.true_wall_time().max(self.highest_reserved_timestamp);
         for replica_kind in REPLICA_KINDS {
             target_time = target_time.max(self.write_checkers[replica_kind].latest_instant());
@@ -108,7 +114,7 @@ impl CrdtWorld {
     }
 
     /// Checks that every member runs, sees all other members alive, and accepts writes.
-    pub(super) fn check_recovery(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_recovery_and_schedule_end(&mut self) -> Result<(), Violation> {
         for host_index in &self.member_hosts {
             self.check_member_is_ready(*host_index)?;
         }
@@ -118,8 +124,8 @@ impl CrdtWorld {
             }
         }
 
-        // Leave extra time for two clocks that are off by the tolerated skew in opposite
-        // directions.
+        // Give the replicas time to converge before the run ends. Two clocks may be off in opposite
+        // directions, so we extend that time by twice the tolerated clock skew.
         let clock_skew_us = 2 * self.run.plan.clock_bound_ms * 1_000;
         self.schedule(CONVERGENCE_TIME_US + clock_skew_us, Event::End);
         Ok(())
@@ -180,8 +186,8 @@ impl CrdtWorld {
         let padding_bytes = 0;
         let put = Change::Put { value: requests::unique_value(number, padding_bytes), ttl: None };
 
-        // A replica that is at its limit of tombstones can reject a put too. Some runs allow only a
-        // single tombstone, so even a healthy replica can be at the limit, and we excuse that.
+        // A replica rejects new keys while it stores its maximum number of tombstones. Some runs
+        // set that maximum to 1, which even a healthy replica reaches, so we excuse the rejection.
         let has_tiny_tombstone_limit = self.run.plan.tombstones_max == 1;
         match self.write(host_index, operation, &key, put)? {
             WriteDecision::Accepted => Ok(()),
@@ -230,7 +236,7 @@ impl CrdtWorld {
             };
             replicas.push((*host_index, replica));
         }
-        self.write_checkers[replica_kind].check_end(&replicas)
+        self.write_checkers[replica_kind].check_converged(&replicas)
     }
 
     fn check_no_malformed_messages(&self) -> Result<(), Violation> {

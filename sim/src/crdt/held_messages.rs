@@ -52,7 +52,7 @@ impl HeldMessages {
     /// Holds back a packet, or a copy of it, if the messages of its sender are being delayed.
     ///
     /// Returns the packet to send now, or None if nothing remains to be sent.
-    pub fn hold_or_pass(&mut self, packet: Packet) -> Option<Packet> {
+    pub fn pass_unless_held(&mut self, packet: Packet) -> Option<Packet> {
         let Some(period) = self.periods[usize::from(packet.sender())] else { return Some(packet) };
         let has_period_ended = packet.sent_us >= period.until_us;
         if has_period_ended || self.packets.len() >= HELD_MESSAGES_MAX {

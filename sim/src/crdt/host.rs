@@ -13,7 +13,7 @@ use std::ops::{Index, IndexMut, Range};
 
 use bytes::Bytes;
 use plimsoll::clock::{Now, UnixMillis};
-use plimsoll::crdt::{Author, MemberId, MemberList, Replica};
+use plimsoll::crdt::{Author, MemberId, MemberList, Replica, Status};
 use plimsoll::gossip::{Node, ReplicaKind};
 use plimsoll::storage::{MemDisk, Storage};
 
@@ -22,7 +22,7 @@ use super::clocks::ClockReports;
 use super::events::{Event, ProcessId};
 use super::metadata::ReplicaMetadata;
 use super::node_set::NodeSet;
-use super::situations::ReplicaProgress;
+use super::situations::ReplicaCounters;
 use super::writes::AcceptedWrite;
 use crate::faults::Fault;
 use crate::names::{MemberName, member_names};
@@ -80,7 +80,7 @@ pub(super) struct Host {
     /// Number of attempts to start the node. The loss of the disk does not reset the count.
     pub start_count: u64,
     /// Events that wait for the end of a pause, or None if the node is not paused.
-    pub postponed_events: Option<VecDeque<Event>>,
+    pub events_postponed_by_pause: Option<VecDeque<Event>>,
     /// Time at which the node was last paused, resumed or crashed, in microseconds.
     pub last_interrupted_us: u64,
     pub next_tick: NextTick,
@@ -96,7 +96,7 @@ pub(super) struct Host {
     ///
     /// A replica compares the timestamp of a write with the clock on arrival, but may accept the
     /// write later. The simulator checks that the timestamp is not far ahead of this reading.
-    pub highest_clock_reading_since_idle: PerReplica<UnixMillis>,
+    pub highest_reading_since_write_arrival: PerReplica<UnixMillis>,
     pub observed: ObservedNode,
 }
 
@@ -115,7 +115,7 @@ pub(super) struct ObservedNode {
     pub clock_reports: PerReplica<ClockReports>,
     /// Time up to which the volatile replica had expired values at the last check.
     pub last_checked_expiry: UnixMillis,
-    pub progress: PerReplica<ReplicaProgress>,
+    pub counters: PerReplica<ReplicaCounters>,
     /// Peers that the node considers failed.
     pub failed_peers: NodeSet,
 }
@@ -169,32 +169,32 @@ pub(super) struct UnsyncedBatch {
     /// Number of the newest unsynced record.
     pub last_record_number: u64,
     /// Injected fault that makes the write or the sync of the records fail, or None.
-    pub fault: Option<Fault>,
+    pub injected_fault: Option<Fault>,
 }
 
 impl Host {
     /// Creates a host with an empty disk, a correct clock and no running node.
     fn new(host_index: u8) -> Self {
         Self {
-            // Over time, a host can run several cluster members, one after the other.
+            // A host can run several cluster members over time, and it begins with the first.
             member_number: FIRST_MEMBER_NUMBER,
+            first_member_list: None,
+            disk: HostDisk::empty(),
 
-            // No node has been started yet.
+            // The node has never run, so it is not paused and has no pending work.
             node: None,
             process_id: ProcessId::first(host_index),
             start_count: 0,
-            postponed_events: None,
+            events_postponed_by_pause: None,
             last_interrupted_us: 0,
             next_tick: NextTick::default(),
-            disk: HostDisk::empty(),
             pending_writes: BTreeMap::new(),
-            first_member_list: None,
             observed: ObservedNode::default(),
 
-            // Faults can set the clock back, so we also track the highest times that it has shown.
+            // The clock is correct, and has not been read yet.
             clock: HostClock::accurate(),
             highest_clock_reading: UnixMillis(0),
-            highest_clock_reading_since_idle: PerReplica::default(),
+            highest_reading_since_write_arrival: PerReplica::default(),
         }
     }
 
@@ -210,12 +210,16 @@ impl Host {
     }
 
     pub const fn is_paused(&self) -> bool {
-        self.postponed_events.is_some()
+        self.events_postponed_by_pause.is_some()
     }
 
     /// Returns the node of a host that is known to be up.
     pub const fn running_node(&self) -> &Node {
         self.node.as_ref().expect("the node is up")
+    }
+
+    pub const fn running_node_mut(&mut self) -> &mut Node {
+        self.node.as_mut().expect("the node is up")
     }
 
     /// Returns a replica that is known to be running.
@@ -229,8 +233,8 @@ impl Host {
     }
 
     /// Returns the counters that a replica had when the simulator last checked it.
-    pub fn progress_mut(&mut self, kind: ReplicaKind) -> &mut ReplicaProgress {
-        &mut self.observed.progress[kind]
+    pub fn counters_mut(&mut self, kind: ReplicaKind) -> &mut ReplicaCounters {
+        &mut self.observed.counters[kind]
     }
 
     /// Returns the simulated time at which the node's next timer expires, or None if it is down.
@@ -246,7 +250,7 @@ impl Host {
 
     /// Queues an event until the node's pause ends. Drops a network message if the queue is full.
     pub fn postpone(&mut self, event: Event) {
-        let postponed = self.postponed_events.as_mut().expect("the node is paused");
+        let postponed = self.events_postponed_by_pause.as_mut().expect("the node is paused");
         let is_message = matches!(event, Event::Deliver(_));
         if is_message && postponed.len() >= POSTPONED_EVENTS_MAX {
             return;
@@ -278,9 +282,8 @@ impl Host {
         !is_fetching_writes && !is_waiting_for_disk
     }
 
-    /// Turns this simulated computer into a new cluster member, with an empty disk and a new id.
+    /// Gives this simulated computer a new member id. The caller must have erased the disk.
     pub fn become_new_member(&mut self) {
-        self.disk.erase();
         self.member_number += 1;
         // The new member must never be restored from the data of its predecessor.
         self.disk.backup = None;
@@ -324,6 +327,16 @@ impl HostDisk {
         self.queue.metadata.is_some()
     }
 
+    /// Returns the storage of a running node whose disk has not failed.
+    pub const fn open_storage(&mut self) -> &mut Storage<MemDisk> {
+        self.storage.as_mut().expect("the storage is open")
+    }
+
+    /// Ends the current write. The disk performs only one write at a time.
+    pub const fn allow_next_write(&mut self) {
+        self.queue.is_busy = false;
+    }
+
     /// Makes one of the next accesses of the open storage fail, if a fault is given.
     pub fn inject_fault(&mut self, fault: Option<Fault>) {
         if let Some(fault) = fault
@@ -348,6 +361,14 @@ impl HostDisk {
     /// Returns the log index under which the record with this number is saved.
     pub const fn log_index(&self, record_number: u64) -> u64 {
         self.log_index_offset + record_number
+    }
+
+    pub fn last_queued_log_index(&self) -> Option<u64> {
+        self.queue.records.back().map(|(record_number, _)| self.log_index(*record_number))
+    }
+
+    pub fn last_unsynced_log_index(&self) -> Option<u64> {
+        self.queue.unsynced.map(|batch| self.log_index(batch.last_record_number))
     }
 
     /// Queues a disk write of the node's metadata, and returns the queued copy for the caller to
@@ -391,14 +412,14 @@ fn describe_replica(node: &Node, kind: ReplicaKind) -> String {
         return "stopped after a disk failure".to_owned();
     };
 
-    // The replica stores each entry in a CRDT register, and numbers its member lists by epoch.
     let status = replica.status();
+    let Status { registers: entry_count, tombstones, epoch: member_list_version, .. } = status;
     let mut text = if status.has_joined {
-        format!("entries: {}, tombstones: {}", status.registers, status.tombstones)
+        format!("entries: {entry_count}, tombstones: {tombstones}")
     } else {
         "has not joined".to_owned()
     };
-    text += &format!(", member list {}", status.epoch);
+    text += &format!(", member list {member_list_version}");
 
     // A tombstone can be dropped only once all members have seen the delete, so a member that we
     // have not heard from is blocking the cleanup.

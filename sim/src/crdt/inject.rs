@@ -25,8 +25,11 @@ const INITIAL_CLOCK_ERROR_DIVISOR: u64 = 16;
 /// Greatest time between the restarts of two nodes after a crash of all nodes, in microseconds.
 const RESTART_JITTER_US: u64 = 500_000;
 
+/// Id of one 100 ms time slot, under which the run records the fault that begins in the slot.
+pub(super) type SlotId = Subject;
+
 impl CrdtWorld {
-    pub(super) fn schedule_next_chance_of_fault(&mut self) {
+    pub(super) fn schedule_next_fault_slot(&mut self) {
         self.schedule(SLOT_US, Event::NextFaultSlot);
     }
 
@@ -38,9 +41,8 @@ impl CrdtWorld {
 
         // Simulated time is divided into numbered slots, and each is a chance for one fault to
         // begin.
-        self.schedule_next_chance_of_fault();
-        self.run.slots += 1;
-        let slot_id = Subject::Slot { n: self.run.slots };
+        self.schedule_next_fault_slot();
+        let slot_id = self.run.begin_next_time_slot();
         let Some(fault) = self.choose_slot_fault(slot_id) else { return };
 
         // The fault may be impossible right now, such as a crash of a node that is already down.
@@ -49,12 +51,12 @@ impl CrdtWorld {
             self.run.coverage.count_fault(fault.kind);
             self.trace_injected_fault(fault);
         } else {
-            // The run records each chosen fault for later replays, which must skip this one.
+            // Choosing the fault has added it to the run's list of faults, so we remove it again.
             self.run.choices.skip(slot_id);
         }
     }
 
-    fn choose_slot_fault(&mut self, slot_id: Subject) -> Option<Fault> {
+    fn choose_slot_fault(&mut self, slot_id: SlotId) -> Option<Fault> {
         if has_shifting_partitions(&self.run.plan) {
             return self.choose_fault_with_shifting_partitions(slot_id);
         }
@@ -116,7 +118,7 @@ impl CrdtWorld {
 
     /// Ends a disk fault or a network fault.
     pub(super) fn end_fault(&mut self, fault: Fault) {
-        // Near the end of a run, the simulator ends all faults at once, including this one.
+        // The fault is already over if the simulator has ended all faults at once.
         if self.have_faults_ended() {
             return;
         }
@@ -127,12 +129,15 @@ impl CrdtWorld {
             FaultKind::SlowDisk => {
                 disk.extra_delay_us = disk.extra_delay_us.saturating_sub(fault.delay_us());
             }
-            // The remaining faults affect links, which now deliver their delayed messages.
-            _ => {
-                for packet in self.network.end_fault(fault) {
-                    self.schedule(IMMEDIATELY_US, Event::Deliver(packet));
-                }
-            }
+            // Apart from these two disk faults, only network faults are scheduled to end here.
+            _ => self.end_network_fault(fault),
+        }
+    }
+
+    fn end_network_fault(&mut self, fault: Fault) {
+        let delayed_packets = self.network.end_fault(fault);
+        for packet in delayed_packets {
+            self.schedule(IMMEDIATELY_US, Event::Deliver(packet));
         }
     }
 
@@ -191,26 +196,25 @@ impl CrdtWorld {
             host.disk.backup = Some(snapshot);
         }
 
-        // Crash the node. The checkers must no longer expect it to have its data.
+        // Crash the node and erase its disk. The checkers must no longer expect it to have its
+        // data.
         self.crash(host_index, fault.crash_seed());
+        self.hosts[host_index].disk.erase();
         self.record_data_loss(host_index, ReplicaKind::Durable);
 
-        // The checkers also require that a member's timestamps keep growing. Only the disk
-        // remembered how far they had come, so the checkers must forget the member's last timestamp
-        // too.
+        // The checkers require a member's timestamps to keep growing. Without its disk, the member
+        // may start again at a lower timestamp, so the checkers must forget its last one.
         for replica_kind in REPLICA_KINDS {
             self.write_checkers[replica_kind].forget_last_stamp(old_id);
         }
 
-        // The node comes back with an empty disk, either as a new member or under its old id.
+        // The node comes back later, either as a new member or under its old id.
         let host = &mut self.hosts[host_index];
         let is_member = self.member_hosts.contains(&host_index);
         if is_member && returns_as_new_member(fault) {
             host.become_new_member();
             let new_id = host.member_id();
             self.replace_member(old_id, new_id);
-        } else {
-            host.disk.erase();
         }
         self.schedule_start(host_index, fault.duration_us());
     }

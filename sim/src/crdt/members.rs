@@ -186,6 +186,7 @@ impl CrdtWorld {
     fn reset_host_for_new_member(&mut self, host_index: u8) {
         self.record_data_loss(host_index, ReplicaKind::Durable);
         let host = &mut self.hosts[host_index];
+        host.disk.erase();
         host.become_new_member();
         // A start of the previous member may still be scheduled.
         host.cancel_process_events();

@@ -22,36 +22,43 @@ const ARRIVAL_AFTER_HEALING_US_MAX: u64 = 24_000_000;
 /// Delay of an event that occurs right after the current one, in microseconds.
 pub(super) const IMMEDIATELY_US: u64 = 1;
 
+/// Id of one message, from which the random choices for that message are derived.
+type MessageId = Subject;
+
 impl CrdtWorld {
     /// Sends a message of the node `from`. Faults may drop, duplicate or delay the message.
     pub(super) fn send(&mut self, from: u8, outgoing: Transmit) {
-        // Wrap the message in a packet, which also has a summary of the message for the trace.
         let Some(packet) = self.create_packet(from, outgoing) else { return };
-        let summary = packet.summary;
         let to = packet.receiver();
-        let message_id =
-            Subject::Message { from, to, n: self.network.next_message_number(from, to) };
+        let message_id = self.next_message_id(from, to);
         let is_link_cut = self.network.is_cut(from, to);
 
-        // The coverage report keeps track of the requests in which replicas fetch missing writes.
+        // Record the message, both to measure test coverage and for the trace.
         if packet.is_exchange_request() {
             self.track_fetch_of_missing_writes(&packet);
         }
-        self.trace_sent_message(summary, is_link_cut);
+        self.trace_sent_message(packet.trace_summary, is_link_cut);
 
-        // A fault may hold the message until the receiver restarts, even if the link is cut.
-        let Some(packet) = self.held_messages.hold_or_pass(packet) else { return };
+        // Three faults can stop the packet. It may be held until the receiver restarts, be lost on
+        // a cut link, or be queued on a clogged link. We go on only if it passes all three.
+        let Some(packet) = self.held_messages.pass_unless_held(packet) else { return };
         if is_link_cut {
             return;
         }
-        // Another fault may clog the link, which then queues all messages until that fault ends.
         let Some(packet) = self.network.pass_unless_clogged(from, to, packet) else { return };
+        self.schedule_arrivals(message_id, packet);
+    }
 
-        // A lost message has no arrival, and a duplicated message has two.
-        let fault = self.inject_message_fault(message_id, summary);
+    fn next_message_id(&mut self, from: u8, to: u8) -> MessageId {
+        MessageId::Message { from, to, n: self.network.next_message_number(from, to) }
+    }
+
+    fn schedule_arrivals(&mut self, message_id: MessageId, packet: Packet) {
+        // A message normally arrives once. A fault may lose it, duplicate it or delay it.
+        let fault = self.inject_message_fault(message_id, packet.trace_summary);
+        let link = (packet.sender(), packet.receiver());
         let delay_us = self.run.link_delay_us(message_id);
-        let arrivals =
-            self.network.arrivals(summary.link, packet, self.run.now_us, delay_us, fault);
+        let arrivals = self.network.plan_deliveries(link, packet, self.run.now_us, delay_us, fault);
         for (arrival_us, packet) in arrivals {
             self.queue.push(arrival_us, Event::Deliver(packet));
         }
@@ -70,13 +77,16 @@ impl CrdtWorld {
     /// Decides at random whether a message is lost, duplicated or delayed, and returns that fault.
     ///
     /// In rare cases, this method also schedules a crash of the sender.
-    fn inject_message_fault(&mut self, message_id: Subject, message: CrdtMessage) -> Option<Fault> {
+    fn inject_message_fault(
+        &mut self,
+        message_id: MessageId,
+        message: CrdtMessage,
+    ) -> Option<Fault> {
         if self.have_faults_ended() {
             return None;
         }
 
-        // Most messages have no fault. A replay looks the fault up by the message's id, and a new
-        // run picks it at random.
+        // Draw a fault for this message. Most messages get none.
         let delay_max_us = self.longest_allowed_message_delay_us();
         let fault = self.run.draw_fault(message_id, |rates, rng| {
             draw_crdt_message_fault(rates, delay_max_us, rng)
@@ -98,8 +108,7 @@ impl CrdtWorld {
     const fn longest_allowed_message_delay_us(&self) -> u64 {
         // Even the most delayed message must arrive soon after all faults have ended, so that the
         // cluster can recover.
-        let faults_end_us = self.run.plan.duration_ms * 1_000;
-        let latest_arrival_us = faults_end_us + ARRIVAL_AFTER_HEALING_US_MAX;
+        let latest_arrival_us = self.faults_end_us() + ARRIVAL_AFTER_HEALING_US_MAX;
         latest_arrival_us - self.run.now_us
     }
 
@@ -115,14 +124,27 @@ impl CrdtWorld {
             return Ok(());
         }
 
-        // Replicas include a report of their clock in each message. We record it, so that we can
-        // check later how the receiver judges the time.
+        // A message from a replica reports the time on the sender's clock. Record that the receiver
+        // has got this report, add the message to the trace, and deliver it.
         self.record_clock_report(&packet);
+        self.trace_received_message(packet.trace_summary);
+        self.deliver_and_measure_coverage(&packet)
+    }
 
-        // Record the message for the trace and for the coverage report, and then deliver it.
-        self.trace_received_message(packet.summary);
-        self.count_member_list_mismatch(&packet);
-        self.deliver_and_check(&packet)
+    fn deliver_and_measure_coverage(&mut self, packet: &Packet) -> Result<(), Violation> {
+        // To measure test coverage, we count rare situations. One is a message whose sender and
+        // receiver use different member lists.
+        self.count_member_list_mismatch(packet);
+
+        // Others arise when a peer responds to a request for missing writes. We detect them by
+        // comparing the receiver's counters before and after the delivery.
+        let receiver = &self.hosts[packet.receiver()];
+        let counters_before = receiver.observed.counters[packet.replica_kind()];
+        self.deliver_and_check(packet)?;
+        if packet.is_exchange_response() {
+            self.count_exchange_situations(packet, counters_before);
+        }
+        Ok(())
     }
 
     /// Passes a message to its running receiver, and checks the invariants that a message can
@@ -130,11 +152,9 @@ impl CrdtWorld {
     fn deliver_and_check(&mut self, packet: &Packet) -> Result<(), Violation> {
         let receiver = packet.receiver();
         let replica_kind = packet.replica_kind();
-        let progress_before = self.hosts[receiver].observed.progress[replica_kind];
 
-        // A push carries new writes that the receiver didn't ask for, and we check what it does
-        // with them. This only works for a volatile replica, which applies writes at once. A
-        // durable replica applies them later, after a disk sync.
+        // A push carries new writes that the receiver didn't ask for. A volatile (in-memory)
+        // replica applies writes at once, so we can check the effect of a push right away.
         if packet.is_push() && replica_kind == ReplicaKind::Volatile {
             self.deliver_and_check_push(packet)?;
         } else {
@@ -142,24 +162,18 @@ impl CrdtWorld {
         }
 
         // If the sender has reported which writes it has, the receiver may conclude that some
-        // writes have now reached all members. We check that it is right.
+        // writes are now fully replicated. Check that all members really have these writes.
         if packet.reports_senders_writes() {
             self.check_fully_replicated_writes(receiver, replica_kind)?;
-        }
-
-        // In an exchange, a replica fetches missing writes from a peer. The coverage report counts
-        // the rare effects that a response can have.
-        if packet.is_exchange_response() {
-            self.count_exchange_situations(packet, progress_before);
         }
         Ok(())
     }
 
     /// Delivers a push to a volatile replica, and checks that a joining replica ignores it.
     fn deliver_and_check_push(&mut self, push: &Packet) -> Result<(), Violation> {
-        // A push carries new writes that a peer sends without being asked. A replica must ignore
-        // pushes while it is still joining the cluster. If the receiver isn't joining, there is
-        // nothing to check, and we simply deliver the push.
+        // A push carries new writes that a peer sends without being asked. This push is for the
+        // receiver's volatile (in-memory) replica, which must ignore pushes while it is joining the
+        // cluster. If the replica isn't joining, there is nothing to check.
         let receiver = push.receiver();
         let Some(replica) = self.joining_volatile_replica(receiver) else {
             return self.deliver_to_receiver(push);
@@ -179,7 +193,7 @@ impl CrdtWorld {
         // Otherwise, the push changed the replica's writes or made it finish joining. An ignored
         // push can do neither, so both break the rule.
         let name = NodeName(receiver);
-        let details = format!("{name} has not joined, but accepted the {}", push.summary);
+        let details = format!("{name} has not joined, but accepted the {}", push.trace_summary);
         Err(UNJOINED_REPLICA_IGNORES_PUSHES.broken(details))
     }
 
@@ -190,14 +204,18 @@ impl CrdtWorld {
     }
 
     fn deliver_to_receiver(&mut self, packet: &Packet) -> Result<(), Violation> {
+        // Pass the message to the node, and carry out the node's reaction, such as a response.
         let receiver = packet.receiver();
-        let mut result = Ok(());
-        self.call_node(receiver, |node, now| result = node.handle(packet.bytes.clone(), now))?;
+        let now = self.read_clock(receiver);
+        let result = self.hosts[receiver].running_node_mut().handle(packet.bytes.clone(), now);
+        self.handle_node_outputs(receiver)?;
 
-        // A node may reject only malformed messages, and the simulator never damages a message.
+        // A node may reject only malformed messages, and the simulator never damages a message. A
+        // rejection therefore breaks the invariant that nodes have no internal errors.
         result.map_err(|error| {
             let name = NodeName(receiver);
-            NO_INTERNAL_ERRORS.broken(format!("{name} rejects the {}: {error}", packet.summary))
+            NO_INTERNAL_ERRORS
+                .broken(format!("{name} rejects the {}: {error}", packet.trace_summary))
         })
     }
 }

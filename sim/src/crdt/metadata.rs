@@ -6,7 +6,7 @@ use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
 use plimsoll::codec::{DecodeError, Reader, Writer};
 use plimsoll::crdt::{MemberId, MemberList};
-use plimsoll::storage::{Disk, Storage, StorageError};
+use plimsoll::storage::{Disk, Recovered, Storage, StorageError};
 
 /// Everything that a node must remember across a restart, apart from its keys and values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +28,18 @@ impl ReplicaMetadata {
         storage.save_identity(&self.encode())
     }
 
+    /// Takes the saved metadata out of a disk's contents. Returns the default for an empty disk.
+    pub fn load(disk_contents: &mut Recovered) -> Result<Self, DecodeError> {
+        // The storage was built for Raft, and we use its identity record for our metadata.
+        let Some(bytes) = disk_contents.identity.take() else { return Ok(Self::default()) };
+        Self::decode(bytes)
+    }
+
+    pub const fn has_member_list(&self) -> bool {
+        // The epoch is the version of the list. It counts from 1, and is 0 in the empty default.
+        self.member_list.epoch > 0
+    }
+
     fn encode(&self) -> Bytes {
         let mut writer = Writer::new();
         // `unsigned` and `count` write varints, and `fixed` writes 8 bytes.
@@ -41,14 +53,14 @@ impl ReplicaMetadata {
         writer.finish()
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         // Each read takes a label, which names the field if it cannot be decoded.
         let mut reader = Reader::new(bytes);
-
-        // The node has reserved all time up to the timestamp limit for its writes.
         let timestamp_limit = UnixMillis(reader.unsigned("the end of the reserved time")?);
         let had_disk_failure = reader.byte("the disk failure flag")? == 1;
 
+        // The member list follows. `count` takes the size of a member, so that it can reject a
+        // count that exceeds the remaining bytes.
         let epoch = reader.unsigned("the epoch of the member list")?;
         let mut member_list = MemberList { epoch, members: BTreeSet::new() };
         let bytes_per_member = size_of::<u64>();

@@ -142,12 +142,10 @@ impl CrdtWorld {
             has_changed_clocks: false,
         };
 
-        // Schedule the first events. Nodes and clients start, faults occur for the planned
-        // duration, and then the cluster is healed: all faults end.
+        // Schedule the first events: the nodes start, the clients start, and faults begin to occur.
         world.schedule_first_members();
         world.schedule_clients();
-        world.schedule_next_chance_of_fault();
-        world.schedule(world.run.plan.duration_ms * 1_000, Event::Heal);
+        world.schedule_faults();
         world
     }
 
@@ -173,6 +171,17 @@ impl CrdtWorld {
             let offset_us = u64::from(client_index) * CLIENT_START_INTERVAL_US;
             self.schedule(FIRST_CLIENT_START_US + offset_us, Event::ClientBurst { client_index });
         }
+    }
+
+    fn schedule_faults(&mut self) {
+        // A fault may begin in each short time slot, until the simulator heals the cluster.
+        self.schedule_next_fault_slot();
+        self.schedule(self.faults_end_us(), Event::Heal);
+    }
+
+    /// Returns the time at which all faults end, in microseconds.
+    const fn faults_end_us(&self) -> u64 {
+        self.run.plan.duration_ms * 1_000
     }
 
     /// Returns true in the last phase of the run, in which the cluster recovers without faults.

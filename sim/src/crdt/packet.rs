@@ -28,7 +28,7 @@ const PREFIX_BYTES: usize = 2;
 /// Placeholder for the member id of a receiver, if the sender knows only the receiver's address.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
 /// Header fields in the trace summary of a message that has no header.
-const NO_HEADER_FIELDS: [u64; 4] = [0; 4];
+const BLANK_HEADER_NUMBERS: [u64; 4] = [0; 4];
 
 // Kinds of messages, as traces show them.
 const PUSHED_WRITES: &str = "push";
@@ -40,8 +40,7 @@ const EXCHANGE_RESPONSE: &str = "answer";
 /// Message on the simulated network, with decoded details for traces and checks.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
-    /// Summary of the message for the trace.
-    pub summary: CrdtMessage,
+    pub trace_summary: CrdtMessage,
     /// Header of a message between two replicas; all zero for other messages.
     pub header: ReplicaHeader,
     receiver_id: MemberId,
@@ -49,9 +48,15 @@ pub(super) struct Packet {
     /// Time at which the message was sent, in microseconds.
     pub sent_us: u64,
     /// Time by which the sender's wall clock was ahead of the true time, in milliseconds.
-    pub sender_clock_lead_ms: u64,
+    pub sender_clock_ahead_by_ms: u64,
     /// Replica that sent the message, or None if the message does not name a replica.
     pub author: Option<Author>,
+    pub coverage_flags: CoverageFlags,
+}
+
+/// Special cases of a message, which the simulator counts to measure its test coverage.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CoverageFlags {
     /// True if the message answers a request for data, and its sender has joined the cluster.
     pub is_response_from_joined_replica: bool,
     /// True if the message requests hashes from the receiver's hash trie, to find the entries that
@@ -61,33 +66,46 @@ pub(super) struct Packet {
     pub has_large_entry: bool,
 }
 
+impl CoverageFlags {
+    fn from_body(body: &Body) -> Self {
+        // A replica that lacks writes asks a peer, and the peer answers. Only these two kinds of
+        // message have special cases.
+        let mut flags = Self::default();
+        match body {
+            Body::Ask(ask) => flags.requests_key_hashes = asks_for_key_hashes(&ask.question),
+            Body::Answer(answer) => {
+                // An answer includes an image, which describes the state of its sender.
+                flags.is_response_from_joined_replica = answer.image.has_joined;
+                flags.has_large_entry = contains_large_entry(&answer.reply);
+            }
+            _ => {}
+        }
+        flags
+    }
+}
+
 impl Packet {
     /// Wraps an outgoing message. Returns None if the address of the receiver is invalid.
     pub fn new(
         sender: u8,
         transmit: Transmit,
         sent_us: u64,
-        sender_clock_lead_ms: u64,
+        sender_clock_ahead_by_ms: u64,
     ) -> Option<Self> {
-        let Transmit { to: receiver_id, address, bytes } = transmit;
-        let receiver = match receiver_id {
-            // A node that is still discovering the cluster knows only the receiver's address.
-            UNKNOWN_MEMBER => address.as_deref().and_then(host_at_address)?,
-            _ => host_of_member(receiver_id),
-        };
+        // We can't deliver a message whose address names no host.
+        let receiver = receiving_host(&transmit)?;
+        let Transmit { to: receiver_id, bytes, .. } = transmit;
 
         // Start with what we know about any message, and leave the details empty.
         let mut packet = Self {
-            summary: summarize_for_trace(sender, receiver, &bytes),
+            trace_summary: summarize_for_trace(sender, receiver, &bytes),
             receiver_id,
             bytes,
             sent_us,
-            sender_clock_lead_ms,
+            sender_clock_ahead_by_ms,
             author: None,
             header: ReplicaHeader::default(),
-            is_response_from_joined_replica: false,
-            requests_key_hashes: false,
-            has_large_entry: false,
+            coverage_flags: CoverageFlags::default(),
         };
 
         // A message from one replica to another comes in an envelope, which provides the details.
@@ -99,33 +117,25 @@ impl Packet {
 
     /// Sets the fields of the packet that depend on the decoded message.
     fn copy_details_from_envelope(&mut self, envelope: &Envelope) {
-        // The simulator looks into the messages between replicas, to describe them in the trace.
+        // An envelope is a decoded message between two replicas. Copy the details that the
+        // simulator needs into this packet.
         self.author = Some(envelope.from);
         self.header = ReplicaHeader::from_envelope(envelope);
-        self.summary.kind = body_name(&envelope.body);
-        self.header.copy_to_trace_summary(&mut self.summary);
+        self.coverage_flags = CoverageFlags::from_body(&envelope.body);
 
-        // A replica that lacks writes asks a peer, and the peer answers. We flag a few special
-        // cases of both messages, which the coverage report counts.
-        match &envelope.body {
-            Body::Ask(ask) => self.requests_key_hashes = asks_for_key_hashes(&ask.question),
-            Body::Answer(answer) => {
-                let sender_state = &answer.image;
-                self.is_response_from_joined_replica = sender_state.has_joined;
-                self.has_large_entry = contains_large_entry(&answer.reply);
-            }
-            Body::Push(_) | Body::Digest(_) | Body::Summary(_) | Body::WantDigest => {}
-        }
+        // The trace shows the kind of the message and its header.
+        self.trace_summary.kind = body_name(&envelope.body);
+        self.header.copy_to_trace_summary(&mut self.trace_summary);
     }
 
     /// Returns the index of the sending node.
     pub const fn sender(&self) -> u8 {
-        self.summary.link.0
+        self.trace_summary.link.0
     }
 
     /// Returns the index of the receiving node.
     pub const fn receiver(&self) -> u8 {
-        self.summary.link.1
+        self.trace_summary.link.1
     }
 
     /// Returns true if the message is addressed to `member`, or to a network address without a
@@ -136,27 +146,36 @@ impl Packet {
 
     /// Returns whether the message is for the volatile or for the durable replica.
     pub const fn replica_kind(&self) -> ReplicaKind {
-        if self.summary.is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile }
+        if self.trace_summary.is_durable { ReplicaKind::Durable } else { ReplicaKind::Volatile }
     }
 
     /// Returns true if the message carries new writes that the receiver has not requested.
     pub fn is_push(&self) -> bool {
-        self.summary.kind == PUSHED_WRITES
+        self.trace_summary.kind == PUSHED_WRITES
     }
 
     /// Returns true if the sender is fetching missing writes from the receiver.
     pub fn is_exchange_request(&self) -> bool {
-        self.summary.kind == EXCHANGE_REQUEST
+        self.trace_summary.kind == EXCHANGE_REQUEST
     }
 
     /// Returns true if the message responds to a replica that is fetching missing writes.
     pub fn is_exchange_response(&self) -> bool {
-        self.summary.kind == EXCHANGE_RESPONSE
+        self.trace_summary.kind == EXCHANGE_RESPONSE
     }
 
     /// Returns true if the message reports which writes its sender has received.
     pub fn reports_senders_writes(&self) -> bool {
-        [DIGEST, SUMMARY, EXCHANGE_RESPONSE].contains(&self.summary.kind)
+        [DIGEST, SUMMARY, EXCHANGE_RESPONSE].contains(&self.trace_summary.kind)
+    }
+}
+
+/// Returns the host that a message is sent to, or None if the address is invalid.
+fn receiving_host(transmit: &Transmit) -> Option<u8> {
+    match transmit.to {
+        // A node that is still discovering the cluster knows only the receiver's address.
+        UNKNOWN_MEMBER => host_at_address(transmit.address.as_deref()?),
+        member => Some(host_of_member(member)),
     }
 }
 
@@ -164,7 +183,24 @@ impl Packet {
 fn summarize_for_trace(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
     // The first byte is the message type. Nodes send no empty messages, so any default will do.
     let message_type = bytes.first().copied().unwrap_or(FAILURE_DETECTOR_TYPE);
-    let kind = match message_type {
+
+    // A message is for the failure detector, or for one of the receiver's two replicas. The second
+    // byte selects the durable replica or the in-memory one.
+    let is_for_replica = message_type != FAILURE_DETECTOR_TYPE;
+    let is_for_durable_replica = is_for_replica && bytes.get(1) == Some(&DURABLE_REPLICA);
+
+    CrdtMessage {
+        link: (sender, receiver),
+        kind: message_type_name(message_type),
+        is_durable: is_for_durable_replica,
+        // These numbers come from the message's header, which we have not decoded yet.
+        numbers: BLANK_HEADER_NUMBERS,
+        bytes: bytes.len(),
+    }
+}
+
+const fn message_type_name(message_type: u8) -> &'static str {
+    match message_type {
         // SWIM is the protocol of the failure detector.
         FAILURE_DETECTOR_TYPE => "swim",
         // An envelope wraps a message from one replica to another.
@@ -173,15 +209,7 @@ fn summarize_for_trace(sender: u8, receiver: u8, bytes: &[u8]) -> CrdtMessage {
         HINT_TYPE => "hint",
         // The only other type is a pull, which requests the writes that a hint has announced.
         _ => "pull",
-    };
-
-    // Unless the message is for the failure detector, its second byte selects the replica.
-    let is_for_replica = message_type != FAILURE_DETECTOR_TYPE;
-    let is_durable = is_for_replica && bytes.get(1) == Some(&DURABLE_REPLICA);
-
-    // Only an envelope has header fields, and the caller fills those in once it has decoded them.
-    let link = (sender, receiver);
-    CrdtMessage { link, kind, is_durable, numbers: NO_HEADER_FIELDS, bytes: bytes.len() }
+    }
 }
 
 /// Decodes a message from one replica to another. Returns None for any other message.

@@ -52,11 +52,11 @@ pub(super) fn draw_crdt_cluster_fault(
     host_count: u8,
     rng: &mut Rng,
 ) -> Option<Fault> {
-    // We pick a random fault as we would for a Raft cluster, and then make it more severe. Unlike
-    // Raft, CRDT nodes need no majority, so they must survive worse.
+    // Start with a random fault as for a Raft cluster. CRDT nodes keep working without a majority,
+    // so we can make the fault more severe.
     let fault = draw_raft_cluster_fault(rates, host_count, rng)?;
 
-    // A clock step may become larger, and may be corrected later.
+    // A clock step makes a wall clock jump, and we vary the size and duration of the jump.
     if fault.kind == FaultKind::ClockStep {
         return Some(randomize_clock_step(fault, rng));
     }
@@ -96,6 +96,8 @@ pub(super) fn randomize_clock_step(jump: Fault, rng: &mut Rng) -> Fault {
 ///
 /// In rare cases, the fault also asks for a crash of the sender, so that the message arrives after
 /// the sender has restarted.
+///
+/// The delay factor is drawn even if it stays unused, to keep the runs of existing seeds.
 pub(super) fn draw_crdt_message_fault(
     rates: &Rates,
     delay_max_us: u64,
@@ -105,7 +107,6 @@ pub(super) fn draw_crdt_message_fault(
     let mut fault = world::draw_message_fault(rates, NORMAL_RATE_FACTOR, rng)?;
 
     // A duplicate or a reordered message arrives with a delay, which we sometimes make very long.
-    // The factor is drawn in any case: skipping a draw would change the runs of existing seeds.
     let has_delay = fault.kind != FaultKind::Drop;
     let is_very_late = has_delay && rng.chance(LONG_DELAY_PER_MILLION);
     let delay_factor = rng.pick(&LONG_DELAY_FACTORS);
@@ -135,7 +136,8 @@ pub(super) const fn returns_as_new_member(disk_loss: Fault) -> bool {
     disk_loss.crash_seed() & NEW_MEMBER_FLAG != 0
 }
 
-/// Returns a random crash seed with which a node keeps its member id, even if it loses its disk.
-pub(super) const fn draw_crash_seed_keeping_member_id(rng: &mut Rng) -> u64 {
-    rng.next() & !NEW_MEMBER_FLAG
+/// Changes a restart so that the node keeps its member id, even if it loses its disk.
+pub(super) const fn keeping_member_id(restart: Fault) -> Fault {
+    // One bit of the crash seed decides whether the node returns as a new member. Clear that bit.
+    restart.with_crash_seed(restart.crash_seed() & !NEW_MEMBER_FLAG)
 }

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{Entry, Replica, VisibleValue};
+use plimsoll::crdt::{Entry, VisibleValue};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 
@@ -56,7 +55,8 @@ impl CrdtWorld {
         check_sorted_by_key(host_index, &entries)?;
         self.finish_read(host_index, operation);
 
-        // Check each key that clients use like a single read. An unlisted key was read as absent.
+        // Check the result as if the client had read every key separately. A key that is missing
+        // from the list counts as a read that found no value.
         let entries_by_key: BTreeMap<_, _> =
             entries.into_iter().map(|entry| (entry.key(), entry)).collect();
         let all_keys = self.clients.keys(operation.replica_kind).to_vec();
@@ -93,9 +93,8 @@ impl CrdtWorld {
             record_seen_stamp(seen_stamps, key, entry.stamp());
         }
 
-        // The result must match a real write, and must not be older than the previously seen one.
-        // The highest reading of any clock tells the checker whether a value may have expired
-        // since.
+        // The result must match a real write, and must not be older than the previously seen one. A
+        // seen value may also vanish by expiring, so the checker needs the highest clock reading.
         let write_checker = &self.write_checkers[operation.replica_kind];
         write_checker.check_read(key, result.as_ref(), previously_seen, self.highest_clock_reading)
     }
@@ -107,14 +106,13 @@ impl CrdtWorld {
         key: &QualifiedKey,
         result: Option<&VisibleValue>,
     ) -> Result<(), Violation> {
-        // A read must return the replica's newest write of the key. It returns nothing if that
-        // value has expired, so the checker needs to know the time too.
-        let now = self.read_clock(host_index).wall;
-        let replica = self.hosts[host_index].running_replica(replica_kind);
-        let clock_readings = self.clock_readings_for_expiry(host_index, replica_kind, replica, now);
+        // A read must return the replica's newest write of the key, unless that value has expired.
+        // The checker tells from the clocks whether the value may have expired.
+        let clocks = self.read_clocks_for_expiry(host_index, replica_kind);
+        let host_and_replica = (host_index, self.hosts[host_index].running_replica(replica_kind));
         let write_checker = &self.write_checkers[replica_kind];
         let was_value_expired =
-            write_checker.check_newest((host_index, replica), key, result, clock_readings)?;
+            write_checker.check_read_and_detect_expiry(host_and_replica, key, result, clocks)?;
 
         // The read was correct. The coverage report counts reads of expired values.
         if was_value_expired {
@@ -124,29 +122,27 @@ impl CrdtWorld {
     }
 
     /// Returns the clock readings that decide whether a read may treat a value as expired.
-    fn clock_readings_for_expiry(
-        &self,
+    fn read_clocks_for_expiry(
+        &mut self,
         host_index: u8,
         replica_kind: ReplicaKind,
-        replica: &Replica,
-        now: UnixMillis,
     ) -> ClockReadings {
-        // The current time alone doesn't determine whether a value has expired, because a fault can
-        // set the clock back. If the clock goes from 900 back to 500, a value with the deadline 800
-        // stays expired. So we also need the time up to which the replica may have expired values.
+        // A value stays expired if a fault sets the clock back. If the clock goes from 900 back to
+        // 500, then `now` is 500, but `expired_until` may still be 900.
+        let now = self.read_clock(host_index).wall;
+        let host = &self.hosts[host_index];
         let expired_until = match replica_kind {
-            // A volatile replica keeps track of that time itself.
-            ReplicaKind::Volatile => now.max(replica.map().expiry_clock()),
-            // A durable replica's own record lags behind until the next disk sync. We use an upper
-            // bound instead: the highest time that the host's clock has ever shown.
-            ReplicaKind::Durable => self.hosts[host_index].highest_clock_reading,
+            // A volatile (in-memory) replica tells us up to which time it has expired values.
+            ReplicaKind::Volatile => {
+                now.max(host.running_replica(replica_kind).map().expiry_clock())
+            }
+            // A durable replica updates that time only after a disk sync, so we use the host's
+            // highest clock reading as an upper bound.
+            ReplicaKind::Durable => host.highest_clock_reading,
         };
 
-        // Another node with a faster clock may also have expired the value, and removed it from all
-        // replicas. That depends on the highest time that any node's clock has shown.
-        let highest_on_any_node = self.highest_clock_reading;
-
-        ClockReadings { now, expired_until, highest_on_any_node }
+        // Another node with a faster clock may also have expired a value for all replicas.
+        ClockReadings { now, expired_until, highest_on_any_node: self.highest_clock_reading }
     }
 }
 

@@ -28,8 +28,6 @@ const LARGE_VALUE_EXCESS_BYTES_MAX: u64 = 20_000;
 /// Number of large values among a thousand written values.
 const LARGE_PER_THOUSAND: u64 = 15;
 /// Number of large values among a thousand, in runs whose partitions change every few seconds.
-///
-/// These runs test how replicas request missing data, and large values cause such requests.
 const LARGE_PER_THOUSAND_WITH_SHIFTING_PARTITIONS: u64 = 150;
 
 /// Identifies a read or a write of a simulated client.
@@ -95,7 +93,7 @@ impl ReplicaRequest {
             return Self::Delete { key };
         }
         let ttl = random_ttl(plan, rng);
-        let padding_bytes = random_padding_bytes(plan, rng);
+        let padding_bytes = limit_to_send_queue(random_padding_bytes(plan, rng));
         Self::Put { key, value: unique_value(operation_number, padding_bytes), ttl }
     }
 }
@@ -111,26 +109,31 @@ fn random_ttl(plan: &Plan, rng: &mut Rng) -> Option<Ttl> {
 
 /// Picks a random number of padding bytes for a test value. Most values get no padding.
 fn random_padding_bytes(plan: &Plan, rng: &mut Rng) -> usize {
-    let large_per_thousand = if has_shifting_partitions(plan) {
-        LARGE_PER_THOUSAND_WITH_SHIFTING_PARTITIONS
-    } else {
-        LARGE_PER_THOUSAND
-    };
-    let padding_bytes = match rng.below(1_000) {
+    match rng.below(1_000) {
         // One value in a thousand is about as large as a value can be. Each value is an operation
         // number followed by the padding, so we leave room for the number.
         0 => VALUE_BYTES_MAX - OPERATION_NUMBER_BYTES_MAX,
-        // Gossip pushes values to peers only up to a maximum size, and peers must request larger
-        // ones. To test such requests, some values exceed that maximum.
-        roll if roll <= large_per_thousand => {
+        // A few values are too large for gossip to push, so that peers have to request them.
+        roll if roll <= large_values_per_thousand(plan) => {
             let excess_bytes = rng.below(LARGE_VALUE_EXCESS_BYTES_MAX);
             GOSSIP_PUSHED_BYTES_MAX + usize::try_from(excess_bytes).expect("fits in usize")
         }
         _ => 0,
-    };
+    }
+}
 
-    // The value must also fit into the send queue of a link. This limit is the tighter one in
-    // builds that shrink the queues for simulation.
+const fn large_values_per_thousand(plan: &Plan) -> u64 {
+    // Runs with shifting partitions test how replicas request missing data. Large values cause such
+    // requests, so these runs write more of them.
+    if has_shifting_partitions(plan) {
+        LARGE_PER_THOUSAND_WITH_SHIFTING_PARTITIONS
+    } else {
+        LARGE_PER_THOUSAND
+    }
+}
+
+fn limit_to_send_queue(padding_bytes: usize) -> usize {
+    // A value must fit well into the send queue of a link, which some builds make very small.
     padding_bytes.min(LINK_BYTES_MAX / 2)
 }
 

@@ -57,12 +57,12 @@ impl RoundTime {
     }
 
     /// Returns true if the network is partitioned in this round.
-    pub const fn is_partitioned(self) -> bool {
+    pub const fn is_in_partitioned_round(self) -> bool {
         self.rounds_since_partitions_began().is_some()
     }
 
     /// Returns true in the first slot after a round in which all members were connected.
-    pub fn is_end_of_connected_period(self) -> bool {
+    pub fn is_start_of_partitions(self) -> bool {
         self.rounds_since_partitions_began() == Some(0) && self.slot == 0
     }
 

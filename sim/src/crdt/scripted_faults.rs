@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use super::node_set::NodeSet;
-use super::random_faults::{RESTART_KINDS, draw_crash_seed_keeping_member_id};
+use super::random_faults::{RESTART_KINDS, keeping_member_id};
 use super::rounds::RoundTime;
 use crate::faults::{Fault, FaultKind};
 use crate::rng::Rng;
@@ -139,10 +139,8 @@ impl Script {
 
     /// Returns the fault that the script prescribes for this point in time, or None.
     pub fn fault_at(&self, time: RoundTime, rng: &mut Rng) -> Option<Fault> {
-        // A script lists the faults for a few rounds of several seconds each. It begins when the
-        // network becomes partitioned, and has no faults for any time before or after its rounds.
-        let round_index = time.rounds_since_partitions_began()?;
-        let round = self.rounds.get(round_index)?;
+        // A script lists the faults for a few rounds, each of which lasts several seconds.
+        let round = self.round_at(time)?;
         let round_ms = time.round_ms();
 
         // A round is divided into time slots, each with at most one fault:
@@ -152,13 +150,21 @@ impl Script {
         match time.slot {
             ISOLATION_SLOT => Some(self.isolation_fault(round.isolated, round_ms)),
             MESSAGE_REPLAY_SLOT => {
-                Some(self.message_replay_fault(round.replayed_sender?, round_ms))
+                round.replayed_sender.map(|sender| self.message_replay_fault(sender, round_ms))
             }
             slot if slot == removal_slot => {
-                Some(self.removal_fault(round.removal.as_ref()?, round_ms))
+                round.removal.as_ref().map(|removal| self.removal_fault(removal, round_ms))
             }
-            slot => Some(self.restart_fault(round.member_restarting_in(slot)?, round, rng)),
+            slot => {
+                round.member_restarting_in(slot).map(|role| self.restart_fault(role, round, rng))
+            }
         }
+    }
+
+    /// Returns the current round of the script, or None before the first and after the last round.
+    fn round_at(&self, time: RoundTime) -> Option<&ScriptedRound> {
+        // The script begins when the network becomes partitioned.
+        self.rounds.get(time.rounds_since_partitions_began()?)
     }
 
     fn host_with_role(&self, role: Role) -> u8 {
@@ -182,14 +188,14 @@ impl Script {
     /// Returns a fault that removes a member, while some nodes learn of the removal only much
     /// later.
     fn removal_fault(&self, removal: &Removal, round_ms: u64) -> Fault {
-        // The removal refers to members by placeholder roles (A, B or C), so we look up their
-        // hosts.
+        // The script removes one member, and informs only some of the hosts at once. It names
+        // members by their roles, so we look up the host that plays each role.
         let removed_host = self.host_with_role(removal.removed);
         let hosts_informed_at_once: NodeSet =
             removal.informed_at_once.iter().map(|role| self.host_with_role(*role)).collect();
 
-        // Only the informed nodes learn of the removal at once. All others learn of it when the
-        // fault ends, a few rounds later. Until then, the nodes disagree about who is a member.
+        // All other hosts learn of the removal when the fault ends. Until then, the hosts disagree
+        // about who is a member.
         let fault_duration_ms = LATE_MEMBER_LIST_ROUNDS * round_ms;
         Fault::new(FaultKind::Remove)
             .at(removed_host)
@@ -203,11 +209,12 @@ impl Script {
         let must_overlap = round.restarting.len() > 1;
         let down_ms = if must_overlap { OVERLAPPING_DOWNTIME_MS } else { rng.pick(&DOWNTIMES_MS) };
         let kind = rng.pick(&RESTART_KINDS);
+        let host_index = self.host_with_role(role);
+        let restart = Fault::new(kind).at(host_index).with_crash_seed(rng.next()).lasting(down_ms);
 
-        // Some kinds of restart lose the disk, after which a node may normally return as a new
-        // member. Later faults may be aimed at this same member, so it must keep its id.
-        let crash_seed = draw_crash_seed_keeping_member_id(rng);
-        Fault::new(kind).at(self.host_with_role(role)).with_crash_seed(crash_seed).lasting(down_ms)
+        // A node that loses its disk in a restart sometimes gets a new member id. We rule that out,
+        // because later faults of the script may be aimed at the same member.
+        keeping_member_id(restart)
     }
 }
 

@@ -13,12 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::CrdtWorld;
+use super::inject::SlotId;
 use super::members::MEMBERS_MIN;
 use super::node_set::NodeSet;
 use super::random_faults::{RESTART_KINDS, draw_raft_cluster_fault, randomize_clock_step};
 use super::rounds::{ROUNDS_PER_CYCLE, RoundTime, partition_duration_ms};
 use super::scripted_faults::{SCRIPT_MEMBERS_MIN, Script};
-use crate::choices::Subject;
 use crate::faults::{Fault, FaultKind, Rates};
 use crate::rng::Rng;
 use crate::world::link;
@@ -58,14 +58,13 @@ impl CrdtWorld {
     /// Chooses the fault that begins now in a run whose partitions change every few seconds.
     pub(super) fn choose_fault_with_shifting_partitions(
         &mut self,
-        slot_id: Subject,
+        time_slot_id: SlotId,
     ) -> Option<Fault> {
-        // This run alternates between a period with a connected network and a period with changing
-        // partitions. Whenever a connected period ends, we decide whether the coming faults are
-        // random, or follow a script (a predefined sequence of faults).
-        let time = RoundTime::new(&self.run.plan, self.run.slots);
-        if time.is_end_of_connected_period() {
-            self.fault_script = self.draw_script(time.round);
+        // Each time that the network becomes partitioned, we decide whether the coming faults are
+        // random or follow a script (a predefined sequence of faults).
+        let time = self.time_in_partition_schedule();
+        if time.is_start_of_partitions() {
+            self.fault_script = self.draw_script(time);
         }
 
         let chooser = FaultChooser {
@@ -77,16 +76,19 @@ impl CrdtWorld {
             host_count: self.hosts.count(),
         };
 
-        // The slot id identifies the current moment of the run. A new run asks the chooser for a
-        // fault and records it under that id, and a replay looks up the recorded fault instead.
-        self.run.choices.choose_fault(slot_id, |rng| chooser.draw(rng))
+        // Draw the fault, if any, that begins in the current time slot.
+        self.run.choices.choose_fault(time_slot_id, |rng| chooser.draw(rng))
     }
 
-    /// Picks a predefined sequence of faults that begins in `first_round`, or None to use random
-    /// faults.
-    fn draw_script(&self, first_round: usize) -> Option<Script> {
+    /// Returns the current time, as a round and a slot within that round.
+    fn time_in_partition_schedule(&self) -> RoundTime {
+        RoundTime::new(&self.run.plan, self.run.slots)
+    }
+
+    /// Picks a predefined sequence of faults that begins at `start`, or None to use random faults.
+    fn draw_script(&self, start: RoundTime) -> Option<Script> {
         // Mix the round into the seed, so that a run does not draw the same script each time.
-        let salt = SCRIPT_SALT ^ first_round as u64;
+        let salt = SCRIPT_SALT ^ start.round as u64;
         let mut rng = Rng::for_purpose(self.run.plan.fault_free_seed(), salt);
         Script::draw(&self.member_hosts, &mut rng)
     }
@@ -111,31 +113,31 @@ impl FaultChooser<'_> {
 
     /// Picks the partition, restart, message delay or membership change that begins now, or None.
     fn draw_round_fault(&self, rng: &mut Rng) -> Option<Fault> {
-        // While the network is partitioned, we may be following a script: a predefined sequence of
-        // faults, which replaces the random ones.
-        let is_partitioned = self.time.is_partitioned();
+        // Time is divided into rounds of a few seconds, and each round into short slots. In a
+        // partitioned round, a script (a predefined sequence of faults) may replace random faults.
+        let is_partitioned = self.time.is_in_partitioned_round();
         if is_partitioned && let Some(script) = self.script {
             return script.fault_at(self.time, rng);
         }
 
         // Scripts need a minimum number of members. If the cluster has shrunk below that, we add a
-        // member while the network is connected, at the usual moment for membership changes.
+        // member while the network is connected.
         let has_too_few_members = self.member_hosts.len() < SCRIPT_MEMBERS_MIN;
         if !is_partitioned && has_too_few_members && self.time.slot == MEMBERSHIP_CHANGE_SLOT {
             return self.draw_addition(rng);
         }
 
-        self.draw_unscripted_fault(rng)
+        self.draw_fault_for_current_slot(rng)
     }
 
-    fn draw_unscripted_fault(&self, rng: &mut Rng) -> Option<Fault> {
+    fn draw_fault_for_current_slot(&self, rng: &mut Rng) -> Option<Fault> {
         let members: Vec<_> = self.member_hosts.iter().copied().collect();
         let random_member = rng.pick(&members);
 
-        // A round lasts a few seconds, and is divided into time slots. Each of the first slots is
-        // reserved for one kind of fault.
+        // Time is divided into rounds of a few seconds, and each round into short slots. Each of
+        // the first slots of a round is reserved for one kind of fault.
         match self.time.slot {
-            PARTITION_SLOT if self.time.is_partitioned() => {
+            PARTITION_SLOT if self.time.is_in_partitioned_round() => {
                 let cut_links = links_to_cut(&members, self.time.round);
                 let partition = Fault::new(FaultKind::Partition).with_links(cut_links);
                 Some(partition.lasting(self.partition_duration_ms))
@@ -160,19 +162,21 @@ impl FaultChooser<'_> {
 
     /// May pick a member to restart, among those that the new partitions connect to a different
     /// peer.
-    fn draw_restart(&self, members: &[u8], random_member: u8, rng: &mut Rng) -> Option<Fault> {
-        // The partitions change in a cycle of rounds, and each round has its own chance of a
-        // restart.
+    ///
+    /// The caller passes a `random_number` that it has drawn anyway, because another draw would
+    /// change the runs of existing seeds.
+    fn draw_restart(&self, members: &[u8], random_number: u8, rng: &mut Rng) -> Option<Fault> {
+        // Time is divided into rounds that repeat in a cycle. Each round of the cycle has its own
+        // chance of a restart.
         let should_restart = rng.chance(RESTART_CHANCE_BY_ROUND[self.time.round_in_cycle()]);
         if !should_restart {
             return None;
         }
 
-        // Pick how the member restarts (for example with an empty disk), and for how long it is
-        // down.
+        // Pick the kind of restart (for example with an empty disk), the downtime and the member.
         let kind = rng.pick(&RESTART_KINDS);
         let down_ms = rng.pick(&DOWNTIMES_MS);
-        let member = pick_member_to_restart(members, self.time.round, random_member)?;
+        let member = pick_member_to_restart(members, self.time.round, random_number)?;
         let crash_seed = rng.next();
         Some(Fault::new(kind).at(member).with_crash_seed(crash_seed).lasting(down_ms))
     }
@@ -216,15 +220,15 @@ impl FaultChooser<'_> {
 }
 
 /// Picks a member whose partner has just changed, or None if there is no such member.
-fn pick_member_to_restart(members: &[u8], round: usize, random_member: u8) -> Option<u8> {
-    // In each round, the partitions let a member reach only one other member, its partner. We want
-    // a member that has just changed partners. After its restart, it fetches its data from the new
-    // partner, which may have missed deletes that the member had seen at the old one.
+fn pick_member_to_restart(members: &[u8], round: usize, random_number: u8) -> Option<u8> {
+    // In each round, the partitions let a member reach only one other member, its partner. We
+    // restart a member that has just changed partners, to provoke this sequence: the member learns
+    // of a delete from its old partner, loses its memory in the restart, and then fetches the
+    // deleted value from its new partner.
     let candidates = members_with_new_partners(members, round);
 
-    // Toss a coin between the first two candidates. We derive the coin from the random member,
-    // because drawing another random number would change the runs of existing seeds.
-    let prefers_second = random_member % 2 == 1;
+    // The random number decides between the first two candidates.
+    let prefers_second = random_number % 2 == 1;
     match candidates[..] {
         [] => None,
         [_, second, ..] if prefers_second => Some(second),

@@ -18,7 +18,7 @@ const FIRST_MEMBER_LIST_EPOCH: u64 = 1;
 /// Counters of a replica at the simulator's last check. The next check compares them to detect
 /// changes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ReplicaProgress {
+pub(super) struct ReplicaCounters {
     has_joined: bool,
     dropped_tombstones: u64,
     /// Number of writes rejected because their timestamps were in the future.
@@ -27,12 +27,18 @@ pub(super) struct ReplicaProgress {
     exchange_number: u64,
 }
 
-impl ReplicaProgress {
+impl ReplicaCounters {
     /// Copies the counters from the current status of the replica.
     const fn update(&mut self, status: &Status) {
         self.has_joined = status.has_joined;
         self.dropped_tombstones = status.dropped;
         self.rejected_future_writes = status.from_future;
+    }
+
+    const fn has_restarted_exchange_since(self, before: Self) -> bool {
+        // A replica numbers its exchanges (attempts to fetch missing writes) from 1.
+        let had_exchange = before.exchange_number > 0;
+        had_exchange && self.exchange_number > before.exchange_number
     }
 }
 
@@ -51,15 +57,14 @@ impl CrdtWorld {
 
     /// Records an outgoing exchange request for the coverage report.
     pub(super) fn track_fetch_of_missing_writes(&mut self, request: &Packet) {
-        // A replica fetches missing writes from a peer in an exchange, a series of requests and
-        // responses. We remember the number of the sender's current exchange, so that we notice
-        // when it begins a new one.
-        let sender = &mut self.hosts[request.sender()];
-        let progress = sender.progress_mut(request.replica_kind());
-        progress.exchange_number = request.header.exchange_number;
+        // A replica fetches missing writes from a peer in an exchange: a numbered series of
+        // requests and responses. Remember which exchange the requesting replica is in.
+        let requesting_host = &mut self.hosts[request.sender()];
+        let counters = requesting_host.counters_mut(request.replica_kind());
+        counters.exchange_number = request.header.exchange_number;
 
         // The coverage report counts how often replicas compare key hashes to find what is missing.
-        if request.requests_key_hashes {
+        if request.coverage_flags.requests_key_hashes {
             self.run.coverage.count_situation(Situation::KeyHashesCompared);
         }
     }
@@ -68,20 +73,20 @@ impl CrdtWorld {
     /// data.
     ///
     /// `before` contains the counters of the replica before it handled the answer.
-    pub(super) fn count_exchange_situations(&mut self, answer: &Packet, before: ReplicaProgress) {
+    pub(super) fn count_exchange_situations(&mut self, answer: &Packet, before: ReplicaCounters) {
         // In an exchange, a replica copies the writes that it lacks from a peer. Compare its
         // counters before and after one answer, and count rare cases for the coverage report.
-        let after = self.hosts[answer.receiver()].observed.progress[answer.replica_kind()];
+        let after = self.hosts[answer.receiver()].observed.counters[answer.replica_kind()];
         let coverage = &mut self.run.coverage;
 
         // A new replica joins (begins to serve clients) once it has copied enough data. There are
         // two ways to get there.
         let has_just_joined = after.has_joined && !before.has_joined;
-        if has_just_joined && answer.is_response_from_joined_replica {
+        if has_just_joined && answer.coverage_flags.is_response_from_joined_replica {
             // It joined through one peer, which was enough because that peer had already joined.
             coverage.count_situation(Situation::JoinedThroughOne);
         } else if has_just_joined {
-            // The peer had not joined yet, so the replica had to copy the data of everyone.
+            // The peer had not joined yet, so the replica had to fetch from every other member.
             coverage.count_situation(Situation::JoinedWithEveryone);
         }
 
@@ -92,16 +97,14 @@ impl CrdtWorld {
             coverage.count_situation(Situation::DroppedInExchange);
         }
 
-        // The answer can force the replica to restart its exchange, under a higher number. We
-        // ignore a replica that is still joining, for which a new exchange with the next peer is
-        // normal.
-        let had_exchange = before.exchange_number > 0;
-        let has_begun_new_exchange = after.exchange_number > before.exchange_number;
-        let has_restarted_exchange = had_exchange && has_begun_new_exchange;
-        if before.has_joined && has_restarted_exchange {
+        // The answer can force the replica to restart its exchange. We ignore a joining replica,
+        // because it begins a new exchange with each peer anyway.
+        if before.has_joined && after.has_restarted_exchange_since(before) {
             coverage.count_situation(Situation::ExchangeBegunAnew);
         }
-        if answer.has_large_entry {
+
+        // The answer can contain an entry so large that peers send it only on request.
+        if answer.coverage_flags.has_large_entry {
             coverage.count_situation(Situation::LargeValueFetched);
         }
     }
@@ -118,31 +121,33 @@ impl CrdtWorld {
         // The coverage report counts the rare situations that the run has reached. We detect some
         // of them by comparing the replica's counters with their values at the last check.
         let host = &mut self.hosts[host_index];
-        let progress = host.progress_mut(replica_kind);
-        let before = *progress;
-        progress.update(status);
+        let counters = host.counters_mut(replica_kind);
+        let before = *counters;
+        counters.update(status);
 
-        // Count if the replica has refused a write whose timestamp was too far in the future.
-        if progress.rejected_future_writes > before.rejected_future_writes {
+        // One rare situation is the rejection of a write whose timestamp is too far in the future.
+        if counters.rejected_future_writes > before.rejected_future_writes {
             self.run.coverage.count_situation(Situation::FutureRefused);
         }
+
+        // Another is that the replica drops a tombstone that it no longer needs.
         if changes.has_dropped_tombstone {
-            self.count_garbage_collection(host_index, status);
+            self.count_collected_tombstone(host_index, status);
         }
     }
 
-    fn count_garbage_collection(&mut self, host_index: u8, status: &Status) {
+    fn count_collected_tombstone(&mut self, host_index: u8, status: &Status) {
         // The replica has collected a tombstone as garbage, which we count for the coverage report.
         let coverage = &mut self.run.coverage;
         coverage.count_situation(Situation::Collected);
 
-        // We also count whether collection still works after a restart of the node.
+        // We count it separately if the node has restarted before the collection.
         let has_restarted = self.hosts[host_index].start_count > 1;
         if has_restarted {
             coverage.count_situation(Situation::CollectedAfterRestart);
         }
 
-        // The same goes for a new member list. Each list has a higher epoch than the one before.
+        // We also count it separately if the member list has changed, which raises its epoch.
         let has_new_member_list = status.epoch > FIRST_MEMBER_LIST_EPOCH;
         if has_new_member_list {
             coverage.count_situation(Situation::CollectedInNewList);
@@ -150,7 +155,7 @@ impl CrdtWorld {
     }
 
     /// Notes for the coverage report if a node sees a failed peer alive again.
-    pub(super) fn count_peer_recovery(&mut self, host_index: u8) {
+    pub(super) fn count_peer_recovery_for_test_coverage(&mut self, host_index: u8) {
         let host = &mut self.hosts[host_index];
         let Some(node) = &host.node else { return };
         let failed_now: NodeSet = node

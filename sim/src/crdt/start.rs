@@ -14,7 +14,7 @@ use plimsoll::storage::{Batch, MemDisk, Recovered, Storage, StorageError};
 
 use super::disk::{crash_seed_of, encode_snapshot};
 use super::events::{Event, ProcessEvent};
-use super::host::{DiskQueue, ObservedNode};
+use super::host::{DiskQueue, HostDisk, ObservedNode};
 use super::metadata::ReplicaMetadata;
 use super::packet::address;
 use super::{CrdtWorld, PerReplica};
@@ -40,7 +40,7 @@ const NO_INCARNATION: Incarnation = Incarnation(0);
 
 /// Log of the durable replica, as a starting node finds it on disk.
 #[derive(Default)]
-struct RecoveredLog {
+struct ReplicaLog {
     /// State of the replica, or None if the disk was empty.
     saved_state: Option<SavedState>,
     /// Difference between the log index of a saved record and the number of that record.
@@ -69,14 +69,14 @@ impl CrdtWorld {
 
     /// Starts a node from its disk. Does nothing if the node is already up.
     pub(super) fn start(&mut self, host_index: u8) -> Result<(), Violation> {
-        // There is nothing to do if the node is already up. The same goes if the disk's files are
-        // taken, because only the open storage of a running node takes them.
         let host = &mut self.hosts[host_index];
         if host.is_up() {
             return Ok(());
         }
-        let Some(mut files) = host.disk.files.take() else { return Ok(()) };
         host.start_count += 1;
+
+        // Take the simulated files out of the disk. The storage owns them while it is open.
+        let mut files = host.disk.files.take().expect("a node that is down has no open storage");
 
         // The disk may be full, and the simulator may inject a fault that makes a disk access fail.
         let capacity_bytes = if host.disk.is_full { Some(0) } else { None };
@@ -86,7 +86,9 @@ impl CrdtWorld {
         // Open the storage. A failed open does not return the files, so we keep a copy.
         let files_before_open = files.clone();
         match Storage::open(files, self.run.plan.storage_options()) {
-            Ok((storage, recovered)) => self.start_from_storage(host_index, storage, recovered),
+            Ok((storage, disk_contents)) => {
+                self.start_from_storage(host_index, storage, disk_contents)
+            }
             Err(error) => self.handle_open_error(host_index, &error, files_before_open, fault),
         }
     }
@@ -123,19 +125,23 @@ impl CrdtWorld {
             return Err(disk_does_not_open(host_index, error));
         }
 
-        // The failed open may have left partial writes, which the next start must cope with. We
-        // only have the files from before the open, so we repeat the open on them and then simulate
-        // a crash. The crash seed decides which of the unsynced writes survive.
-        let options = self.run.plan.storage_options();
-        let crash_seed = crash_seed_of(injected_fault);
-        let files_after_open = disk_after_failed_open(files_before_open, options, crash_seed);
-        self.retry_start(host_index, files_after_open);
+        // The failed open may have left partial writes, which the next start must cope with.
+        let files = self.files_after_failed_open(files_before_open, injected_fault);
+        self.retry_start(host_index, files);
         Ok(())
+    }
+
+    fn files_after_failed_open(&self, copy_before_open: MemDisk, fault: Option<Fault>) -> MemDisk {
+        // A failed open consumes the files, so we can't see what it has written. We reproduce its
+        // writes by letting the open fail again on a copy. The process then crashes, and the
+        // fault's crash seed decides which of these writes survive.
+        let options = self.run.plan.storage_options();
+        disk_after_failed_open(copy_before_open, options, crash_seed_of(fault))
     }
 
     /// Schedules another attempt to start a node whose disk has failed or was full.
     fn retry_start(&mut self, host_index: u8, files: MemDisk) {
-        // The failed start had taken the files from the disk. Put them back for the next attempt.
+        // The next attempt starts from the simulated files that the failed start has left behind.
         let host = &mut self.hosts[host_index];
         host.disk.files = Some(files);
 
@@ -144,7 +150,8 @@ impl CrdtWorld {
             self.run.coverage.count_situation(Situation::StartRefusedFull);
         }
 
-        // Try again later. The retry replaces any other start that is already scheduled.
+        // Cancel the node's scheduled events, which may include another start. Then try again
+        // later.
         host.cancel_process_events();
         self.schedule_start(host_index, START_RETRY_US);
         self.trace_failed_start(host_index);
@@ -155,12 +162,11 @@ impl CrdtWorld {
         &mut self,
         host_index: u8,
         mut storage: Storage<MemDisk>,
-        mut recovered: Recovered,
+        mut disk_contents: Recovered,
     ) -> Result<(), Violation> {
-        // Rebuild the replicas from what the storage has recovered. The source of their data may be
-        // an intact disk, but also an empty disk, a disk that had failed, or a backup.
-        let mut metadata = self.recover_metadata(host_index, &mut recovered)?;
-        let mut log = self.recover_log(host_index, recovered)?;
+        // Rebuild the replicas from the metadata and the log that the storage has found on disk.
+        let mut metadata = self.recover_metadata(host_index, &mut disk_contents)?;
+        let mut log = self.recover_log(host_index, disk_contents)?;
         let source = self.data_source(host_index, &metadata, &log);
         let replicas = self.create_replicas(host_index, &metadata, source, log.saved_state.take());
 
@@ -177,11 +183,7 @@ impl CrdtWorld {
         self.record_data_source(host_index, source);
 
         // Hand the open storage over to the host, and run the node.
-        let disk = &mut self.hosts[host_index].disk;
-        disk.metadata = metadata;
-        disk.log_index_offset = log.index_offset;
-        disk.storage = Some(storage);
-        disk.should_restore_backup = false;
+        self.hosts[host_index].disk.attach_storage(storage, metadata, &log);
         self.start_process(host_index, replicas, log.last_index)
     }
 
@@ -189,23 +191,17 @@ impl CrdtWorld {
     fn recover_metadata(
         &mut self,
         host_index: u8,
-        recovered: &mut Recovered,
+        disk_contents: &mut Recovered,
     ) -> Result<ReplicaMetadata, Violation> {
-        // We reuse Raft's storage, and keep our metadata where Raft keeps the node's identity.
-        let mut metadata = match recovered.identity.take() {
-            Some(bytes) => {
-                ReplicaMetadata::decode(bytes).map_err(|error| damaged_disk(host_index, &error))?
-            }
-            None => ReplicaMetadata::default(),
-        };
+        let mut metadata = ReplicaMetadata::load(disk_contents)
+            .map_err(|error| damaged_disk(host_index, &error))?;
 
-        // If the disk has no member list yet, the node starts with the cluster's current list. Real
-        // lists are numbered from epoch 1.
-        let has_member_list = metadata.member_list.epoch > 0;
-        if !has_member_list {
+        // If the disk has no member list yet, the node starts with the cluster's current list.
+        if !metadata.has_member_list() {
             metadata.member_list = self.member_list.clone();
         }
 
+        // To test the simulator itself, a special build can bring back an old member list.
         self.apply_deliberate_bug_if_active(host_index, &mut metadata);
         Ok(metadata)
     }
@@ -221,26 +217,30 @@ impl CrdtWorld {
     }
 
     /// Rebuilds the state of the durable replica from its snapshot and the later log entries.
-    fn recover_log(&self, host_index: u8, recovered: Recovered) -> Result<RecoveredLog, Violation> {
+    fn recover_log(
+        &self,
+        host_index: u8,
+        disk_contents: Recovered,
+    ) -> Result<ReplicaLog, Violation> {
         // Every log begins with a snapshot, so a disk without one is empty.
-        let Some((snapshot_meta, snapshot)) = recovered.snapshot else {
-            return Ok(RecoveredLog::default());
+        let Some((snapshot_meta, snapshot)) = disk_contents.snapshot else {
+            return Ok(ReplicaLog::default());
         };
         let mut state =
             self.decode_snapshot(&snapshot).map_err(|error| damaged_disk(host_index, &error))?;
 
-        // The replica's record numbers differ from the log indexes by a fixed offset, which the
-        // snapshot reveals. If it ends with record 5 at log index 105, the offset is 100.
+        // The replica numbers its changes (records), and the log stores each record at its number
+        // plus a fixed offset. If the snapshot ends with record 5 at index 105, the offset is 100.
         let last_record_number = state.last_record_number();
         let index_offset = snapshot_meta.index - last_record_number;
 
         // Replay the log entries that were written after the snapshot.
         let mut last_index = snapshot_meta.index;
-        for entry in recovered.entries {
+        for entry in disk_contents.entries {
             last_index = entry.index;
             state.apply(entry.data).map_err(|error| damaged_disk(host_index, &error))?;
         }
-        Ok(RecoveredLog { saved_state: Some(state), index_offset, last_index })
+        Ok(ReplicaLog { saved_state: Some(state), index_offset, last_index })
     }
 
     fn decode_snapshot(&self, snapshot: &Bytes) -> Result<SavedState, DecodeError> {
@@ -251,7 +251,7 @@ impl CrdtWorld {
         &self,
         host_index: u8,
         metadata: &ReplicaMetadata,
-        log: &RecoveredLog,
+        log: &ReplicaLog,
     ) -> DataSource {
         if self.hosts[host_index].disk.should_restore_backup {
             DataSource::Backup
@@ -274,8 +274,7 @@ impl CrdtWorld {
     ) -> PerReplica<Replica> {
         // The volatile replica lives in memory, so it always begins from scratch.
         let options = self.start_options(host_index, metadata, ReplicaKind::Volatile);
-        let no_saved_state = None;
-        let volatile = Replica::begin(options, no_saved_state, NO_INCARNATION);
+        let volatile = begin_empty_replica(options);
 
         // The durable replica starts from whatever data the host still has.
         let options = self.start_options(host_index, metadata, ReplicaKind::Durable);
@@ -290,23 +289,37 @@ impl CrdtWorld {
         source: DataSource,
         state_on_disk: Option<SavedState>,
     ) -> Replica {
-        // A replica that has all of its data simply resumes. Any other has to begin a new life (an
-        // incarnation), in which it first fetches the missing data from other members.
+        match (source, state_on_disk) {
+            // A replica that has all of its data continues where it stopped.
+            (DataSource::IntactDisk, Some(state)) => Replica::resume(options, state),
+            // Otherwise, the replica may lack writes. It must start over, and fetch the missing
+            // data from other members.
+            (_, state_on_disk) => {
+                self.start_replica_over(host_index, options, source, state_on_disk)
+            }
+        }
+    }
+
+    fn start_replica_over(
+        &self,
+        host_index: u8,
+        options: StartOptions,
+        source: DataSource,
+        state_on_disk: Option<SavedState>,
+    ) -> Replica {
+        // An incarnation is one life of a replica, between two losses of data. The new replica may
+        // reuse saved data only if that data is from its last incarnation.
         let last_incarnation =
             state_on_disk.as_ref().map_or(NO_INCARNATION, |state| state.author().incarnation);
-        match (source, state_on_disk) {
-            (DataSource::IntactDisk, Some(state_on_disk)) => {
-                Replica::resume(options, state_on_disk)
-            }
-            // A backup replaces the state on disk, and may lack the newest writes.
-            (DataSource::Backup, _) => {
-                let backup = self.hosts[host_index].disk.backup.as_ref();
-                let state_in_backup = backup.and_then(|bytes| self.decode_snapshot(bytes).ok());
-                Replica::begin(options, state_in_backup, last_incarnation)
-            }
-            // The disk is empty, or has failed and may lack the newest writes.
-            (_, state_on_disk) => Replica::begin(options, state_on_disk, last_incarnation),
-        }
+
+        // If the node is restored from a backup, the backup replaces the state on disk.
+        let saved_state = if source == DataSource::Backup {
+            let backup = self.hosts[host_index].disk.backup.as_ref();
+            backup.and_then(|bytes| self.decode_snapshot(bytes).ok())
+        } else {
+            state_on_disk
+        };
+        Replica::begin(options, saved_state, last_incarnation)
     }
 
     fn start_options(
@@ -319,11 +332,11 @@ impl CrdtWorld {
         let plan = &self.run.plan;
         StartOptions {
             member: host.member_id(),
-            // Each start needs a higher number, so that peers can tell it from earlier starts.
+            // The number of this start, by which peers tell it from earlier starts.
             number: host.start_count,
             members: metadata.member_list.clone(),
-            // The node had reserved the timestamps up to this limit, and may have used them before
-            // the restart. The replica continues above the limit, so that it never repeats one.
+            // Timestamps below the saved limit are reserved, because earlier starts may have used
+            // them. The replica continues above the limit, and so never repeats a timestamp.
             reserved: metadata.timestamp_limit,
             is_durable: replica_kind == ReplicaKind::Durable,
             options: Options {
@@ -339,13 +352,16 @@ impl CrdtWorld {
         // The coverage report counts how often a durable replica starts from each source of data.
         match source {
             DataSource::IntactDisk => self.run.coverage.count_situation(Situation::ReplicaResumed),
-            // Restoring a backup discards all newer writes, even acknowledged ones. The checkers
-            // must no longer expect the durable replica to have them.
+            // A backup is an old snapshot. Restoring it discards all newer writes, even
+            // acknowledged ones, so the checkers must no longer expect the durable replica to have
+            // them.
             DataSource::Backup => {
                 self.run.coverage.count_situation(Situation::StartedFromOldSnapshot);
                 self.record_data_loss(host_index, ReplicaKind::Durable);
             }
-            // A failed disk still has all synced writes, so no acknowledged write is lost.
+            // The disk had rejected an operation, but it has kept everything that was synced
+            // before. Writes are acknowledged only after their sync, so no acknowledged write is
+            // lost.
             DataSource::FailedDisk => {
                 self.run.coverage.count_situation(Situation::StartedFromFailedDisk);
             }
@@ -370,18 +386,18 @@ impl CrdtWorld {
         host.observed = ObservedNode::default();
         host.next_tick.due_us = None;
 
-        // Create the node. Its random seed depends on which start this is, so that each restart
-        // behaves differently, but a replay of the run behaves the same.
-        let this_start = self.current_start_id(host_index);
-        let node_seed = self.run.rng_for(this_start).next();
+        // Create the node. Its random seed is derived from the id of this start, so that each
+        // restart behaves differently, but a replay of the run behaves the same.
+        let start_id = self.current_start_id(host_index);
+        let node_seed = self.run.rng_for(start_id).next();
         self.hosts[host_index].node = Some(self.create_node(host_index, replicas, node_seed));
         self.trace_start(host_index, node_seed, last_log_index);
 
-        // The node may now receive messages that were meant for its previous process, and it has
-        // to catch up on the member list.
+        // Deliver old messages that were meant for the previous process. The member list may have
+        // changed while the node was down, so we also send the node the newest list.
         self.release_messages_after_restart(host_index, node_seed);
-        self.schedule_member_list_after_start(host_index, this_start);
-        self.process_outputs(host_index)
+        self.schedule_delivery_of_newest_member_list(host_index, start_id);
+        self.handle_node_outputs(host_index)
     }
 
     fn release_messages_after_restart(&mut self, host_index: u8, node_seed: u64) {
@@ -395,8 +411,7 @@ impl CrdtWorld {
         self.deliver_held_messages(host_index, delivery_seed);
     }
 
-    fn schedule_member_list_after_start(&mut self, host_index: u8, start_id: Subject) {
-        // The member list may have changed while the node was down.
+    fn schedule_delivery_of_newest_member_list(&mut self, host_index: u8, start_id: Subject) {
         let delay_us = self.run.rng_for(start_id).between(LIST_DELAY_US_MIN, LIST_DELAY_US_MAX);
         self.schedule(delay_us, Event::ReceiveMemberList { host_index });
     }
@@ -416,14 +431,33 @@ impl CrdtWorld {
             Peer::new(host.member_id(), host.start_count, &address(host_index), published_metadata);
         let mut node = Node::new(identity, rng_seed);
 
-        // The node discovers its peers by contacting seed addresses. We give it those of all hosts.
-        node.set_seeds(self.hosts.indexes().map(|index| address(index).into()));
+        // The node discovers its peers by contacting a list of addresses. We give it all hosts.
+        let contact_addresses = self.hosts.indexes().map(|index| address(index).into());
+        node.set_seeds(contact_addresses);
 
-        // Start both replicas, and set the member list to the one that the node has saved on disk.
+        // Start both replicas, and give the node the list of members that it has saved on disk.
         node.start(ReplicaKind::Volatile, replicas.volatile, now);
         node.start(ReplicaKind::Durable, replicas.durable, now);
-        node.set_list(&host.disk.metadata.member_list, now);
+        let saved_member_list = &host.disk.metadata.member_list;
+        node.set_list(saved_member_list, now);
         node
+    }
+}
+
+impl HostDisk {
+    /// Puts the storage of a started node to use, with the metadata and the log that it contains.
+    fn attach_storage(
+        &mut self,
+        storage: Storage<MemDisk>,
+        metadata: ReplicaMetadata,
+        log: &ReplicaLog,
+    ) {
+        self.storage = Some(storage);
+        self.metadata = metadata;
+        self.log_index_offset = log.index_offset;
+
+        // If the node was meant to restore a backup, this start has done so.
+        self.should_restore_backup = false;
     }
 }
 
@@ -435,6 +469,12 @@ fn is_old_member_list_bug_active() -> bool {
     return plimsoll::mutant::is_active("restarted replica uses an old member list");
     #[cfg(not(feature = "mutants"))]
     false
+}
+
+fn begin_empty_replica(options: StartOptions) -> Replica {
+    // Without saved state, there is no earlier life (incarnation) of the replica to build on.
+    let saved_state = None;
+    Replica::begin(options, saved_state, NO_INCARNATION)
 }
 
 fn damaged_disk(host_index: u8, error: &dyn Display) -> Violation {
@@ -449,33 +489,31 @@ fn save_start_state(
     storage: &mut Storage<MemDisk>,
     source: DataSource,
     durable_replica: &Replica,
-    log: &mut RecoveredLog,
+    log: &mut ReplicaLog,
     metadata: &mut ReplicaMetadata,
 ) -> Result<(), StorageError> {
-    // Only a replica with an intact disk continues its old log. Any other begins a new log, whose
-    // indexes are offset so that they come after those of the old log.
+    // Only a replica with an intact disk continues its old log. Any other begins a new log.
     if source != DataSource::IntactDisk {
-        log.index_offset = log.last_index + 1;
-        begin_log(storage, durable_replica, log.index_offset)?;
-    }
+        replace_log(storage, durable_replica, log)?;
 
-    // If the disk had failed, the new log now records that the replica must fetch missing data
-    // from its peers. The failure has been dealt with, so we clear the flag.
-    metadata.had_disk_failure = false;
+        // An earlier disk failure could only affect the old log, so we clear the flag.
+        metadata.had_disk_failure = false;
+    }
     metadata.save(storage)
 }
 
 /// Replaces the log on disk with a new log that contains only a snapshot of the replica.
-///
-/// `log_index_offset` must be greater than all indexes of the old log.
-fn begin_log(
+fn replace_log(
     storage: &mut Storage<MemDisk>,
     replica: &Replica,
-    log_index_offset: u64,
+    log: &mut ReplicaLog,
 ) -> Result<(), StorageError> {
-    // The new log begins with a snapshot of the replica. The offset shifts the snapshot's index
-    // past all indexes of the old log, because log indexes must never go back.
-    let (meta, bytes) = encode_snapshot(replica, log_index_offset);
+    // The replica starts over, so its old log no longer applies. Log indexes must never go back, so
+    // we offset all new indexes past the end of the old log.
+    log.index_offset = log.last_index + 1;
+
+    // The new log begins with a snapshot of the replica.
+    let (meta, bytes) = encode_snapshot(replica, log.index_offset);
     storage.save_snapshot(meta, &bytes)?;
 
     // Reset the log: drop all entries, and continue directly after the snapshot.

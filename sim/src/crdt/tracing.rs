@@ -10,6 +10,7 @@ use plimsoll::gossip::ReplicaKind;
 
 use super::CrdtWorld;
 use super::checks::contents_hash;
+use super::metadata::ReplicaMetadata;
 use super::requests::Operation;
 use crate::faults::Fault;
 use crate::rng::mix;
@@ -63,9 +64,9 @@ impl CrdtWorld {
         self.run.record_text(Some(host_index), text, HashedEvent::ReplicaStop as u64);
     }
 
-    pub(super) fn trace_saved_metadata(&mut self, host_index: u8, timestamp_limit: UnixMillis) {
+    pub(super) fn trace_saved_metadata(&mut self, host_index: u8, metadata: &ReplicaMetadata) {
         let event = EventKind::Detail("has saved its clock range and member list");
-        self.trace_on_host(host_index, event, timestamp_limit.0);
+        self.trace_on_host(host_index, event, metadata.timestamp_limit.0);
     }
 
     pub(super) fn trace_disk_write(&mut self, host_index: u8, last_record_number: u64) {
@@ -112,15 +113,17 @@ impl CrdtWorld {
         replica_kind: ReplicaKind,
         written: &WriteResult,
     ) {
-        // The trace uses the `Put` event for every write, even a delete. It identifies the write by
-        // its timestamp, and by its position among the writes of this replica.
-        let UnixMillis(timestamp_ms) = written.stamp.time.wall;
-        let write_id = written.dot;
+        // The trace identifies a write by two numbers: the wall-clock time in its timestamp, and
+        // the counter in its id. The counter numbers the writes of one replica.
+        let WriteResult { stamp: timestamp, dot: write_id, .. } = *written;
+        let UnixMillis(wall_clock_ms) = timestamp.time.wall;
+
+        // The trace uses the `Put` event for every write, even a delete.
         let is_durable = replica_kind == ReplicaKind::Durable;
-        let event = EventKind::Put { is_durable, wall: timestamp_ms, counter: write_id.counter };
+        let event = EventKind::Put { is_durable, wall: wall_clock_ms, counter: write_id.counter };
 
         // The run hashes its events, to check that a rerun with the same seed is identical.
-        let hash_input = timestamp_ms ^ write_id.counter;
+        let hash_input = wall_clock_ms ^ write_id.counter;
         self.trace_on_host(host_index, event, hash_input);
     }
 

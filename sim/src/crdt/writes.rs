@@ -4,7 +4,7 @@
 //! to the volatile replica is acknowledged at once. A write to the durable replica is acknowledged
 //! once its record is synced, because only then can a crash no longer undo it.
 
-use plimsoll::crdt::{Author, ReplicaRejection, Stamp, WriteId, WriteResult};
+use plimsoll::crdt::{ReplicaRejection, Stamp, WriteId, WriteResult};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 
@@ -23,11 +23,11 @@ pub(super) enum WriteDecision {
 pub(super) struct AcceptedWrite {
     operation: Operation,
     key: QualifiedKey,
-    stamp: Stamp,
+    timestamp: Stamp,
     id: WriteId,
     /// Number of the log record to sync before the write is acknowledged, or None for an in-memory
     /// write.
-    record_number: Option<u64>,
+    log_record_number: Option<u64>,
     /// Time on the node's monotonic clock at which the write times out, in milliseconds.
     timeout_at_ms: u64,
 }
@@ -39,20 +39,10 @@ impl AcceptedWrite {
         written: &WriteResult,
         timeout_at_ms: u64,
     ) -> Self {
-        Self {
-            operation,
-            key: key.clone(),
-            stamp: written.stamp,
-            // "Dot" is the CRDT term for the unique id of a write.
-            id: written.dot,
-            record_number: written.record,
-            timeout_at_ms,
-        }
-    }
-
-    /// Returns the id of the replica that has accepted the write.
-    const fn replica_id(&self) -> Author {
-        self.id.author
+        // A replica has accepted a client's write. It has given the write a timestamp, a unique id,
+        // and, if the write goes to disk, the number of a log record.
+        let WriteResult { stamp: timestamp, dot: id, record: log_record_number, .. } = *written;
+        Self { operation, key: key.clone(), timestamp, id, log_record_number, timeout_at_ms }
     }
 }
 
@@ -67,7 +57,7 @@ impl CrdtWorld {
     ) -> Result<WriteDecision, Violation> {
         let replica_kind = operation.replica_kind;
         let now = self.read_clock(host_index);
-        let node = self.hosts[host_index].node.as_mut().expect("the node is up");
+        let node = self.hosts[host_index].running_node_mut();
         let result = match &change {
             Change::Put { value, ttl } => node.put(replica_kind, key, value.clone(), *ttl, now),
             Change::Delete => node.delete(replica_kind, key, now),
@@ -81,13 +71,14 @@ impl CrdtWorld {
         };
         self.record_write(host_index, replica_kind, key, &change, &written)?;
 
-        // The client gets its response once the write is safe, unless that takes too long.
+        // Acknowledge the write to the client. A write that goes to disk must be synced first, and
+        // times out if the sync takes too long.
         let timeout_at_ms = now.monotonic_ms + self.operation_timeout_ms();
         let write = AcceptedWrite::new(operation, key, &written, timeout_at_ms);
         self.acknowledge_when_durable(host_index, write)?;
 
-        // A value with a TTL gets a deadline at which it expires. That must be the current time
-        // plus the TTL, but we can only be sure of it if the node trusts its own clock.
+        // Separately, check when the value will expire. Its expiry deadline must be the current
+        // time plus its TTL. We skip the check if the node's clock may seem wrong to the node.
         if let Change::Put { ttl, .. } = change
             && self.trusts_own_clock(host_index)
         {
@@ -125,15 +116,15 @@ impl CrdtWorld {
     ) -> Result<(), Violation> {
         // A write to the durable replica has a log record. We keep the write pending, and
         // acknowledge it later, when the disk has synced the record.
-        let must_wait_for_disk = write.record_number.is_some();
+        let must_wait_for_disk = write.log_record_number.is_some();
         if must_wait_for_disk {
             self.hosts[host_index].pending_writes.insert(write.operation.number, write);
-            return self.process_outputs(host_index);
+            return self.handle_node_outputs(host_index);
         }
 
         // A write to the volatile replica stays in memory, so we acknowledge it at once. As in the
-        // case above, we process the node's outputs: the messages to send and any data to save.
-        self.process_outputs(host_index)?;
+        // case above, we handle the node's outputs: the messages to send and any data to save.
+        self.handle_node_outputs(host_index)?;
         self.acknowledge(host_index, &write)
     }
 
@@ -144,7 +135,7 @@ impl CrdtWorld {
         last_synced_record: u64,
     ) -> Result<(), Violation> {
         let is_synced = |write: &AcceptedWrite| {
-            write.record_number.is_some_and(|number| number <= last_synced_record)
+            write.log_record_number.is_some_and(|number| number <= last_synced_record)
         };
         let pending_writes = &mut self.hosts[host_index].pending_writes;
         let synced: Vec<_> = pending_writes.extract_if(.., |_, write| is_synced(write)).collect();
@@ -162,12 +153,16 @@ impl CrdtWorld {
         self.clients.finish(operation.number);
         self.write_checkers[operation.replica_kind].acknowledge(host_index, write.id)?;
 
-        // A client must read its own writes while it stays at the same replica. We record the
-        // write's timestamp (its stamp) as seen, so that reading an older value is caught later.
-        let seen_stamps =
-            self.clients.newest_seen_stamps(operation, host_index, write.replica_id());
-        record_seen_stamp(seen_stamps, &write.key, write.stamp);
+        // A client must read its own writes, so later reads must not return an older value.
+        self.record_write_as_seen_by_client(host_index, write);
         Ok(())
+    }
+
+    fn record_write_as_seen_by_client(&mut self, host_index: u8, write: &AcceptedWrite) {
+        // For each key, we track the newest timestamp that the client has seen at this replica.
+        let replica_id = write.id.author;
+        let seen_stamps = self.clients.newest_seen_stamps(write.operation, host_index, replica_id);
+        record_seen_stamp(seen_stamps, &write.key, write.timestamp);
     }
 
     /// Times out the writes that have waited too long for the disk. Their outcome is unknown.

@@ -126,7 +126,7 @@ impl Run {
     }
 
     /// Begins the next time slot, in which one fault may be injected, and returns the slot's id.
-    pub(super) const fn begin_next_time_slot(&mut self) -> Subject {
+    pub(crate) const fn begin_next_time_slot(&mut self) -> Subject {
         self.slots += 1;
         Subject::Slot { n: self.slots }
     }
